@@ -102,10 +102,21 @@ impl Running {
         })
     }
 
-    /// Sends a signal to the command, or to its process group.
+    /// Passes a signal on to the command, or to its process group.
     pub(crate) fn signal(&mut self, signal: Signal) {
         // If the command ends, its children are harder to find.
         self.family.members.look(self.group());
+        self.send(signal);
+    }
+
+    /// Asks the command to end.
+    pub(crate) fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+        // A suspended command could not react.
+        self.send(Signal::CONT);
+    }
+
+    fn send(&self, signal: Signal) {
         // An error means that no process is left.
         let _gone = match self.reach {
             Reach::Group => rustix::process::kill_process_group(self.pid, signal),

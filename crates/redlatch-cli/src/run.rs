@@ -286,7 +286,7 @@ impl Supervisor<'_> {
                     stage = self.terminate_rest(signal);
                 }
             }
-            // Of some commands, only the first process was told.
+            // At a terminal, only the command itself has had it.
             Stage::Terminated { .. } => self.child.terminate_rest(Signal::TERM),
             Stage::Killed { .. } => self.child.kill(),
         }
@@ -355,9 +355,7 @@ impl Supervisor<'_> {
                 if let Some(why) = stage.loss() {
                     self.warn_of(why);
                 }
-                self.child.signal(Signal::TERM);
-                // A suspended command could not react to SIGTERM.
-                self.child.signal(Signal::CONT);
+                self.child.terminate();
                 if self.child.has_ended() {
                     self.child.terminate_rest(Signal::TERM);
                 }
