@@ -455,6 +455,11 @@ impl Lock {
         matches!(self.phase, Phase::Idle)
     }
 
+    /// Whether it waits for its next attempt.
+    pub(crate) const fn is_waiting(&self) -> bool {
+        matches!(self.phase, Phase::Waiting { .. })
+    }
+
     /// What the lock was configured with.
     #[must_use]
     pub const fn config(&self) -> &Config {

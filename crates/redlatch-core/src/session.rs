@@ -249,15 +249,21 @@ impl<E> Session<E> {
     /// denied access, which it would do again ([`wire::is_denied`](crate::wire::is_denied)):
     /// without a majority of others, the session gives up.
     pub fn handle_failure(&mut self, now: Instant, id: CommandId, error: E, is_denied: bool) {
-        if is_denied {
-            self.denied.insert(id.node);
-        } else {
-            self.denied.remove(id.node);
+        match (is_denied, id.kind) {
+            // A node that does not release may accept.
+            (true, Kind::Release) => {}
+            (true, Kind::Acquire | Kind::Seal | Kind::Extend) => self.denied.insert(id.node),
+            (false, _) => self.denied.remove(id.node),
+        }
+        let quorum = self.lock.config().quorum();
+        let is_hopeless = quorum.nodes().minus(self.denied).len() < quorum.majority();
+        if is_hopeless && self.lock.is_waiting() {
+            // The next attempt may be due, and would hide what the last one left.
+            self.give_up(now, Cause::NoQuorum);
         }
         self.answer(now, id, Reply::Unknown, Response::Failed(error));
-        let quorum = self.lock.config().quorum();
-        if quorum.nodes().minus(self.denied).len() < quorum.majority() {
-            self.give_up(Cause::NoQuorum);
+        if is_hopeless {
+            self.give_up(now, Cause::NoQuorum);
             self.settle(now);
         }
     }
@@ -332,7 +338,7 @@ impl<E> Session<E> {
         if let Event::Retrying { cause, .. } = event
             && !self.budget.has_room_for_attempt(self.lock.config().quorum().nodes().len())
         {
-            self.give_up(cause);
+            self.give_up(self.now, cause);
             event = self.lock.poll_event()?;
         }
         match &mut event {
@@ -451,10 +457,10 @@ impl<E> Session<E> {
     }
 
     /// Ends an acquire that cannot succeed, or may not go on.
-    fn give_up(&mut self, cause: Cause) {
+    fn give_up(&mut self, now: Instant, cause: Cause) {
         // A driver may pass on many answers before it asks for events: the lock may be granted.
         let is_acquiring = self.stage == Stage::Acquiring && self.lock.lease().is_none();
-        if is_acquiring && self.lock.release(self.now).is_ok() {
+        if is_acquiring && self.lock.release(now).is_ok() {
             self.stage = Stage::GivingUp(cause);
         }
     }

@@ -7,7 +7,8 @@ use redlatch_core::{
 };
 use redlatch_node::Nonce;
 
-use crate::system::{Client, CoreClient, CoreRequest, Explorable, Input, Outbox};
+use crate::history::Asked;
+use crate::system::{Client, CoreClient, CoreRequest, Explorable, Input, Outbox, Request};
 
 /// What is wrong with a driver, or with the sessions that it drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub enum SessionBug {
     NoDenial,
     /// Releases are repeated, whatever they cost.
     CostlyReleases,
+    /// A release is not repeated when a node answers it with an error.
+    OneRelease,
 }
 
 /// One client's side of a lock: a driver, and the [`Session`]s of its acquires.
@@ -117,9 +120,9 @@ impl SessionClient {
             } else {
                 continue;
             }
-            while let Some(command) = driven.session.poll_command() {
-                driven.pending.push(command.id);
-                out.command(&command);
+            // Some drivers report events before they send commands.
+            if driven.nonce[15] & 1 == 0 {
+                driven.send_commands(out);
             }
             while let Some(event) = driven.session.poll_event() {
                 let are_kept = self.bug == SessionBug::EarlierAnswers;
@@ -131,6 +134,7 @@ impl SessionClient {
                 );
                 out.tell(driven.spoil(self.bug, event));
             }
+            driven.send_commands(out);
             driven.wake_at = driven.session.poll_timeout();
             is_any_over |= driven.is_over(self.bug);
         }
@@ -143,6 +147,13 @@ impl SessionClient {
 impl Driven {
     const fn new(nonce: Nonce, session: Session) -> Self {
         Self { nonce, session, pending: Vec::new(), wake_at: None, is_given_up: false }
+    }
+
+    fn send_commands(&mut self, out: &mut Outbox<CoreRequest>) {
+        while let Some(command) = self.session.poll_command() {
+            self.pending.push(command.id);
+            out.command(&command);
+        }
     }
 
     fn is_over(&self, bug: SessionBug) -> bool {
@@ -175,7 +186,7 @@ impl Client for SessionClient {
 
     // A wrong phase comes with an event that explains it: the lease has just expired.
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        let now = self.advance(now);
+        let (now, bug) = (self.advance(now), self.bug);
         let target = match input {
             Input::Acquire { nonce, .. } => {
                 let mut session = Session::new(self.config);
@@ -198,11 +209,14 @@ impl Client for SessionClient {
             }
             Input::Extend => session.extend(now).unwrap_or(()),
             Input::Release => session.release(now).unwrap_or(()),
-            Input::Reply { request: CoreRequest { id: Some(id), .. }, reply, .. } => {
-                if reply == Reply::Unknown {
-                    session.handle_failure(now, id, (), false);
-                } else {
+            Input::Reply { request: request @ CoreRequest { id: Some(id), .. }, reply, .. } => {
+                let is_spoiled = bug == SessionBug::OneRelease && request.asked() == Asked::Release;
+                if reply != Reply::Unknown {
                     session.handle_reply(now, id, reply);
+                } else if is_spoiled {
+                    session.handle_reply(now, id, Reply::Accepted { fence: None });
+                } else {
+                    session.handle_failure(now, id, (), false);
                 }
             }
             Input::Notification { node, .. } => {

@@ -250,6 +250,41 @@ fn a_wait_that_is_given_up_when_its_next_attempt_is_due_is_undone_as_well() {
 
 /// R6
 #[test]
+fn an_acquire_that_ends_by_denied_access_when_its_next_attempt_is_due_is_undone_as_well() {
+    let delay = millis(10);
+    let mut driven = Driven::new(config(3).with_retry(attempts(5).with_delays(delay, delay)));
+    let late = driven.take(2).id;
+    driven.reply(0, YES);
+    driven.fail(1, "NOAUTH Authentication required.");
+    driven.timeout_at(NODE_TIMEOUT);
+    let [Event::Retrying { at, .. }] = driven.events[..] else { panic!("{:?}", driven.events) };
+    driven.commands.clear();
+    driven.session.handle_failure(at, late, "NOAUTH Authentication required.", true);
+    driven.drain();
+    let failed = driven.events.last();
+    assert!(matches!(failed, Some(Event::Failed { cause: Cause::NoQuorum, .. })), "{failed:?}");
+    while driven.commands.is_empty() {
+        let next = driven.session.poll_timeout().expect("node 0 may have a key");
+        driven.timeout_at(next.as_nanos().div_ceil(1_000_000));
+    }
+    assert!(matches!(driven.take(0).op, Op::Release { .. }));
+}
+
+#[test]
+fn a_node_that_only_denies_releases_grants_access() {
+    let delay = millis(10);
+    let mut driven = Driven::new(config(3).with_retry(attempts(5).with_delays(delay, delay)));
+    for node in 0..3 {
+        driven.reply(node, NO);
+    }
+    for node in 0..3 {
+        driven.fail(node, "NOPERM this user has no permissions to run the 'evalsha' command");
+    }
+    assert!(matches!(driven.events[..], [Event::Retrying { .. }]), "{:?}", driven.events);
+}
+
+/// R6
+#[test]
 fn late_replies_are_awaited_as_long_as_a_key_can_live() {
     let mut driven = Driven::new(config(3));
     let late = driven.take(2);

@@ -29,6 +29,8 @@ pub(super) const BUGS: &[PlantedBug] = {
             session(S::NoDenial), Termination, SYNCHRONOUS),
         unique("S7", "releases are repeated whatever they cost",
             session(S::CostlyReleases), Cost, SYNCHRONOUS),
+        unique("S8", "a release that fails is not repeated",
+            session(S::OneRelease), NoGhost, SYNCHRONOUS),
     ]
 };
 

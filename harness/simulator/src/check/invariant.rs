@@ -91,7 +91,8 @@ invariants! {
     "A client may rely on a lock for no longer than a majority of nodes keeps its key."
 
     /// I9: once nothing is under way any more, no key of a dead attempt is left; none at all after a ttl.
-    /// A node that accepts an attempt too late is asked to release it.
+    /// A client does not rest before each node has released its key, also one that accepts an attempt too
+    /// late.
     NoGhost "no-ghost" needs []
     "No key of an attempt that is over may be left behind."
 

@@ -151,7 +151,7 @@ impl Checker {
         view.operation = Operation::None;
         view.belief = None;
         view.promised_to = None;
-        view.session.late = None;
+        (view.session.late, view.session.owed) = (None, [None; MAX_NODES]);
     }
 
     /// The lock has handled something. What it sent and reported follows.
@@ -178,7 +178,7 @@ impl Checker {
         token: &Token,
         lease: Option<&Lease>,
     ) {
-        self.note_request(client, now, node, asked, token);
+        self.note_request(client, now, reading, (node, asked), token);
         match asked {
             Asked::Acquire => self.attempt(client, now, reading, token),
             Asked::Release if lease.is_some_and(|lease| lease.token == *token) => {

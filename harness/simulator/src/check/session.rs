@@ -1,11 +1,12 @@
 //! I14 explanation, I15 cost, and what else a session decides: which keys it releases late, and
 //! when it gives up because access is denied.
 
-use redlatch_core::{Agreement, Cause, Event, MAX_NODES, NodeId, NodeSet, Tally, Token};
+use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
 
 use crate::check::operation::Operation;
-use crate::check::{Answer, Checker, Invariant, Situation, name};
+use crate::check::{Answer, Checker, ClientView, Invariant, Situation, name};
 use crate::history::{Answered, Asked, TokenName};
+use crate::plan::MAX_NODES;
 use crate::sim::clock::TrueTime;
 
 /// What the checker knows of a client's sessions.
@@ -21,6 +22,8 @@ pub(super) struct SessionView {
     pub(super) answering: NodeSet,
     /// Nodes that denied access with their latest answer in this acquire.
     denied: NodeSet,
+    /// For each node, the latest token that it may have in its key, and since when.
+    pub(super) owed: [Option<(TokenName, u64)>; MAX_NODES],
     /// How many commands this acquire has cost, and may cost.
     commands: u32,
     max_commands: Option<u32>,
@@ -70,13 +73,17 @@ impl Checker {
             && of.acquire == view.acquire
         {
             session.answering.insert(node);
-            session.denied.remove(node);
-            if is_denied {
+            // A node that only denies releases may accept.
+            if !is_denied {
+                session.denied.remove(node);
+            } else if asked != Asked::Release {
                 session.denied.insert(node);
             }
         }
-        let is_acceptance = asked != Asked::Release && answered == Answered::Accepted;
-        if is_acceptance && session.released >= Some(of) {
+        let is_release = asked == Asked::Release;
+        let is_done = matches!(answered, Answered::Accepted | Answered::Rejected) && is_taken;
+        session.owed[node].take_if(|(token, _)| is_release && is_done && *token <= of);
+        if !is_release && answered == Answered::Accepted && session.released >= Some(of) {
             // A client takes one of two answers, and nobody sees what it sends while it connects.
             let matters = !is_twice && !limits.must_connect && reading < sent + limits.ttl;
             session.late = Some(Late { node, token, matters });
@@ -87,12 +94,15 @@ impl Checker {
         &mut self,
         client: usize,
         now: TrueTime,
-        node: usize,
-        asked: Asked,
+        reading: u64,
+        (node, asked): (usize, Asked),
         token: &Token,
     ) {
         let view = &mut self.clients[client];
         let (session, of) = (&mut view.session, name(token));
+        if asked == Asked::Acquire {
+            session.owed[node] = Some((of, reading));
+        }
         if asked == Asked::Release {
             session.released = session.released.max(Some(of));
             let is_late = |late: &mut Late| late.node == node && late.token == *token;
@@ -136,6 +146,23 @@ impl Checker {
         if matches!(operation, Operation::Acquiring { .. }) && !self.has_access(client) {
             self.violate(Invariant::Termination, now, Some(client), || {
                 format!("c{client} goes on to acquire, though most nodes deny access")
+            });
+        }
+    }
+
+    /// The client does nothing any more. So each node has released its key, or the key has expired.
+    pub(crate) fn check_rest(&mut self, client: usize, now: TrueTime, reading: u64) {
+        let ClientView { session, limits, .. } = &self.clients[client];
+        // Where each command costs something, releases are not repeated for ever.
+        if limits.must_connect || session.max_commands.is_some() {
+            return;
+        }
+        let is_left = |(_, since): &(TokenName, u64)| reading < since + limits.ttl;
+        let left = session.owed.map(|owed| owed.filter(is_left));
+        if let Some((node, Some((token, _)))) = left.iter().enumerate().find(|(_, it)| it.is_some())
+        {
+            self.violate(Invariant::NoGhost, now, Some(client), || {
+                format!("c{client} rests, though n{node} has not said that it released {token}")
             });
         }
     }

@@ -399,6 +399,9 @@ impl<S: System> World<'_, S> {
         let driven = &mut self.clients[client];
         let wake_at = driven.lock.wake_at().map(Instant::as_nanos);
         driven.set_wake_at(wake_at);
+        if driven.lock.is_quiet() {
+            self.checker.check_rest(client, now, seen);
+        }
         self.checker.observe_state(client, now, seen, lease.as_ref(), wake_at);
         if driven.work.doing == Doing::Wanting && driven.lock.is_idle() {
             driven.work.next = now;
