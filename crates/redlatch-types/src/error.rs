@@ -4,10 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::wire::{KeysError, WireError};
-use redlatch_core::{
-    Cause, ConfigError, Loss, ProposalError, QuorumError, Response, Token, TtlError,
-};
+use redlatch_core::wire::{KeyState, KeysError, WireError};
+use redlatch_core::{Cause, ConfigError, Loss, ProposalError, QuorumError, Response, TtlError};
 
 use crate::holder::Holder;
 use crate::human::Human;
@@ -153,15 +151,35 @@ pub enum Found {
     Record,
 }
 
-impl Found {
-    /// Compares a key with what a lock looks like. `None`: it is one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(value: &[u8], expires: bool) -> Option<Self> {
-        match (expires, Token::from_hex(value)) {
-            (true, Ok(_)) => None,
-            (true, Err(_)) => Some(Self::ExpiringText),
-            (false, _) => Some(Self::Record),
+/// What a node has at the place of a lock, for an operator who takes the lock away.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    Free,
+    /// A token that expires.
+    Lock,
+    Other(Found),
+}
+
+impl Place {
+    /// By what the node said of its key, or by its error. `is_token`: the key has a token of ours.
+    pub fn of(answer: Result<(KeyState, bool), String>) -> Result<Self, String> {
+        match answer {
+            Ok((KeyState { holder: None, .. }, _)) => Ok(Self::Free),
+            Ok((KeyState { remaining: None, .. }, _)) => Ok(Self::Other(Found::Record)),
+            Ok((_, is_token)) if is_token => Ok(Self::Lock),
+            Ok(_) => Ok(Self::Other(Found::ExpiringText)),
+            Err(error) if error.contains("WRONGTYPE") => Ok(Self::Other(Found::Record)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails if the operator must not take it away. `is_foreign`: locks of other libraries may be.
+    pub fn check(self, is_foreign: bool) -> Result<(), Found> {
+        match self {
+            Self::Other(Found::ExpiringText) if is_foreign => Ok(()),
+            Self::Other(found) => Err(found),
+            Self::Free | Self::Lock => Ok(()),
         }
     }
 }
@@ -451,6 +469,17 @@ pub struct Votes {
 }
 
 impl Votes {
+    /// Whether a lock was taken away from its holder, by the answers of all nodes.
+    #[doc(hidden)]
+    pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
+        let is_failure = |vote: &&Vote| matches!(vote, Vote::Failed(_));
+        let failed = self.iter().map(|(_, vote)| vote).filter(is_failure).count();
+        if 2 * failed >= self.iter().count() {
+            return Err(Error::NoQuorum { resources: resources.clone(), votes: self });
+        }
+        Ok(self.iter().any(|(_, vote)| *vote == Vote::Accepted))
+    }
+
     /// The name and the vote of each node.
     #[doc(hidden)]
     #[must_use]

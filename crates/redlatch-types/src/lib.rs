@@ -6,6 +6,7 @@
 //!
 //! Methods that only drivers call are public, but hidden from this documentation.
 
+mod dialect;
 mod error;
 mod holder;
 mod human;
@@ -14,7 +15,8 @@ mod options;
 mod redact;
 mod resources;
 
-pub use error::{Error, Found, InvalidInput, Vote, Votes};
+pub use dialect::dialect;
+pub use error::{Error, Found, InvalidInput, Place, Vote, Votes};
 pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};
 pub use options::Options;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
 
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// How to lock. A [`Duration`] converts to options with that ttl and the defaults for everything
 /// else.
@@ -173,6 +173,24 @@ impl Options {
     #[doc(hidden)]
     pub fn renewed_up_to(self, max_hold: Duration) -> Self {
         Self { max_hold: self.max_hold.or(Some(max_hold)), ..self }
+    }
+
+    /// For a job that one of many clients runs, and that the nodes remember for the ttl.
+    #[doc(hidden)]
+    pub fn for_run(self) -> Result<Self, Error> {
+        let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
+        if options.max_wait() >= options.ttl {
+            let reason =
+                "the wait must be shorter than the time for which the nodes remember the run";
+            return Err(InvalidInput::Options(reason).into());
+        }
+        Ok(options)
+    }
+
+    /// For a candidate, who joins the queues of the nodes again after an hour.
+    #[doc(hidden)]
+    pub fn for_term(self) -> Self {
+        self.wait(Duration::from_secs(3_600)).renewed_up_to(Duration::MAX)
     }
 
     /// Ends all attempts within `left`, also the first one.

@@ -34,7 +34,7 @@
 //! # Workers
 //!
 //! - **Work after the response.** A lock is released on the nodes that did not answer in time while
-//!   the program goes on. A Worker ends with its response, unless it is told of such work: pass
+//!   the program goes on. In a Worker, such work ends with the response, unless you pass it on with
 //!   [`Builder::wait_until`].
 //! - **Clocks stand still** between one I/O and the next, so [`Guard::remaining`] is too high after
 //!   a long computation. [`Guard::check`] asks the nodes, and so reads the clock anew.

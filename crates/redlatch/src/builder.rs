@@ -6,9 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch_core::wire::Dialect;
-use redlatch_core::{NodeClock, Quorum, Ttl};
-use redlatch_types::{Error, InvalidInput};
+use redlatch_core::{NodeClock, Quorum};
+use redlatch_types::{Error, InvalidInput, dialect};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
@@ -62,9 +61,6 @@ pub struct Builder {
     runtime: Option<tokio::runtime::Handle>,
     client_name: Option<String>,
 }
-
-/// It is normal that clocks are corrected by some seconds.
-const MIN_FENCE_RETENTION: Duration = Duration::from_secs(60);
 
 impl Builder {
     /// The default for [`connect_timeout`](Self::connect_timeout): 1 s.
@@ -298,26 +294,8 @@ impl Builder {
     }
 
     fn dialect(&self) -> Result<ClientDialect, Error> {
-        let restart_guard = self.restart_guard.map(Ttl::new).transpose();
-        let restart_guard = restart_guard.map_err(|_| {
-            invalid("the restart guard must be 1 ms to 24 h, in whole milliseconds")
-        })?;
-        let fence_retention = self.fence_retention.unwrap_or(Dialect::FENCE_RETENTION);
-        if fence_retention < MIN_FENCE_RETENTION {
-            return Err(invalid("the fence retention must be a minute or longer"));
-        }
-        if !self.is_plain {
-            return Ok(ClientDialect::Scripts(Dialect::Scripts { restart_guard, fence_retention }));
-        }
-        if restart_guard.is_some() {
-            return Err(invalid(
-                "the restart guard needs scripts, which the plain dialect does not use",
-            ));
-        }
-        if self.fence_retention.is_some() {
-            return Err(invalid("the plain dialect has no fences to retain"));
-        }
-        Ok(ClientDialect::Plain)
+        let dialect = dialect(self.is_plain, self.restart_guard, self.fence_retention)?;
+        Ok(if self.is_plain { ClientDialect::Plain } else { ClientDialect::Scripts(dialect) })
     }
 
     fn address(mut self, url: &str, name: Option<Arc<str>>) -> Self {

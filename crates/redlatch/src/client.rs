@@ -404,7 +404,7 @@ impl Redlatch {
     }
 
     /// Creates the context for these resources, which have the key prefix.
-    fn context(&self, resources: Resources) -> Arc<LockContext> {
+    pub(crate) fn context(&self, resources: Resources) -> Arc<LockContext> {
         let Inner { nodes, dialect, key_prefix, clock, .. } = &*self.inner;
         Arc::new(LockContext {
             nodes: nodes.clone(),

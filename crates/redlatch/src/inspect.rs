@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::wire::{Form, KeyState, SCRIPTS, Value, WireError, encode_declare_fresh};
 use redlatch_core::{Agreement, Quorum, Token};
-use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
+use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState, Place};
 
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
@@ -83,6 +83,13 @@ pub(crate) async fn find_holder(
         None
     };
     clock::timeout(HOLDER_TIMEOUT, find).await.ok()?
+}
+
+/// What a node has at the place of a lock.
+pub(crate) async fn look_at(context: &LockContext, node: &Arc<Node>) -> Result<Place, String> {
+    let sighting = ask(node, |connection| sight(context, node, connection)).await;
+    let key = sighting.map(|sighting| (sighting.key, sighting.token.is_some()));
+    Place::of(key.map_err(|error| error.to_string()))
 }
 
 async fn name_holder(

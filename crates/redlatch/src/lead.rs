@@ -10,8 +10,6 @@ use crate::client::Redlatch;
 use crate::clock;
 use crate::guard::{Guard, LeaseView};
 
-/// How long a candidate waits before it joins the queues of the nodes again.
-const CAMPAIGN: Duration = Duration::from_secs(3_600);
 /// How long a candidate waits after an error.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -49,8 +47,7 @@ impl Redlatch {
         stop: impl Future<Output = ()>,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
-        let (role, options) = (role.into(), options.into());
-        let options = options.wait(CAMPAIGN).renewed_up_to(Duration::MAX);
+        let (role, options) = (role.into(), options.into().for_term());
         let mut stop = pin!(stop);
         loop {
             let guard = tokio::select! {

@@ -1,9 +1,8 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
-use std::time::Duration;
 
-use redlatch_types::{Error, InvalidInput, Options};
+use redlatch_types::{Error, Options};
 
 use crate::client::Redlatch;
 use crate::guard::LeaseView;
@@ -17,8 +16,7 @@ impl Redlatch {
     /// [restart guard](crate::Builder::restart_guard).
     ///
     /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn write_report() -> std::io::Result<()> { Ok(()) }
+    /// #     /// # async fn write_report() -> std::io::Result<()> { Ok(()) }
     /// # async fn example(redlatch: redlatch::Redlatch) -> Result<(), Box<dyn std::error::Error>> {
     /// let today = "2026-12-24"; // the time for which the job is scheduled, not the current one
     /// let result = redlatch.once("nightly-report", today, Duration::from_secs(600), async |_lock| {
@@ -51,12 +49,7 @@ impl Redlatch {
         E: From<Error>,
         W: AsyncFnOnce(LeaseView) -> Result<T, E>,
     {
-        let options = keep.into().waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
-        if options.max_wait() >= options.ttl {
-            let reason =
-                "the wait must be shorter than the time for which the nodes remember the run";
-            return Err(Error::from(InvalidInput::Options(reason)).into());
-        }
+        let options = keep.into().for_run()?;
         let guard = match self.start(format!("{job}@{run}").into(), options)?.await {
             Err(error) if error.is_contended() => return Ok(None),
             result => result?,

@@ -451,7 +451,7 @@ export class LockLoop {
     }
 }
 
-/** An answer of a node, as the module takes it; `undefined` if it is none to our commands. */
+/** The reply of a node as the module reads it; `undefined` if no command of ours has such a reply. */
 function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];
     if (typeof reply === "string" || reply instanceof Uint8Array) return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
@@ -473,7 +473,7 @@ function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
 
 /** A lock as one node sees it, or why the node did not say. @internal */
 export interface Sighting {
-    /** The token in the key; `null` if there is none. */
+    /** The token in the key; `null` if the key is free. */
     readonly holder?: string | null;
     /** How long the key still lives. */
     readonly remaining?: number;

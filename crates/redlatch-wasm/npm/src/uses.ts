@@ -1,6 +1,6 @@
 // What people use locks for. Functions, so that bundles have only those that are used.
 import { onAbort } from "./abort.js";
-import { type Client, type Work, workOf } from "./client.js";
+import { type Client, type Work, namesOf, workOf } from "./client.js";
 import { wakeAfter } from "./clock.js";
 import { AcquireError, ContendedError, DeadlineExceededError, InvalidRequestError, NoQuorumError, RedlatchError } from "./error.js";
 import { publish } from "./events.js";
@@ -257,7 +257,7 @@ export async function revoke(
     const context = await redlatch.ready();
     // Rejects names that cannot be locked.
     const { nodes } = await redlatch.inspect(resources);
-    const names = typeof resources === "string" ? [resources] : resources;
+    const names = namesOf(resources);
     const values = await Promise.all(names.map((name) => askAll(context, ["GET", context.keyPrefix + name])));
     const isForeign = values.flat().some((value) => value && !/^[\da-f]{40}$/.test(value));
     const isRecord = nodes.some(({ remaining, error }) => remaining === Infinity || error?.message.includes("WRONGTYPE"));

@@ -200,7 +200,7 @@ test("a number that is a text, or none, is refused in words that show the differ
     }
 });
 
-test("clients of ioredis by Sentinel are told apart by the names of their primaries", () => {
+test("clients of ioredis for several primaries of one Sentinel have different names", () => {
     const nodes = ["a", "b", "c"].map((name) => {
         const sentinels = [{ host: "127.0.0.1", port: servers[0].port }];
         return ioredis(client(servers[0], { host: undefined, port: undefined, sentinels, name, lazyConnect: true }));

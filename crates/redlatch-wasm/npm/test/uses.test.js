@@ -53,7 +53,7 @@ test("a run is the same on all replicas when a date or a number names it", async
     }
 });
 
-test("whoever has waited leaves nothing on the signal of the service", async () => {
+test("no listener stays on a signal after a wait", async () => {
     const { signal } = new AbortController();
     const permits = new Semaphore(client(), "printers", 1);
     const taken = await permits.acquire(TTL, patience);

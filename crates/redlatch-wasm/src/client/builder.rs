@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
-use redlatch_core::wire::{Compare, Dialect};
-use redlatch_core::{Quorum, Ttl};
-use redlatch_types::{Error, InvalidInput};
+use redlatch_core::Quorum;
+use redlatch_types::{Error, InvalidInput, dialect};
 
 use super::javascript::JavaScript;
 use super::runtime::{Runtime, Task};
@@ -34,7 +33,7 @@ impl Redlatch {
             is_http: false,
             is_plain: false,
             restart_guard: None,
-            fence_retention: Dialect::FENCE_RETENTION,
+            fence_retention: None,
             key_prefix: Vec::new(),
             runtime: Box::new(JavaScript),
             wait_until: None,
@@ -49,14 +48,11 @@ pub struct Builder {
     is_http: bool,
     is_plain: bool,
     restart_guard: Option<Duration>,
-    fence_retention: Duration,
+    fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
     runtime: Box<dyn Runtime>,
     wait_until: Option<Box<dyn Fn(Task)>>,
 }
-
-/// It is normal that clocks are corrected by some seconds.
-const MIN_FENCE_RETENTION: Duration = Duration::from_secs(60);
 
 impl Builder {
     /// Adds a node. All clients must have the same nodes.
@@ -84,7 +80,7 @@ impl Builder {
     /// Sets how long nodes remember the last fence of a lock. Default: 1 h after the grant, by the
     /// clock of the node. Fences stay in order as long as no clock is set back by more than that.
     pub fn fence_retention(self, retention: Duration) -> Self {
-        Self { fence_retention: retention, ..self }
+        Self { fence_retention: Some(retention), ..self }
     }
 
     /// Puts `prefix` before the name of every resource. Default: none. Other Redlock clients have
@@ -94,8 +90,8 @@ impl Builder {
     }
 
     /// Sets a function that receives work that continues in the background, such as releases to
-    /// nodes that did not answer in time. The work runs in any case, but a Worker ends with its
-    /// response unless it is told to wait: `.wait_until(move |work| context.wait_until(work))`.
+    /// nodes that did not answer in time. In a Worker, pass it on, or it ends with the response:
+    /// `.wait_until(move |work| context.wait_until(work))`.
     pub fn wait_until(self, wait_until: impl Fn(Task) + 'static) -> Self {
         Self { wait_until: Some(Box::new(wait_until)), ..self }
     }
@@ -117,7 +113,7 @@ impl Builder {
                 return Err(InvalidInput::DuplicateNode { name: name.clone() }.into());
             }
         }
-        let dialect = self.dialect()?;
+        let dialect = dialect(self.is_plain, self.restart_guard, self.fence_retention)?;
         Ok(Redlatch {
             inner: Rc::new(Inner {
                 nodes: self.nodes,
@@ -131,25 +127,5 @@ impl Builder {
                 id: Cell::new(None),
             }),
         })
-    }
-
-    fn dialect(&self) -> Result<Dialect, Error> {
-        let invalid = |reason| Error::from(InvalidInput::Options(reason));
-        let restart_guard = self.restart_guard.map(Ttl::new).transpose();
-        let restart_guard = restart_guard.map_err(|_| {
-            invalid("the restart guard must be 1 ms to 24 h, in whole milliseconds")
-        })?;
-        if self.fence_retention < MIN_FENCE_RETENTION {
-            return Err(invalid("the fence retention must be a minute or longer"));
-        }
-        match (self.is_plain, restart_guard) {
-            (true, Some(_)) => Err(invalid(
-                "the restart guard needs scripts, which the plain dialect does not use",
-            )),
-            (true, None) => Ok(Dialect::Plain { compare: Compare::Script }),
-            (false, _) => {
-                Ok(Dialect::Scripts { restart_guard, fence_retention: self.fence_retention })
-            }
-        }
     }
 }

@@ -22,10 +22,10 @@ use crate::nodes::{NodeError, Value};
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a node answered.
-struct Sighting {
-    key: KeyState,
+pub(super) struct Sighting {
+    pub(super) key: KeyState,
     /// The token of the holder, if it is one of ours.
-    token: Option<Token>,
+    pub(super) token: Option<Token>,
 }
 
 impl Redlatch {
@@ -94,7 +94,7 @@ pub(super) async fn is_gone(driver: &Rc<Driver<Host>>) -> bool {
 
 impl Inner {
     /// Asks one node who holds the lock.
-    async fn sight(&self, node: usize, target: &Target) -> Result<Sighting, NodeError> {
+    pub(super) async fn sight(&self, node: usize, target: &Target) -> Result<Sighting, NodeError> {
         let mut command = Vec::new();
         target.encode(None, |args| command = args.iter().map(|arg| arg.to_vec()).collect());
         let answer = self.ask(node, command).await?;
@@ -121,28 +121,18 @@ impl Inner {
         }
     }
 
-    /// Asks all nodes the same.
-    async fn ask_every(&self, command: &[&[u8]]) -> Vec<Result<Value, NodeError>> {
-        let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
-        join_all((0..self.nodes.len()).map(|node| self.ask(node, command.clone()))).await
-    }
-
     /// Asks all nodes the same, and returns the texts that they answer.
     pub(super) async fn ask_all(
         &self,
         command: &[&[u8]],
     ) -> Vec<Result<Option<String>, NodeError>> {
+        let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
+        let answers = (0..self.nodes.len()).map(|node| self.ask(node, command.clone()));
         let text = |value| match value {
             Value::Text(text) => Some(String::from_utf8_lossy(&text).into_owned()),
             Value::Nil | Value::Int(_) | Value::Array(_) => None,
         };
-        self.ask_every(command).await.into_iter().map(|answer| answer.map(text)).collect()
-    }
-
-    /// Asks all nodes the same, and returns the numbers that they answer.
-    pub(super) async fn ask_all_numbers(&self, command: &[&[u8]]) -> Vec<Option<i64>> {
-        let number = |answer| if let Ok(Value::Int(number)) = answer { Some(number) } else { None };
-        self.ask_every(command).await.into_iter().map(number).collect()
+        join_all(answers).await.into_iter().map(|answer| answer.map(text)).collect()
     }
 
     async fn client_name(&self, token: &Token) -> Option<Arc<str>> {

@@ -134,7 +134,7 @@ fn failure(error: JsValue) -> NodeError {
     }
 }
 
-/// A property; `undefined` if there is none.
+/// A property; `undefined` if the object lacks it.
 pub(super) fn get(object: &JsValue, key: &str) -> JsValue {
     Reflect::get(object, &key.into()).unwrap_or(JsValue::UNDEFINED)
 }

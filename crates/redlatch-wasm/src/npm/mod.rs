@@ -102,7 +102,7 @@ const ONE: Quorum = match Quorum::of(1) {
     Err(_) => unreachable!(),
 };
 
-/// The most commands that a lock remembers. Some nodes never answer, whatever they are told.
+/// The most commands that a lock remembers. Some nodes never answer.
 const MAX_PENDING: usize = 64;
 
 #[wasm_bindgen]

@@ -9,8 +9,6 @@ use redlatch_types::{Error, Options, Resources};
 
 use crate::client::{Guard, LeaseView, Redlatch};
 
-/// How long a candidate waits for one acquire.
-const CAMPAIGN: Duration = Duration::from_secs(3_600);
 /// How long a candidate waits after an error.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -34,8 +32,7 @@ impl Redlatch {
         stop: impl Future<Output = ()>,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
-        let (role, options) = (role.into(), options.into());
-        let options = options.wait(CAMPAIGN).renewed_up_to(Duration::MAX);
+        let (role, options) = (role.into(), options.into().for_term());
         let mut stop = pin!(stop);
         loop {
             let guard = match select(stop.as_mut(), pin!(self.elect(&role, &options))).await {

@@ -2,9 +2,8 @@
 
 use std::fmt;
 use std::format;
-use std::time::Duration;
 
-use redlatch_types::{Error, InvalidInput, Options};
+use redlatch_types::{Error, Options};
 
 use crate::client::{LeaseView, Redlatch};
 
@@ -29,12 +28,7 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let options = keep.into().waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
-        if options.max_wait() >= options.ttl {
-            let reason =
-                "the wait must be shorter than the time for which the nodes remember the run";
-            return Err(Error::from(InvalidInput::Options(reason)).into());
-        }
+        let options = keep.into().for_run()?;
         let guard = match self.acquire(format!("{job}@{run}"), options).await {
             Err(error) if error.is_contended() => return Ok(None),
             result => result?,

@@ -1,20 +1,22 @@
 //! Takes locks away from their holders, for operators.
 
-use std::string::ToString;
+use std::string::{String, ToString};
 use std::time::Duration;
 use std::vec::Vec;
 
-use redlatch_core::{Lease, Session, Token};
-use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
+use futures_util::future::join_all;
+use redlatch_core::{Lease, Response, Session, Token};
+use redlatch_types::{Error, Options, Place, Resources, Vote, Votes};
 
-use crate::client::{Guard, Redlatch, host::Host};
+use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::Driver;
+use crate::nodes::Value;
 
 /// Enough time to release the lock.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
 
 impl Redlatch {
-    /// Takes the lock on `resources` away from its holder. Returns `false` if there is none.
+    /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
     ///
     /// The holder cannot renew the lock any more, and learns of the loss when it tries to. Other
     /// clients get the lock when the current lease ends, so there are never two holders. A holder
@@ -25,7 +27,7 @@ impl Redlatch {
     /// [`Error::NoQuorum`] if too few nodes answered; the holder may still have the lock.
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        Ok(self.replace_token(&resources.into(), Of::Redlatch).await?.is_some())
+        self.take_away(resources.into(), false, false).await
     }
 
     /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous
@@ -35,9 +37,7 @@ impl Redlatch {
     /// # Errors
     /// As [`revoke`](Self::revoke), and [`Error::Unconfirmed`] if too few nodes deleted the lock.
     pub async fn revoke_now(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        let resources = resources.into();
-        let token = self.replace_token(&resources, Of::Redlatch).await?;
-        self.release_revoked(resources, token).await
+        self.take_away(resources.into(), false, true).await
     }
 
     /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set,
@@ -51,78 +51,79 @@ impl Redlatch {
         resources: impl Into<Resources>,
         now: bool,
     ) -> Result<bool, Error> {
-        let resources = resources.into();
-        let token = self.replace_token(&resources, Of::AnyLibrary).await?;
-        if now { self.release_revoked(resources, token).await } else { Ok(token.is_some()) }
+        self.take_away(resources.into(), true, now).await
     }
 
-    /// Releases a lock that is ours now, as usual, which notifies the next waiter.
-    async fn release_revoked(
+    /// Replaces the token on all nodes that have one, and keeps its time to live.
+    async fn take_away(
         &self,
         resources: Resources,
-        token: Option<Token>,
+        is_foreign: bool,
+        now: bool,
     ) -> Result<bool, Error> {
-        let (Some(token), inner) = (token, &self.inner) else { return Ok(false) };
-        let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
-        let now = inner.now();
-        let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
-        let target = inner.target(&resources)?;
-        let host = Host::new(inner.clone(), resources, None);
-        let session = Session::adopt(config, now, &lease);
-        Guard::new(Driver::new(host, target, session)).release().await.map(|()| true)
-    }
-
-    /// Replaces the token on all nodes that have one, and keeps its time to live. Returns the new
-    /// one if there was any.
-    async fn replace_token(&self, resources: &Resources, of: Of) -> Result<Option<Token>, Error> {
         let inner = &self.inner;
-        let target = inner.target(resources)?;
-        for name in &target.names {
-            let found = self.look_at(name).await;
-            if let Some(found) = found.filter(|it| of == Of::Redlatch || *it == Found::Record) {
-                return Err(Error::NotALock { resources: resources.clone(), found });
-            }
+        let target = inner.target(&resources)?;
+        let places = join_all((0..inner.nodes.len()).map(|node| inner.look_at(node, &resources)));
+        let places = places.await;
+        let protected = places.iter().flatten().try_for_each(|place| place.check(is_foreign));
+        if let Err(found) = protected {
+            return Err(Error::NotALock { resources, found });
         }
         let token = Token::revoking(inner.nonce()?);
+        let answers = places.into_iter().enumerate();
+        let answers =
+            answers.map(|(node, place)| inner.replace_on(node, place, &target.names, &token));
         let names = inner.nodes.iter().map(|(name, _)| name.clone());
-        let mut votes: Vec<_> =
-            names.map(|name| (name, Vote::Rejected { remaining: None })).collect();
-        for name in &target.names {
-            let command = [b"SET", &**name, &token.to_hex(), b"XX", b"KEEPTTL"];
-            for ((_, vote), answer) in votes.iter_mut().zip(inner.ask_all(&command).await) {
-                match answer {
-                    Ok(Some(_)) if !matches!(vote, Vote::Failed(_)) => *vote = Vote::Accepted,
-                    Ok(_) => {}
-                    Err(error) => *vote = Vote::of(redlatch_core::Response::Failed(error)),
-                }
-            }
+        let votes = names.zip(join_all(answers).await).collect();
+        let is_revoked = Votes::new(votes).revoked(&resources)?;
+        if is_revoked && now {
+            // The lock is ours now, so it can be released as usual, which notifies the next waiter.
+            let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
+            let now = inner.now();
+            let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
+            let host = Host::new(inner.clone(), resources, None);
+            let session = Session::adopt(config, now, &lease);
+            Guard::new(Driver::new(host, target, session)).release().await?;
         }
-        let failed = votes.iter().filter(|(_, vote)| matches!(vote, Vote::Failed(_))).count();
-        if 2 * failed >= votes.len() {
-            return Err(Error::NoQuorum { resources: resources.clone(), votes: Votes::new(votes) });
-        }
-        let is_replaced = votes.iter().any(|(_, vote)| *vote == Vote::Accepted);
-        Ok(is_replaced.then_some(token))
-    }
-
-    /// What a node has instead of a lock of Redlatch.
-    async fn look_at(&self, name: &[u8]) -> Option<Found> {
-        let values = self.inner.ask_all(&[b"GET", name]).await;
-        if values.iter().all(|value| matches!(value, Ok(None))) {
-            return None;
-        }
-        let lifetimes = self.inner.ask_all_numbers(&[b"PTTL", name]).await;
-        let found = values.into_iter().zip(lifetimes).filter_map(|(value, left)| match value {
-            Ok(value) => Found::of(value?.as_bytes(), left.is_some_and(|left| left >= 0)),
-            Err(error) => error.to_string().starts_with("WRONGTYPE").then_some(Found::Record),
-        });
-        found.max()
+        Ok(is_revoked)
     }
 }
 
-/// Whose locks may be taken away.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Of {
-    Redlatch,
-    AnyLibrary,
+impl Inner {
+    /// What a node has at these names: the worst, if it has several things.
+    async fn look_at(&self, node: usize, resources: &Resources) -> Result<Place, String> {
+        let mut worst = Place::Free;
+        for name in resources.names() {
+            let target = self.target(&name.into()).map_err(|error| error.to_string())?;
+            let sighting = self.sight(node, &target).await;
+            let key = sighting.map(|sighting| (sighting.key, sighting.token.is_some()));
+            worst = worst.max(Place::of(key.map_err(|error| error.to_string()))?);
+        }
+        Ok(worst)
+    }
+
+    async fn replace_on(
+        &self,
+        node: usize,
+        place: Result<Place, String>,
+        names: &[Vec<u8>],
+        token: &Token,
+    ) -> Vote {
+        let mut vote = Vote::Rejected { remaining: None };
+        match place {
+            Ok(Place::Free) => return vote,
+            Ok(Place::Lock | Place::Other(_)) => {}
+            // It may have anything.
+            Err(error) => return Vote::Failed(error),
+        }
+        for name in names {
+            let command = [b"SET", &**name, &token.to_hex(), b"XX", b"KEEPTTL"];
+            match self.ask(node, command.map(<[u8]>::to_vec).to_vec()).await {
+                Ok(Value::Nil) => {}
+                Ok(_) => vote = Vote::Accepted,
+                Err(error) => return Vote::of(Response::Failed(error)),
+            }
+        }
+        vote
+    }
 }

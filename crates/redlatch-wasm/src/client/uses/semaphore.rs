@@ -45,7 +45,7 @@ impl Semaphore {
     /// The most permits.
     pub const MAX_PERMITS: usize = 100;
 
-    /// Acquires a permit. If there is none, waits for up to [`Options::wait`].
+    /// Acquires a permit. If all are taken, waits for up to [`Options::wait`].
     ///
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
