@@ -39,7 +39,7 @@ pub(crate) enum Bug {
     Overwrite,
     /// Releasing deletes the key of another client.
     DeleteAny,
-    /// A new connection deletes the key, because an earlier run may have left it.
+    /// A new connection deletes the keys that the client knows, because it may have left them.
     DeleteOnConnect,
     /// Acquiring a lock twice with the same token releases it.
     Toggle,
@@ -88,6 +88,8 @@ struct Node {
     bugs: HashSet<Bug>,
     /// Scripts that were loaded, with their hashes.
     hashes: HashMap<String, String>,
+    /// The keys that it has used.
+    keys: HashSet<String>,
 }
 
 /// A lock that was granted.
@@ -120,6 +122,7 @@ impl Redlock {
                 timeout,
                 bugs,
                 hashes: HashMap::new(),
+                keys: HashSet::new(),
             })
         };
         let nodes = urls.into_iter().map(node).collect::<RedisResult<_>>()?;
@@ -243,8 +246,9 @@ impl Node {
             cmd.arg(script);
         }
         if self.has(Bug::DeleteOnConnect) && self.connection.is_none() {
-            self.ask::<u64>(redis::cmd("DEL").arg(key))?;
+            self.ask::<u64>(redis::cmd("DEL").arg(key).arg(&self.keys))?;
         }
+        self.keys.insert(key.clone());
         self.ask(cmd.arg(1).arg(key).arg(token).arg(ttl))
     }
 

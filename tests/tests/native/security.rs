@@ -119,10 +119,9 @@ fn as_locker(server: &RedisServer) -> Builder {
 
 /// That a round trip needs each of `rights` and nothing else.
 async fn assert_minimal(rights: &[&str], configure: impl Fn(Builder) -> Builder) {
-    let server = RedisServer::start();
     let attempt = async |rights: &[&str]| {
-        server.command(&["FLUSHALL"]);
-        server.command(&["SCRIPT", "FLUSH"]);
+        // A new one each time: the client before still repeats its releases, which remove waiters.
+        let server = RedisServer::start();
         // A waiter that has gone. Who releases the lock removes it.
         server.command(&["ZADD", "redlatch:queue:{job:1}", "1", &"0123456789abcdef".repeat(2)]);
         grant(&server, rights);

@@ -115,6 +115,8 @@ enum Timing {
     ShortWait,
     /// Locks live for so long that the drift of clocks can be measured, and are often kept until they expire.
     LongLocks,
+    /// Locks outlive the restart of a node, also on a busy machine.
+    Restart,
 }
 
 /// What a scenario is drawn for.
@@ -248,6 +250,7 @@ impl Scenario {
             Timing::Usual => (ttl_ms, wait_ms, node_timeout_ms, 60),
             Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 400),
             Timing::ShortWait => (ttl_ms, ttl_ms / 8, node_timeout_ms, 60),
+            Timing::Restart => (ttl_ms.max(1_500), wait_ms, node_timeout_ms, 0),
             Timing::LongLocks => (ttl_ms.max(2_000), wait_ms, node_timeout_ms, 400),
         };
         let shape = Shape {

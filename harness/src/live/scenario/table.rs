@@ -218,6 +218,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::Process],
         first: First::Slow,
         goes_on: false,
+        timing: Timing::Restart,
         draw: |stage, rng| {
             let mut faults = stage.at_grant(rng, FaultKind::Crash { keep: Keep::All });
             let last = Target::Node(stage.shape.nodes / 2);
