@@ -39,7 +39,9 @@ prove:
 [group('test')]
 live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1") \
-    (run "live --smoke --seed 1 --adapter wasm")
+    (run "live --smoke --seed 1 --adapter wasm") \
+    (run "scripted mixed-answers --adapter wasm") \
+    (run "scripted orphans -- target/debug/redlatch run --quiet job --")
 
 # 200 clients, 50 resources, ten minutes of random faults on real servers, and nothing left behind, e.g. `just stress --seed 7`
 [group('test')]
@@ -52,7 +54,7 @@ soak *ARGS: (doubt "soak --out docs/long-run.md " + ARGS)
 # One command of the harness as the tests build it, e.g. `just run "live --adapter rslock"`
 [group('test')]
 run ARGS:
-    @cargo build --locked --quiet --workspace --all-features --bin redlatch-harness
+    @cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch
     target/debug/redlatch-harness {{ ARGS }}
 
 # docs/scorecard.md, from runs of every client that comes with the harness: 45 minutes on a machine that does nothing else

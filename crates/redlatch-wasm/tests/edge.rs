@@ -136,15 +136,18 @@ async fn a_node_that_denies_access_says_so_whatever_the_status_is() {
 
 #[wasm_bindgen_test]
 async fn an_answer_of_webdis_counts_only_for_its_own_request() {
-    let _fetch = Fetch::with(Box::new(|url, body| {
+    let names = std::cell::RefCell::new(Vec::new());
+    let _fetch = Fetch::with(Box::new(move |url, body| {
         assert_eq!(body, "SET/a%2Eb/%C3%A9");
         let (_, callback) = url.split_once("/?callback=").unwrap();
-        // The second answer is that to the first request.
-        let callback = if callback == "r2" { "r1" } else { callback };
+        // The second answer is that to the first request, which another client made.
+        let mut names = names.borrow_mut();
+        names.push(callback.to_owned());
+        let callback = if names.len() == 2 { &names[0] } else { callback };
         (200, format!("{callback}({{\"SET\":[true,\"OK\"]}});\n"))
     }));
-    let node = Webdis::new("https://webdis.example");
-    let send = || node.send(vec!["SET".into(), "a.b".into(), "é".into()], SECOND);
+    let node = || Webdis::new("https://webdis.example");
+    let send = async || node().send(vec!["SET".into(), "a.b".into(), "é".into()], SECOND).await;
     assert_eq!(send().await, Ok(Value::Text(b"OK".to_vec())));
     assert_eq!(send().await, Err(NodeError::new("the answer is not to this request")));
     assert_eq!(send().await, Ok(Value::Text(b"OK".to_vec())));

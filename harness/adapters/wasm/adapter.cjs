@@ -25,6 +25,7 @@ async function orFailure(promise) {
 
 /** As the README of the package uses ioredis. */
 function node(url) {
+    if (url.startsWith("http")) return redlatch.webdis({ url });
     return redlatch.ioredis(new Redis(url).on("error", (error) => console.error(error.message)));
 }
 

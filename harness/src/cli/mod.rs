@@ -22,6 +22,7 @@ mod live;
 mod model;
 mod replay;
 mod scorecard;
+mod scripted;
 mod serve;
 mod sim;
 mod soak;
@@ -54,6 +55,9 @@ enum Command {
     Replay(replay::Args),
     /// Tests a lock client, in any language, on real servers that fail
     Live(live::Args),
+    /// Tests a lock client behind HTTP proxies, or a program that runs commands under a lock
+    #[command(subcommand)]
+    Scripted(scripted::Scenario),
     /// Runs hundreds of Redlatch clients for minutes on real servers that fail
     Stress(stress::Args),
     /// Runs all checks again and again with new seeds, and writes a page that says what they covered
@@ -116,6 +120,7 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
         Command::Bugs(args) => bugs::run(&args),
         Command::Replay(args) => replay::run(&args),
         Command::Live(args) => live::run(&args),
+        Command::Scripted(scenario) => scripted::run(&scenario),
         Command::Stress(args) => stress::run(&args),
         Command::Soak(args) => soak::run(&args),
         Command::Scorecard(args) => scorecard::run(&args),

@@ -95,7 +95,13 @@ fn run_file(args: &Args, folder: &Path, path: &Path) -> Result<Verdict, Error> {
 
 /// What has no plan has a command.
 fn run_command(folder: &Path) -> Result<Verdict, Error> {
-    execute(command(folder)?)
+    let cli = command(folder)?;
+    // That folder could name this one again.
+    if let Command::Replay(Args { folder: Some(other), .. }) = &cli.command {
+        let (folder, other) = (folder.display(), other.display());
+        return Err(format!("{folder} has no plan.json, and only refers to {other}").into());
+    }
+    execute(cli)
 }
 
 /// The command that shows it again.

@@ -10,6 +10,7 @@
 //! | [`process`] | child processes that do not outlive this one |
 //! | [`workspace`] | folders and containers that do not outlive this process |
 //! | [`scenario`] | the faults, with names; [`plan`] is one of them, drawn from a seed |
+//! | [`scripted`] | scenarios with fixed steps: HTTP proxies, children of commands |
 //! | [`record`] | what is recorded of a run; [`judge`] says what is wrong in it, by the rules of [`crate::judge`] |
 //! | [`rehearsal`] | servers that fail, for tests of one's own code |
 //! | [`stress`] | hundreds of clients of this project's driver for minutes, judged as they go |
@@ -31,6 +32,7 @@ pub mod rehearsal;
 pub mod run;
 pub mod scenario;
 pub mod scorecard;
+pub mod scripted;
 pub mod stress;
 mod wire;
 mod workload;

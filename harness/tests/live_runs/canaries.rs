@@ -9,6 +9,7 @@ use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::run::{Setup, run};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::scripted::{mixed_answers, orphans};
 
 use crate::alone;
 
@@ -107,4 +108,23 @@ fn each_scenario_convicts_a_client_with_a_planted_bug() {
     }
     seen.retain(|(scenario, ..)| left.iter().any(|(name, ..)| name == scenario));
     assert!(left.is_empty(), "not convicted: {left:?}; in the last runs there was {seen:#?}");
+}
+
+#[tokio::test]
+async fn mixed_answers_convict_a_client_that_counts_its_requests() {
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/live_runs/webdis_client.py");
+    for (names, is_guilty) in [("counter", true), ("random", false)] {
+        let adapter = AdapterCommand::new(["python3", client, names].map(str::to_owned).to_vec());
+        assert_eq!(mixed_answers(&adapter).await.expect(names).is_some(), is_guilty, "{names}");
+    }
+}
+
+#[test]
+fn orphans_convict_a_flock_that_closes_its_file() {
+    let _alone = alone();
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    for (flag, is_guilty) in [("--close", true), ("--exclusive", false)] {
+        let wrapper = ["flock", flag, &file.path().to_string_lossy()].map(str::to_owned);
+        assert_eq!(orphans(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
+    }
 }

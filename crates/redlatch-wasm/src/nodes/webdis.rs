@@ -1,14 +1,12 @@
 //! Webdis.
 
-use std::cell::Cell;
 use std::format;
 use std::future::Future;
-use std::rc::Rc;
 use std::string::{String, ToString as _};
 use std::time::Duration;
 use std::vec::Vec;
 
-use js_sys::{Array, JSON};
+use js_sys::{Array, JSON, Math};
 use wasm_bindgen::prelude::*;
 
 use super::http::{Page, Proxy, get, value};
@@ -23,16 +21,13 @@ extern "C" {
 #[derive(Clone, Debug)]
 pub struct Webdis {
     proxy: Proxy,
-    /// The number of the latest request.
-    requests: Rc<Cell<u32>>,
 }
 
 impl Webdis {
     /// Creates a node at this address, such as `https://webdis-1.example.com`.
     #[must_use]
     pub fn new(url: impl AsRef<str>) -> Self {
-        let proxy = Proxy::new(url.as_ref(), None, "text/plain");
-        Self { proxy, requests: Rc::default() }
+        Self { proxy: Proxy::new(url.as_ref(), None, "text/plain") }
     }
 
     /// Logs in with HTTP Basic authentication, as `http_basic_auth` of the `acl` of Webdis has it.
@@ -52,12 +47,12 @@ impl Node for Webdis {
         command: Vec<Vec<u8>>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Value, NodeError>> + 'static {
-        let (proxy, number) = (self.proxy.clone(), self.requests.get().wrapping_add(1));
-        self.requests.set(number);
+        let proxy = self.proxy.clone();
         async move {
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            let callback = format!("r{number}");
+            // Not a counter: the answer may be to another client, which would count alike.
+            let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;
             reply(&unwrap(page, &callback)?, &name.unwrap_or_default())

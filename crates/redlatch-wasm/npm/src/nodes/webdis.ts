@@ -22,14 +22,13 @@ export function webdis(options: WebdisOptions): Node {
     }
     const proxy = httpProxy(options, headers, secrets, () => undefined);
     const escape = escaper();
-    let requests = 0;
     return {
         name: proxy.name,
         isHttp: true,
         async send(args, { signal }) {
             // Webdis may return the answer to an earlier request, which was aborted. So each answer names its request: `r1({…});`
-            requests += 1;
-            const callback = `r${requests}`;
+            // Not by a counter: the answer may be to another client, which would count alike.
+            const callback = `r${Math.random().toString(36).slice(2)}`;
             let isOurs = false;
             const jsonOf = (text: string): string => {
                 isOurs = text.startsWith(`${callback}(`);
