@@ -222,6 +222,8 @@ setup_npm() {
 setup_newer_servers() {
     scripts/newer-servers.sh || miss "another version of Redis, Valkey or Webdis" "the tests need what only that one does" \
         "the message above says which, and where to put them"
+    scripts/oldest-server.sh || miss "Redis 6.2" "the tests try the oldest supported server" \
+        "the message above says why it could not be installed"
 }
 
 setup_rust

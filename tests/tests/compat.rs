@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use redlatch::{Builder, Error, LockState, Options, Redlatch};
+use redlatch::{Builder, Error, LockState, Options, Problem, Redlatch};
 use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, eventually};
 
 /// Longer than any test runs.
@@ -196,5 +196,74 @@ async fn everything_works_on_every_server_that_is_here() {
         println!("{row}");
     }
     assert!(failures.is_empty(), "{failures:#?}");
-    assert!(rows.len() >= 2, "no server but one: run `just setup`");
+    for server in ["Redis 6.2.", "Redis 8.", "Valkey"] {
+        assert!(rows.iter().any(|row| row.contains(server)), "no {server}: run `just setup`");
+    }
+}
+
+#[tokio::test]
+async fn the_user_of_the_guide_can_lock_on_every_server() {
+    let mut lines = include_str!("../../docs/guide.md").lines();
+    let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");
+    for program in programs() {
+        let server = RedisServer::builder().program(&program).append_only().start();
+        server.command(&line.split(' ').collect::<Vec<_>>());
+        Redlatch::new([server.url()]).expect("a client").load_scripts().await;
+        let builder = Redlatch::builder().node(format!("redis://a:PASSWORD@{}", server.addr()));
+        let redlatch = builder.key_prefix("a:").restart_guard(FOREVER).build().expect("a client");
+        assert_eq!(problems(&redlatch).await, [], "{program:?}");
+        assert_eq!(redlatch.declare_fresh().await.len(), 1, "the check leaves a new node new");
+        redlatch.using("job", options(), async |_| {}).await.expect("a lock");
+    }
+}
+
+#[tokio::test]
+async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
+    type Configure = fn(Builder) -> Builder;
+    let (usual, guarded): (Configure, Configure) = (|it| it, |it| it.restart_guard(FOREVER));
+    let cases = [
+        ("CONFIG SET maxmemory 1", usual, "rejects_locks", "OOM"),
+        ("CONFIG SET min-replicas-to-write 1", usual, "rejects_locks", "NOREPLICAS"),
+        ("REPLICAOF 127.0.0.1 1", usual, "is_replica", "READONLY"),
+        ("ACL SETUSER default -set", usual, "rejects_locks", "run th"),
+        ("ACL SETUSER default -info", guarded, "no_restart_guard", "run th"),
+        ("ACL SETUSER default -@scripting", usual, "scripts_forbidden", "NOPERM"),
+        ("ACL SETUSER default -@scripting -info", Builder::plain, "scripts_forbidden", "release"),
+        ("ACL SETUSER default resetkeys ~other", usual, "not_tried", "NOPERM"),
+    ];
+    for program in programs() {
+        for (command, configure, kind, reason) in cases {
+            let server = RedisServer::builder().program(&program).append_only().start();
+            server.command(&command.split(' ').collect::<Vec<_>>());
+            let redlatch = configure(Redlatch::builder().node(server.url())).build().expect(kind);
+            let problems = problems(&redlatch).await;
+            assert_eq!(problems.first().map(Problem::kind), Some(kind), "{program:?} {problems:?}");
+            let error = redlatch.try_acquire("job", options()).await.expect_err(command);
+            assert!(error.to_string().contains(reason), "{program:?}: {error}");
+            assert_eq!(server.owner_of("job"), Owner::Nobody);
+        }
+    }
+}
+
+/// Behind one address, the new connection leads to the new primary.
+#[tokio::test]
+async fn a_client_connects_again_when_its_server_is_demoted() {
+    for program in programs() {
+        let server = RedisServer::builder().program(&program).start();
+        let proxy = redlatch_tests::FaultProxy::start(&server);
+        let redlatch = Redlatch::new([proxy.url()]).expect("a client");
+        redlatch.using("job", options(), async |_| {}).await.expect("a lock");
+        server.command(&["REPLICAOF", "127.0.0.1", "1"]);
+        eventually("there is a second connection", async || {
+            redlatch.try_acquire("job", options()).await.expect_err("a replica");
+            proxy.log().iter().any(|command| command.connection() > 1)
+        })
+        .await;
+    }
+}
+
+/// The problems of a client's nodes, without the advice to have more of them.
+async fn problems(redlatch: &Redlatch) -> Vec<Problem> {
+    let diagnostics = redlatch.check_health(options()).await.expect("a report").diagnostics;
+    diagnostics.into_iter().filter(|it| it.node.is_some()).map(|it| it.problem).collect()
 }

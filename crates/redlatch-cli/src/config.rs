@@ -3,6 +3,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::fs;
+use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -234,9 +235,15 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 fn parse_file(path: &Path) -> Result<Settings, Failure> {
+    const MAX_FILE_BYTES: u64 = 1 << 20;
     let in_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
-    let text =
-        fs::read_to_string(path).map_err(|error| in_file(format!("cannot be read: {error}")))?;
+    let mut text = String::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
+        .map_err(|error| in_file(format!("cannot be read: {error}")))?;
+    if text.len() as u64 > MAX_FILE_BYTES {
+        return Err(in_file("has more than 1 MiB; is it the configuration file?".to_owned()));
+    }
     parse(&text).map_err(in_file)
 }
 

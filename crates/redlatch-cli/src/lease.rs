@@ -142,7 +142,7 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.nodes)?;
     let (lease, _) = document::read(&read(args.source.lease_file.as_deref())?)?;
     let redlatch = settings.connect()?;
-    let result = release_lease(&redlatch, &lease, &settings).await;
+    let result = redlatch.release(&lease).await;
     redlatch.shutdown_within(AFTER_SUCCESS).await;
     if args.json {
         output::print(&output::json(&ReleasedDocument {
@@ -165,23 +165,6 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Failure> {
             Err(Failure::new(Exit::Lost, message))
         }
         Err(error) => Err(error.into()),
-    }
-}
-
-/// Releases a lock that nobody has watched over. Nodes say whether they still have it only when they
-/// are asked to extend it.
-async fn release_lease(
-    redlatch: &Redlatch,
-    lease: &LeaseParts,
-    settings: &Settings,
-) -> Result<(), Error> {
-    match redlatch.adopt(lease, &settings.options()) {
-        Ok(guard) => match guard.extend().await {
-            Err(error @ Error::Lost { .. }) => Err(error),
-            Ok(()) | Err(_) => guard.release().await,
-        },
-        Err(Error::Lost { .. }) => redlatch.release(lease).await,
-        Err(error) => Err(error),
     }
 }
 

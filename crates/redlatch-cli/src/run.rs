@@ -67,7 +67,14 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
     }
     let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, args.resources, args.program, max_hold, log)?;
-    let guard = match runner.acquire(args.limit).await {
+    let (redlatch, name) = (runner.redlatch.clone(), runner.resources.iter().collect());
+    let acquired = tokio::select! {
+        acquired = runner.acquire(args.limit) => acquired,
+        Ok(()) = redlatch.until_done(name), if args.once.is_some() => {
+            Err(Failure::new(Exit::Contended, "the command is done"))
+        }
+    };
+    let guard = match acquired {
         Ok(Ok(guard)) => guard,
         Ok(Err(interrupted)) => return runner.end(AFTER_FAILURE, Ok(interrupted)).await,
         Err(failure) if args.once.is_some() && failure.exit == Exit::Contended => {
@@ -76,13 +83,11 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
         }
         Err(failure) => return runner.end(AFTER_FAILURE, Err(failure)).await,
     };
-    let result = runner.run(&guard).await;
+    let mut result = runner.run(&guard).await;
     if args.once.is_some() && matches!(result, Ok(Exit::Command(0))) {
-        // The lock stays until its ttl ends, and keeps others from running the command. If this fails, it does so for less time.
-        drop(timeout(MAX_RELEASE, guard.extend()).await);
-        drop(guard.into_parts());
-    } else {
-        release(guard, log).await;
+        redlatch.mark_done(guard).await;
+    } else if let Err(lost) = release(guard, log).await {
+        result = result.and(Err(lost));
     }
     runner.end(AFTER_SUCCESS, result).await
 }
@@ -97,7 +102,9 @@ pub(crate) async fn lead(args: LeadArgs) -> Result<Exit, Failure> {
         match runner.acquire(None).await {
             Ok(Ok(guard)) => {
                 let result = runner.run(&guard).await;
-                release(guard, log).await;
+                if let Err(failure) = release(guard, log).await {
+                    log.fail(&failure);
+                }
                 match result {
                     Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
                         log.fail(&failure);
@@ -210,18 +217,20 @@ impl Runner {
     }
 }
 
-/// Releases the lock, without waiting long for slow nodes.
-async fn release(guard: Guard, log: Log) {
+/// Releases the lock, without waiting long for slow nodes. Fails if it turns out to be lost.
+async fn release(guard: Guard, log: Log) -> Result<(), Failure> {
     let resources = guard.resources().clone();
     if guard.is_valid() {
         match timeout(MAX_RELEASE, guard.release()).await {
             Ok(Ok(())) => log.info(format_args!("released {resources}")),
+            Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
             Ok(Err(error)) => log.warn(error),
             Err(_) => {
                 log.warn("too few nodes confirmed the release; the lock is free when its ttl ends")
             }
         }
     }
+    Ok(())
 }
 
 /// Watches a running command, what it starts, and its lock.

@@ -21,6 +21,8 @@ struct Status<'a> {
     resources: &'a [String],
     /// `held`, `free`, `revoked` or `undecided`.
     state: &'static str,
+    /// Whether it is held only as a note that a job of `run --once` is done.
+    done: bool,
     /// How long it is still held if it is not extended; null if it is not held, or never expires.
     remaining_ms: Option<u64>,
     /// Null if it is not held, or the client has not told its name.
@@ -64,7 +66,9 @@ pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
 
 fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
     match inspection.state {
-        LockState::Held { .. } | LockState::Revoked { .. } => Ok(Exit::Done),
+        LockState::Held { .. } | LockState::Revoked { .. } | LockState::Done { .. } => {
+            Ok(Exit::Done)
+        }
         LockState::Free => Ok(Exit::Free),
         LockState::Undecided | _ => Err(if has_quorum(inspection) {
             let why = "a client is just acquiring or releasing the lock; try again";
@@ -78,7 +82,9 @@ fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
 fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'a> {
     let (state, remaining_ms) = match inspection.state {
         LockState::Free => ("free", None),
-        LockState::Held { remaining } => ("held", remaining.map(millis)),
+        LockState::Held { remaining } | LockState::Done { remaining } => {
+            ("held", remaining.map(millis))
+        }
         LockState::Revoked { remaining } => ("revoked", remaining.map(millis)),
         LockState::Undecided | _ => ("undecided", None),
     };
@@ -88,7 +94,8 @@ fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'
         .map(|holder| HolderStatus { name: &holder.name, since: holder.since.map(time) });
     let waiters = inspection.waiters.iter().map(|name| &**name).collect();
     let nodes = inspection.nodes.iter().map(node_status).collect();
-    Status { version: VERSION, resources, state, remaining_ms, holder, waiters, nodes }
+    let done = matches!(inspection.state, LockState::Done { .. });
+    Status { version: VERSION, resources, state, done, remaining_ms, holder, waiters, nodes }
 }
 
 fn node_status(node: &NodeInspection) -> NodeStatus<'_> {
@@ -121,6 +128,10 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
             format!("revoked, and free in {}", human(remaining))
         }
         LockState::Revoked { remaining: None } => "revoked".to_owned(),
+        LockState::Done { remaining } => {
+            let left = remaining.map(|left| format!("in {}, or ", human(left))).unwrap_or_default();
+            format!("done; the job can run again {left}after `revoke --now`")
+        }
         LockState::Undecided | _ => "undecided".to_owned(),
     };
     let mut text = format!("{}: {state}\n", resources.iter().collect::<Resources>());

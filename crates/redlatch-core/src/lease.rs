@@ -42,6 +42,18 @@ impl Token {
         self.attempt == u32::MAX
     }
 
+    /// The token that replaces this one when its holder has finished a job that runs once.
+    #[must_use]
+    pub const fn done(self) -> Self {
+        Self { attempt: u32::MAX - 1, ..self }
+    }
+
+    /// Whether the key only remembers that a job is done.
+    #[must_use]
+    pub const fn is_done(&self) -> bool {
+        self.attempt == u32::MAX - 1
+    }
+
     /// The random bytes that all attempts of one `acquire` call share.
     #[must_use]
     pub const fn nonce(&self) -> [u8; 16] {

@@ -4,11 +4,11 @@ use core::time::Duration;
 
 use crate::command::{Command, CommandId, Kind, Question, Reply};
 use crate::config::Config;
-use crate::event::{Cause, Event, Loss, WrongPhase};
+use crate::event::{Cause, Event, Loss, Released, WrongPhase};
 use crate::lease::{Lease, Proposal, Token};
 use crate::lock::Lock;
 use crate::queue::QueuePosition;
-use crate::quorum::{MAX_NODES, NodeId, NodeSet};
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
 
 /// A [`Lock`] with everything that its driver would otherwise have to decide: what the nodes'
@@ -51,7 +51,10 @@ pub struct Session<E = ()> {
     is_at_risk: bool,
     /// A loss that the driver found, until it is reported.
     found: Option<(Lease, Loss)>,
+    /// Why the attempt before this one failed.
+    last_cause: Cause,
     poll: Poll<E>,
+    deletions: Deletions,
     /// Nodes that denied access with their latest answer.
     denied: NodeSet,
     budget: Budget,
@@ -71,6 +74,8 @@ enum Stage {
     Held,
     /// The application waits for the release of this token.
     Releasing(Token),
+    /// A majority is free of the token, but the answers do not tell yet whether it still had it.
+    Confirmed,
     Lost(Loss),
     /// Nothing is held, nor will it be. What is left is to clean up.
     Over,
@@ -137,7 +142,9 @@ impl<E> Session<E> {
             stage,
             is_at_risk: false,
             found: None,
+            last_cause: Cause::Cancelled,
             poll: Poll::NEW,
+            deletions: Deletions::before(Instant::ZERO),
             denied: NodeSet::EMPTY,
             budget: Budget::UNLIMITED,
             unanswered: 0,
@@ -177,6 +184,7 @@ impl<E> Session<E> {
         self.is_at_risk = false;
         self.denied = NodeSet::EMPTY;
         self.budget.used = 0;
+        self.last_cause = Cause::Cancelled;
         self.settle(now);
         Ok(())
     }
@@ -207,6 +215,7 @@ impl<E> Session<E> {
         // It fails if the lease has ended in the meantime.
         if let (Ok(()), Some(lease)) = (&released, lease) {
             self.stage = Stage::Releasing(lease.token);
+            self.deletions = Deletions::before(lease.valid_until);
         }
         self.settle(now);
         released
@@ -310,6 +319,9 @@ impl<E> Session<E> {
         };
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = self.due.max(command.deadline);
+        if command.id.kind == Kind::Release {
+            self.deletions.ask(command.id.node);
+        }
         let is_of_interest = match command.id.kind {
             Kind::Acquire | Kind::Seal | Kind::Extend => true,
             // Cleaning up after an attempt does not explain why the attempt failed.
@@ -333,7 +345,7 @@ impl<E> Session<E> {
         }
         let Some(mut event) = self.lock.poll_event() else {
             self.poll.begin();
-            return None;
+            return self.end_release();
         };
         if let Event::Retrying { cause, .. } = event
             && !self.budget.has_room_for_attempt(self.lock.config().quorum().nodes().len())
@@ -343,10 +355,15 @@ impl<E> Session<E> {
         }
         match &mut event {
             Event::Granted(_) => self.stage = Stage::Held,
-            Event::Retrying { .. } => {}
+            Event::Retrying { cause, .. } => self.last_cause = *cause,
             Event::Failed { cause, .. } => {
                 if let Stage::GivingUp(reason) = self.stage {
                     *cause = reason;
+                } else if let (Cause::DeadlineExceeded, Cause::Contended { .. }) =
+                    (*cause, self.last_cause)
+                {
+                    // Whether a wait ends during an attempt or between two is chance.
+                    *cause = self.last_cause;
                 }
                 self.stage = Stage::Over;
             }
@@ -355,7 +372,11 @@ impl<E> Session<E> {
             Event::Lost { loss, .. } => self.stage = Stage::Lost(*loss),
             // Nobody waits for it after a loss.
             Event::Released(_) if !matches!(self.stage, Stage::Releasing(_)) => return None,
-            Event::Released(_) => self.stage = Stage::Over,
+            Event::Released(Released::Confirmed) => {
+                self.stage = Stage::Confirmed;
+                return self.end_release();
+            }
+            Event::Released(Released::Unconfirmed { .. }) => self.stage = Stage::Over,
         }
         Some(event)
     }
@@ -371,7 +392,8 @@ impl<E> Session<E> {
         } else {
             self.lock.poll_timeout()
         };
-        let answers = [Some(self.due), self.linger_until].into_iter().flatten();
+        let due = if self.stage == Stage::Confirmed { self.poll.due } else { self.due };
+        let answers = [Some(due), self.linger_until].into_iter().flatten();
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
         answers.chain(lock).min()
     }
@@ -395,6 +417,17 @@ impl<E> Session<E> {
     #[must_use]
     pub const fn loss(&self) -> Option<Loss> {
         if let Stage::Lost(loss) = self.stage { Some(loss) } else { None }
+    }
+
+    /// Whether the release found that no majority had the lock any more, although its lease was
+    /// valid: it was flushed or revoked, and another client may have held it since. Ask after
+    /// [`Event::Released`].
+    ///
+    /// A transport that sends a release twice passes on [`Reply::Accepted`] for the second one.
+    /// If it cannot know, and does so to most nodes, this is `true` although nothing was lost.
+    #[must_use]
+    pub const fn was_lost_before_release(&self) -> bool {
+        self.deletions.prove_loss(self.lock.config().quorum())
     }
 
     /// The responses of all nodes, in order, to the latest acquire, extension, or release of a
@@ -449,11 +482,27 @@ impl<E> Session<E> {
             self.lock.handle_reply(now, id, reply);
             self.poll.begin();
             self.poll.note(&id, response);
+            if id.kind == Kind::Release && self.poll.question == Some(id.question()) {
+                self.deletions.note(now, id.node, &reply);
+            }
             if matches!(reply, Reply::Accepted { .. }) {
                 self.budget.accepted(&id);
             }
         }
         self.settle(now);
+    }
+
+    /// Reports a confirmed release, unless answers that are due may still show a loss.
+    fn end_release(&mut self) -> Option<Event> {
+        if self.stage != Stage::Confirmed {
+            return None;
+        }
+        let may_answer = self.now < self.poll.due && self.unanswered > 0 && !self.is_idle();
+        if may_answer && self.deletions.are_undecided(self.lock.config().quorum()) {
+            return None;
+        }
+        self.stage = Stage::Over;
+        Some(Event::Released(Released::Confirmed))
     }
 
     /// Ends an acquire that cannot succeed, or may not go on.
@@ -517,6 +566,50 @@ impl<E> Poll<E> {
         if self.question == Some(id.question()) {
             self.responses[id.node.index()] = response;
         }
+    }
+}
+
+/// The nodes that had nothing to delete when a lease was released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Deletions {
+    /// The end of the lease. Later, a key may be missing because it has expired.
+    valid_until: Instant,
+    asked: NodeSet,
+    /// Nodes that were asked once and have not answered. A second release finds no key in any case.
+    pending: NodeSet,
+    missing: NodeSet,
+}
+
+impl Deletions {
+    const fn before(valid_until: Instant) -> Self {
+        let none = NodeSet::EMPTY;
+        Self { valid_until, asked: none, pending: none, missing: none }
+    }
+
+    const fn ask(&mut self, node: NodeId) {
+        if self.asked.contains(node) {
+            self.pending.remove(node);
+        } else {
+            self.pending.insert(node);
+        }
+        self.asked.insert(node);
+    }
+
+    fn note(&mut self, now: Instant, node: NodeId, reply: &Reply) {
+        let counts = self.pending.contains(node) && now < self.valid_until;
+        if counts && matches!(reply, Reply::Rejected { .. }) {
+            self.missing.insert(node);
+        }
+        self.pending.remove(node);
+    }
+
+    const fn prove_loss(&self, quorum: Quorum) -> bool {
+        quorum.nodes().minus(self.missing).len() < quorum.majority()
+    }
+
+    const fn are_undecided(&self, quorum: Quorum) -> bool {
+        let others = quorum.nodes().minus(self.missing).minus(self.pending);
+        !self.prove_loss(quorum) && others.len() < quorum.majority()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use redlatch_core::wire::MARKER;
-use redlatch_core::{Fence, Op, Reply};
+use redlatch_core::{Fence, Op, Reply, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
 use crate::command::{Command, GuardArgs, Value};
@@ -81,6 +81,14 @@ impl Node {
     /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is there, as
     /// `PUBLISH` does.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
+        // Revokes a lock, or notes that its job is done.
+        if let [b"SET", name, token, b"XX", b"KEEPTTL"] = args
+            && let Ok(token) = Token::from_hex(token)
+        {
+            let key = self.read_key(now, name).map(|key| Key { token, ..key });
+            self.set_key(name, key);
+            return key.map_or(Value::Nil, |_| Value::Status("OK"));
+        }
         match Command::parse(args) {
             Ok(command) => self.run(now, &command, notify),
             Err(text) => Value::Error(text.to_owned()),

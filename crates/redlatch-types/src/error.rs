@@ -445,6 +445,15 @@ impl Vote {
     }
 }
 
+impl Vote {
+    /// Whether the node answered with an error. Those begin with a code, such as `OOM`.
+    fn is_error_of_server(&self) -> bool {
+        let Self::Failed(error) = self else { return false };
+        let code = error.split(' ').next().unwrap_or_default();
+        !matches!(code, "" | "HTTP" | "TLS") && code.bytes().all(|byte| byte.is_ascii_uppercase())
+    }
+}
+
 impl fmt::Display for Vote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -506,7 +515,11 @@ impl Votes {
         }
         let at_most = if is_cut_short { "at most" } else { "only" };
         let are = if reachable == 1 { "is" } else { "are" };
-        write!(f, "{at_most} {reachable} of {all} nodes {are} reachable ({needed} needed)")?;
+        if self.nodes.iter().any(|(_, vote)| vote.is_error_of_server()) {
+            write!(f, "too few nodes accepted ({needed} of {all} needed)")?;
+        } else {
+            write!(f, "{at_most} {reachable} of {all} nodes {are} reachable ({needed} needed)")?;
+        }
         let mut separator = ": ";
         for (name, vote) in &self.nodes {
             match vote {

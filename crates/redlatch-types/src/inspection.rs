@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::Fence;
 use redlatch_core::wire::KeyState;
+use redlatch_core::{Fence, Token};
 
 use crate::holder::Holder;
 
@@ -38,8 +38,26 @@ pub enum LockState {
         /// How long a majority keeps it from being acquired. `None` if without end.
         remaining: Option<Duration>,
     },
+    /// It stands for a job of `Redlatch::once` that is done. If it is revoked, the job runs again.
+    Done {
+        /// How long a majority remembers that. `None` if without end.
+        remaining: Option<Duration>,
+    },
     /// Neither: a client is acquiring or releasing it, or too few nodes answered.
     Undecided,
+}
+
+impl LockState {
+    /// The state of a lock of which a majority has the key, with this token if it is one of ours.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of(token: Option<Token>, remaining: Option<Duration>) -> Self {
+        match token {
+            Some(token) if token.is_revoked() => Self::Revoked { remaining },
+            Some(token) if token.is_done() => Self::Done { remaining },
+            Some(_) | None => Self::Held { remaining },
+        }
+    }
 }
 
 /// What one node says about a lock.

@@ -100,6 +100,14 @@ impl Redlatch {
         pollster::block_on(self.0.once(job, run, keep, async move |lease| work(lease)))
     }
 
+    /// Whether a client has finished `job` for this `run`, like [`crate::Redlatch::is_done`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the names cannot be locked.
+    pub fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
+        pollster::block_on(self.0.is_done(job, run))
+    }
+
     /// Runs `work` on this thread whenever this client is elected, until `work` returns while it still is the leader. Otherwise like
     /// [`crate::Redlatch::lead`].
     ///

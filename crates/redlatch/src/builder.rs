@@ -254,6 +254,7 @@ impl Builder {
             connector: self.connector,
             connect_timeout: self.connect_timeout,
             has_restart_guard: self.restart_guard.is_some(),
+            is_plain: self.is_plain,
             reporter: Reporter::new(self.listener),
             inbox: inbox.clone(),
             run_ids: Mutex::default(),

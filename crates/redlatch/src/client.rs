@@ -177,16 +177,16 @@ impl Redlatch {
         self.spawn(inspection).await
     }
 
-    /// Checks the nodes: whether they can be reached and run scripts, are separate servers without replicas, persist what they
-    /// store, agree on the time, and are fast enough for locks with these options. Changes nothing, and takes at most 10 s.
+    /// Checks the nodes: whether they can be reached and grant locks, are separate servers without replicas, persist what they
+    /// store, agree on the time, and are fast enough for locks with these options. Takes and releases a lock with a random name on each node, and ends within 10 s.
     ///
     /// # Errors
     /// [`Error::Invalid`] for invalid options.
     pub async fn check_health(&self, options: impl Into<Options>) -> Result<HealthReport, Error> {
         let config = options.into().config(self.inner.quorum)?;
-        let Inner { nodes, dialect, settings, .. } = &*self.inner;
-        let check = health::check(nodes.clone(), *dialect, settings.clone(), config);
-        self.spawn(check).await
+        let name = format!("redlatch-doctor-{:032x}", u128::from_be_bytes(self.nonce()?));
+        let context = self.context(Resources::from(name).prefixed(&self.inner.key_prefix));
+        self.spawn(health::check(context, self.nonce()?, self.inner.settings.clone(), config)).await
     }
 
     /// Lets new nodes vote at once, which the [restart guard](crate::Builder::restart_guard) would keep from voting for a while. Returns

@@ -136,6 +136,25 @@ pub enum Problem {
         /// The error of the node; `None` if its answer leaves the properties out.
         error: Option<String>,
     },
+    /// The node answers, but does not grant locks: its memory or its disk is full, it lacks
+    /// replicas, or the user lacks a right.
+    RejectsLocks {
+        /// The answer of the node.
+        error: String,
+    },
+    /// The user may not lock the resource with which nodes are tried.
+    NotTried {
+        /// Its name, with the key prefix.
+        resource: String,
+    },
+    /// Scripts cannot read the identity of the server, so it grants no lock with a restart guard.
+    NoRestartGuard {
+        /// The answer of the node.
+        error: String,
+    },
+    /// The node does not sync its append-only file while it saves in the background, and there is
+    /// no restart guard.
+    NoSyncOnRewrite,
 }
 
 /// A property of a node that can be [unverified](Problem::Unverified).
@@ -212,7 +231,10 @@ impl Problem {
             Self::Unreachable { error } => warning(
                 "unreachable",
                 format!("cannot be reached: {error}"),
-                "start the server, or correct its address",
+                match error.contains("max number of clients") {
+                    true => "raise `maxclients`, or close connections that are not used",
+                    false => "start the server, or correct its address",
+                },
             ),
             Self::Denied { error } => warning(
                 "denied",
@@ -262,6 +284,28 @@ impl Problem {
                      is no restart guard: it forgets the latest locks when it crashes"
                 ),
                 "set `appendfsync always`, or give all clients the same restart guard",
+            ),
+            Self::NoSyncOnRewrite => warning(
+                "no_sync_on_rewrite",
+                "does not sync its append-only file while it saves in the background, and there is \
+                 no restart guard: it forgets the latest locks if it crashes then"
+                    .into(),
+                "set `no-appendfsync-on-rewrite no`, or give all clients the same restart guard",
+            ),
+            Self::RejectsLocks { error } => {
+                warning("rejects_locks", format!("rejects locks: {error}"), remedy(error))
+            }
+            Self::NotTried { resource } => describe(
+                "not_tried",
+                Severity::Advice,
+                format!("was not tried with a lock: the user may not lock {resource} (NOPERM)"),
+                "check again with a key prefix that the user has rights for",
+            ),
+            Self::NoRestartGuard { error } => warning(
+                "no_restart_guard",
+                format!("grants no lock with a restart guard: {error}"),
+                "let scripts call INFO (+info); where a service forbids that, or has no run_id, \
+                 leave the guard out and rely on its persistence",
             ),
             Self::OldServer { version } => warning(
                 "old_server",
@@ -353,6 +397,20 @@ impl Problem {
             }
         }
     }
+}
+
+/// The remedy for a write that a server rejects. Redis 6.2 has the code in the middle of the error.
+fn remedy(error: &str) -> &'static str {
+    let remedies = [
+        ("OOM ", "free memory, or raise `maxmemory`"),
+        ("MISCONF ", "let the server write to its disk again: its log says why it cannot"),
+        ("NOREPLICAS ", "set `min-replicas-to-write 0`"),
+        ("READONLY ", "list a primary instead"),
+        ("LOADING ", "wait until it has loaded its data"),
+        ("BUSY ", "end the script that blocks it (`SCRIPT KILL`)"),
+    ];
+    let remedy = remedies.into_iter().find(|(code, _)| error.contains(code));
+    remedy.map_or("give the user the rights under Permissions in the guide", |(_, remedy)| remedy)
 }
 
 impl fmt::Display for Problem {

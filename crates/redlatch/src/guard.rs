@@ -173,16 +173,11 @@ impl Guard {
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
         let output = self.run(work(self.view())).await?;
-        // The work is done, whether or not a majority confirms the release.
-        drop(self.release().await);
-        Ok(output)
-    }
-
-    /// Leaves the lock on the nodes for its full ttl.
-    pub(crate) async fn leave(self) {
-        // If this fails, less of the ttl is left.
-        drop(self.extend().await);
-        drop(self.into_parts());
+        match self.release().await {
+            Err(error @ Error::Lost { loss: Loss::Rejected, .. }) => Err(error),
+            // The work is done, whether or not a majority confirms the release.
+            Ok(()) | Err(_) => Ok(output),
+        }
     }
 
     fn lost_error(&self) -> Error {

@@ -1,16 +1,18 @@
 //! Health checks: everything that can be found out about nodes on demand.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use redlatch_core::wire::{Compare, Dialect, SCRIPTS};
-use redlatch_core::{Config, Instant};
+use redlatch_core::wire::{DECLARE_FRESH, Dialect, Form};
+use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
 use redlatch_types::redact;
 
 use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
-use crate::engine::ClientDialect;
+use crate::engine::{LockContext, unexpected};
+use crate::inspect::run_script;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, ServerInfo, SharedSettings};
 
 /// How long a node may take for one answer.
@@ -58,20 +60,27 @@ struct Answers {
     info: ServerInfo,
     latency: Duration,
     clock: Result<ClockReading, NodeError>,
-    /// Why it runs no scripts, if it does not.
-    script_error: Option<NodeError>,
-    /// Its `appendfsync`, if that matters.
-    appendfsync: Option<Result<String, NodeError>>,
+    /// Those that were found by trying.
+    problems: Vec<Problem>,
 }
 
+/// The lock that is taken on each node.
+struct Trial {
+    context: Arc<LockContext>,
+    token: Token,
+    has_restart_guard: bool,
+}
+
+/// Checks the nodes, with a lock on the resource of `context`.
 pub(crate) async fn check(
-    nodes: Arc<[Arc<Node>]>,
-    dialect: ClientDialect,
+    context: Arc<LockContext>,
+    nonce: [u8; 16],
     settings: Arc<SharedSettings>,
     config: Config,
 ) -> HealthReport {
-    let has_restart_guard = settings.has_restart_guard();
-    let ask = |node| ask_all(node, dialect, has_restart_guard);
+    let (nodes, has_restart_guard) = (context.nodes.clone(), settings.has_restart_guard());
+    let trial = Trial { context, token: Token::new(nonce, 1), has_restart_guard };
+    let ask = |node| ask_all(node, &trial);
     let (results, differences) =
         join(join_all(nodes.iter().map(ask)), settings.compare(&nodes)).await;
     let mut report = HealthReport { nodes: Vec::new(), diagnostics: Vec::new() };
@@ -106,6 +115,7 @@ fn unreachable_problem(error: &NodeError) -> Problem {
     let text = error.to_string();
     match &error.kind {
         NodeErrorKind::Denied | NodeErrorKind::Forbidden => Problem::Denied { error: text },
+        NodeErrorKind::NoScripts => Problem::ScriptsForbidden { error: text },
         NodeErrorKind::SameServer(other) => Problem::SameServer { other: other.clone() },
         NodeErrorKind::Disconnected | NodeErrorKind::Other => Problem::Unreachable { error: text },
     }
@@ -140,25 +150,12 @@ impl Answers {
     fn problems(&self, has_restart_guard: bool, node_timeout: Duration) -> Vec<Problem> {
         let latency = self.latency;
         let mut problems = self.info.problems(has_restart_guard);
-        problems.extend(self.script_error.as_ref().map(|error| {
-            let text = error.to_string();
-            match &error.kind {
-                NodeErrorKind::Forbidden => Problem::ScriptsForbidden { error: text },
-                // It may run scripts later, for example when it has loaded its data.
-                NodeErrorKind::Disconnected
-                | NodeErrorKind::Denied
-                | NodeErrorKind::SameServer(_)
-                | NodeErrorKind::Other => Problem::Unreachable { error: text },
-            }
-        }));
+        // A replica rejects locks, which would say the same twice.
+        let is_replica = problems.contains(&Problem::IsReplica);
+        let is_new = |it: &&Problem| !(is_replica && matches!(it, Problem::RejectsLocks { .. }));
+        problems.extend(self.problems.iter().filter(is_new).cloned());
         let is_slow = latency > node_timeout / MAX_LATENCY_SHARE;
         problems.extend(is_slow.then_some(Problem::Slow { latency, node_timeout }));
-        problems.extend(match &self.appendfsync {
-            None => None,
-            Some(Ok(appendfsync)) if appendfsync == "always" => None,
-            Some(Ok(appendfsync)) => Some(Problem::SyncsLater { appendfsync: appendfsync.clone() }),
-            Some(Err(error)) => Some(unverified(Property::Sync, "CONFIG GET", error)),
-        });
         problems.extend(self.info.unverified(has_restart_guard));
         let clock_error = self.clock.as_ref().err();
         problems.extend(clock_error.map(|error| unverified(Property::Clock, "TIME", error)));
@@ -170,13 +167,9 @@ fn unverified(property: Property, command: &'static str, error: &NodeError) -> P
     Problem::Unverified { properties: vec![property], command, error: Some(error.to_string()) }
 }
 
-async fn ask_all(
-    node: &Arc<Node>,
-    dialect: ClientDialect,
-    has_restart_guard: bool,
-) -> Result<Answers, NodeError> {
+async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> {
     let deadline = clock::now().saturating_add(TOTAL_TIMEOUT);
-    let ask = |connection, _| Prober { node, connection }.ask_all(dialect, has_restart_guard);
+    let ask = |connection, _| Prober { node, connection }.ask_all(trial);
     let answers = clock::timeout(TOTAL_TIMEOUT, node.ask(deadline, ask)).await;
     answers.unwrap_or_else(|_| Err(timed_out()))
 }
@@ -192,23 +185,15 @@ struct Prober<'a> {
 }
 
 impl Prober<'_> {
-    async fn ask_all(
-        self,
-        dialect: ClientDialect,
-        has_restart_guard: bool,
-    ) -> Result<Answers, NodeError> {
+    async fn ask_all(self, trial: &Trial) -> Result<Answers, NodeError> {
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(TIMEOUT, self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(timed_out()))?;
-        let script_error = match dialect.with(self.connection.compare) {
-            Dialect::Scripts { .. } | Dialect::Plain { compare: Compare::Script } => {
-                self.try_scripts().await?
-            }
-            Dialect::Plain { compare: Compare::Delex | Compare::Delifeq } => None,
-        };
-        let relies_on_file = !has_restart_guard && info.has_append_only_file() == Some(true);
-        let appendfsync = if relies_on_file { Some(self.ask_appendfsync().await?) } else { None };
-        Ok(Answers { info, latency, clock, script_error, appendfsync })
+        let mut problems = Vec::from_iter(self.lock_problem(trial).await);
+        if !trial.has_restart_guard && info.has_append_only_file() == Some(true) {
+            problems.extend(self.sync_problem().await?);
+        }
+        Ok(Answers { info, latency, clock, problems })
     }
 
     /// Sends one command, with a time limit. An error that the node answers with is an answer too.
@@ -252,37 +237,81 @@ impl Prober<'_> {
         Ok((median, best.ok_or(failure)))
     }
 
-    /// Checks whether the node runs our scripts, without writing anything. Returns the error if it does not.
-    async fn try_scripts(&self) -> Result<Option<NodeError>, NodeError> {
-        let mut by_text = redis::cmd("EVAL");
-        by_text.arg("return 1").arg(0);
-        let not_sent = self.send(by_text).await?.err();
-        for script in SCRIPTS {
-            // Without keys, our scripts fail before they write.
-            let mut by_hash = redis::cmd("EVALSHA");
-            by_hash.arg(script.sha1).arg(0);
-            let error = match self.send(by_hash).await? {
-                Err(error) if error.code() == Some("NOSCRIPT") => not_sent.clone(),
-                answer => answer.err(),
-            };
-            let error = error.map(NodeError::from);
-            if error.as_ref().is_some_and(|error| error.kind == NodeErrorKind::Forbidden) {
-                return Ok(error);
+    /// Takes a lock as clients do, on a resource that no other client knows, and releases it.
+    async fn try_lock(&self, trial: &Trial) -> Result<(), NodeError> {
+        // The guard would put a new node into quarantine, before it can be declared fresh.
+        let dialect = match trial.context.dialect.with(self.connection.compare) {
+            Dialect::Scripts { .. } => {
+                Dialect::Scripts { restart_guard: None, fence_retention: Duration::ZERO }
             }
+            plain @ Dialect::Plain { .. } => plain,
+        };
+        let proposal = Proposal::from_unix_micros(trial.context.wall_micros()).ok();
+        let proposal = proposal.filter(|_| matches!(dialect, Dialect::Scripts { .. }));
+        let (token, ttl) = (trial.token, |ttl| Ttl::new(ttl).map_err(NodeError::new));
+        let ops = [
+            Op::Acquire { token, ttl: ttl(TOTAL_TIMEOUT / 2)?, proposal },
+            Op::Extend { token, ttl: ttl(TOTAL_TIMEOUT)? },
+            Op::Release { token, position: None },
+        ];
+        for op in &ops {
+            let encode = |form| trial.context.encode(dialect, op, form);
+            run_script(self.node, &self.connection, encode).await?;
         }
-        Ok(None)
+        Ok(())
     }
 
-    async fn ask_appendfsync(&self) -> Result<Result<String, NodeError>, NodeError> {
-        let mut command = redis::cmd("CONFIG");
-        command.arg("GET").arg("appendfsync");
-        let answer = match self.send(command).await? {
-            Ok(value) => value,
-            Err(error) => return Ok(Err(error.into())),
+    /// Lets a script read the identity of the server as the restart guard does, into another key.
+    async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
+        let key = trial.context.resources.names().next();
+        let encode = |form| {
+            let (name, script) = match form {
+                Form::Sha1 => ("EVALSHA", DECLARE_FRESH.sha1),
+                Form::Text => ("EVAL", DECLARE_FRESH.text),
+            };
+            Ok(redis::cmd(name).arg(script).arg(1).arg(key).clone())
         };
-        let pairs = redis::from_redis_value::<Vec<(String, String)>>(answer).unwrap_or_default();
-        let value = pairs.into_iter().next().map(|(_, value)| redact(&value));
-        Ok(value.ok_or_else(|| NodeError::new("unexpected answer")))
+        run_script(self.node, &self.connection, encode).await?;
+        self.send(redis::cmd("DEL").arg(key).clone()).await??;
+        Ok(())
+    }
+
+    /// Finds why the node would not grant locks.
+    async fn lock_problem(&self, trial: &Trial) -> Option<Problem> {
+        if let Dialect::Scripts { .. } = trial.context.dialect.with(self.connection.compare)
+            && let Err(error) = self.connection.check_scripts().await
+        {
+            return Some(unreachable_problem(&error));
+        }
+        if let Err(error) = self.try_lock(trial).await {
+            let is_about_key = error.text.starts_with("NOPERM") && error.text.contains("key");
+            let error = error.to_string();
+            return Some(match is_about_key {
+                true => Problem::NotTried { resource: trial.context.resources.to_string() },
+                false => Problem::RejectsLocks { error },
+            });
+        }
+        if !trial.has_restart_guard {
+            return None;
+        }
+        Some(Problem::NoRestartGuard { error: self.try_guard(trial).await.err()?.to_string() })
+    }
+
+    /// Finds whether the node may answer before it has synced its append-only file.
+    async fn sync_problem(&self) -> Result<Option<Problem>, NodeError> {
+        let command = redis::cmd("CONFIG").arg("GET").arg("*appendfsync*").clone();
+        let unknown = |error| Some(unverified(Property::Sync, "CONFIG GET", &error));
+        let settings: HashMap<String, String> = match self.send(command).await? {
+            Ok(value) => redis::from_redis_value(value).unwrap_or_default(),
+            Err(error) => return Ok(unknown(error.into())),
+        };
+        let setting = |name| settings.get(name).map(String::as_str);
+        Ok(match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
+            (Some("always"), Some("yes")) => Some(Problem::NoSyncOnRewrite),
+            (Some("always"), _) => None,
+            (Some(other), _) => Some(Problem::SyncsLater { appendfsync: redact(other) }),
+            (None, _) => unknown(unexpected()),
+        })
     }
 }
 

@@ -42,13 +42,15 @@ pub(crate) async fn inspect(
     let (state, holder) = match Agreement::of(quorum, &keys) {
         Agreement::Free => (LockState::Free, None),
         Agreement::Undecided => (LockState::Undecided, None),
-        Agreement::Held { remaining, node } => match sightings.get(node.index()) {
-            Some(Ok(by)) if by.token.is_some_and(|token| token.is_revoked()) => {
-                (LockState::Revoked { remaining }, None)
+        Agreement::Held { remaining, node } => {
+            let by = sightings.get(node.index()).and_then(|sighting| sighting.as_ref().ok());
+            match (LockState::of(by.and_then(|by| by.token), remaining), by) {
+                (state @ LockState::Held { .. }, Some(by)) => {
+                    (state, name_holder(by, nodes, &names).await)
+                }
+                (state, _) => (state, None),
             }
-            Some(Ok(by)) => (LockState::Held { remaining }, name_holder(by, nodes, &names).await),
-            Some(Err(_)) | None => (LockState::Held { remaining }, None),
-        },
+        }
     };
     let waiters = sightings.iter().flatten().map(|sighting| &sighting.waiters);
     let waiters = waiters.max_by_key(|waiters| waiters.len()).into_iter().flatten();
@@ -115,11 +117,12 @@ async fn sight(
     let waiters = async { node.send(&connection, queue?).await.ok() };
     let (answer, waiters) = join(key, waiters).await;
     let answer = answer?;
+    let token = token(&answer);
     Ok(Sighting {
         key: value::with_value(&answer, |value| wire.decode_inspect(value))
             .ok_or_else(unexpected)?,
-        token: token(&answer),
-        waiters: waiters.as_ref().map(waiting_clients).unwrap_or_default(),
+        token,
+        waiters: waiters.map(|queue| waiting_clients(&queue, token)).unwrap_or_default(),
     })
 }
 
@@ -129,13 +132,15 @@ fn token(answer: &redis::Value) -> Option<Token> {
     Token::from_hex(token).ok()
 }
 
-fn waiting_clients(queue: &redis::Value) -> Vec<u64> {
+fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     let nonces = redis::from_redis_value_ref::<Vec<Vec<u8>>>(queue).unwrap_or_default();
-    nonces.iter().filter_map(|nonce| Some(parse(nonce)?.0)).collect()
+    // A waiter that found the key expired stays in the queue until it releases the lock.
+    let waits = |nonce: &&Vec<u8>| holder.is_none_or(|token| !token.to_hex().starts_with(nonce));
+    nonces.iter().filter(waits).filter_map(|nonce| Some(parse(nonce)?.0)).collect()
 }
 
 /// Runs a script by its hash, or by its text if the node does not have it.
-async fn run_script(
+pub(crate) async fn run_script(
     node: &Node,
     connection: &Connection,
     mut encode: impl FnMut(Form) -> Result<redis::Cmd, WireError>,

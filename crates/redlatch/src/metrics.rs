@@ -1,5 +1,8 @@
 //! Metrics, for any recorder of the [`metrics`](https://docs.rs/metrics) crate.
 //!
+//! The recorder must be for `metrics` 0.24, as that of `metrics-exporter-prometheus` 0.18 is. One
+//! for another version compiles, and stays empty.
+//!
 //! A client uses the recorder that is installed when it is created, so install yours first. To give a client its own recorder,
 //! create it within `metrics::with_local_recorder`.
 //!

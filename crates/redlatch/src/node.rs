@@ -27,7 +27,7 @@ use futures_util::future::{BoxFuture, Shared};
 use redis::PushInfo;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::Instant;
-use redlatch_core::wire::Compare;
+use redlatch_core::wire::{Compare, RELEASE};
 
 pub(crate) use self::connect::Connector;
 pub use self::connect::Credentials;
@@ -79,6 +79,7 @@ pub(crate) struct Client {
     pub(crate) connector: Connector,
     pub(crate) connect_timeout: Duration,
     pub(crate) has_restart_guard: bool,
+    pub(crate) is_plain: bool,
     pub(crate) reporter: Reporter,
     pub(crate) inbox: Inbox,
     /// The `run_id` of the server of each node, which finds a server that is listed twice.
@@ -130,6 +131,25 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn socket(&self) -> Option<&Socket> {
         self.channel.socket()
+    }
+
+    /// Fails if the server does not run our scripts for this user. Writes nothing.
+    pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
+        let run = async |name: &str, script: &str| {
+            let command = Arc::new(redis::cmd(name).arg(script).arg(0).clone());
+            self.channel.send(command).await.and_then(redis::Value::extract_error).err()
+        };
+        // Without keys, the script fails before it writes.
+        let error = match run("EVALSHA", RELEASE.sha1).await {
+            Some(error) if error.code() == Some("NOSCRIPT") => run("EVAL", "return 1").await,
+            error => error,
+        };
+        match error.map(NodeError::from).filter(|error| error.kind == NodeErrorKind::Forbidden) {
+            Some(error) => {
+                Err(NodeError { kind: NodeErrorKind::NoScripts, is_denied: true, ..error })
+            }
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
@@ -472,7 +492,13 @@ impl Node {
         }
         let compare = Compare::of_server(info.server.as_bytes());
         let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
-        Ok(Connection { channel, server, generation, compare })
+        let connection = Connection { channel, server, generation, compare };
+        if self.client.is_plain && compare == Compare::Script {
+            // `SET NX` would work, and the lock would stay for its ttl.
+            let why = "cannot release a lock without scripts (Redis 8.4 and Valkey 9 can)";
+            connection.check_scripts().await.map_err(|error| error.explained(why))?;
+        }
+        Ok(connection)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

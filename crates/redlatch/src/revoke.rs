@@ -82,7 +82,8 @@ impl Redlatch {
             // The lock is ours now, so it can be released as usual, which notifies the next waiter.
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts { resources, token, fence: None, ttl: RELEASE_TTL, valid_until };
-            self.release(&parts).await?;
+            // A minority may have had it.
+            self.release(&parts).await.or_else(|error| error.loss().map(drop).ok_or(error))?;
         }
         Ok(is_revoked)
     }
@@ -103,13 +104,18 @@ async fn replace_on(
     resources: &Resources,
     token: &Token,
 ) -> Vote {
-    let mut vote = Vote::Rejected { remaining: None };
     match place {
-        Ok(Place::Free) => return vote,
-        Ok(Place::Lock | Place::Other(_)) => {}
+        Ok(Place::Free) => Vote::Rejected { remaining: None },
+        Ok(Place::Lock | Place::Other(_)) => replace_token(node, resources, token).await,
         // It may have anything.
-        Err(error) => return Vote::Failed(error),
+        Err(error) => Vote::Failed(error),
     }
+}
+
+/// Replaces the value of the keys that exist. They live as long as before, so their holder
+/// still excludes all others.
+pub(crate) async fn replace_token(node: &Arc<Node>, resources: &Resources, token: &Token) -> Vote {
+    let mut vote = Vote::Rejected { remaining: None };
     for name in resources.names() {
         let mut command = redis::cmd("SET");
         command.arg(name).arg(&token.to_hex()[..]).arg("XX").arg("KEEPTTL");

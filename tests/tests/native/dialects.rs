@@ -215,7 +215,7 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let redlatch = plain(&cluster);
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     eventually("all nodes have the token", async || all_hold(&cluster, "job")).await;
-    assert_eq!(scripts_run(&cluster), 0, "to acquire is one SET");
+    assert_eq!(scripts_run(&cluster), 6, "each connection tries EVALSHA and EVAL once");
     eventually(
         "each node got one SET for the lock, one for the client's name and one for its settings",
         async || cluster.iter().all(|node| calls(node, "set") == 3),

@@ -225,13 +225,13 @@ async fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
 }
 
 #[tokio::test]
-async fn an_examination_changes_nothing() {
+async fn a_health_check_leaves_no_key() {
     let cluster = safe_cluster(3);
     let redlatch = cluster.urls().into_iter().fold(builder(), |builder, url| builder.node(url));
     let redlatch = redlatch.restart_guard(FOREVER).build().expect("a client");
     assert_eq!(check(&redlatch).await.diagnostics, []);
     for server in &cluster {
-        assert_eq!(server.query::<u64>(&["DBSIZE"]), 0);
+        eventually("no key is left", async || server.query::<u64>(&["DBSIZE"]) == 0).await;
     }
 }
 

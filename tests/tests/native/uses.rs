@@ -367,3 +367,27 @@ async fn a_ttl_beyond_the_restart_guard_is_refused() {
     let error = redlatch.acquire("job", Options::new(FOREVER)).await.expect_err("it is too long");
     assert_eq!(error.to_string(), "the ttl is longer than the restart guard");
 }
+
+#[tokio::test]
+async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
+    use super::support::{FOREVER, endless, ends};
+    let cluster = Cluster::start(3);
+    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    let ask = async |_| redlatch.is_done("hook", 7).await;
+    assert_eq!(redlatch.once("hook", 7, endless(), ask).await, Ok(Some(false)));
+    assert_eq!(redlatch.is_done("hook", 7).await, Ok(true));
+    assert_eq!(ends(redlatch.once("hook", 7, endless().wait(FOREVER / 2), ask)).await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_release_tells_that_the_lock_was_taken_away() {
+    use super::support::endless;
+    let cluster = Cluster::start(1);
+    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    let lost = Error::Lost { resources: "job".into(), loss: redlatch::Loss::Rejected };
+    let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
+    cluster[0].command(&["FLUSHALL"]);
+    assert_eq!(guard.release().await, Err(lost.clone()));
+    let revoked = redlatch.using("job", endless(), async |_| redlatch.revoke_now("job").await);
+    assert_eq!(revoked.await, Err(lost));
+}

@@ -270,9 +270,11 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
     for (name, rules, command) in cases {
         let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules).start();
         let url = server.url_as("locker");
-        let ended = assert_found(&server, &url, &[], &["unverified"]);
+        // The script of a lock reads the time as well.
+        let expected = &["rejects_locks", "unverified"][usize::from(name != "time")..];
+        let ended = assert_found(&server, &url, &[], expected);
         let json = ended.json();
-        let diagnostic = &json["diagnostics"][0];
+        let diagnostic = &json["diagnostics"][expected.len() - 1];
         assert_eq!(diagnostic["severity"], "unknown", "{ended:?}");
         let text = diagnostic["message"].as_str().expect("a text");
         assert!(text.starts_with(&format!("rejects {command} (NOPERM")), "{text}");
@@ -299,4 +301,11 @@ fn scripts_that_are_forbidden_are_found() {
     let renamed = [SAFE, &["--rename-command", "EVALSHA", ""]].concat();
     let server = RedisServer::builder().args(&renamed).start();
     assert_found(&server, &server.url(), &[], &["scripts_forbidden"]);
+}
+
+#[test]
+fn a_server_that_does_not_sync_while_it_saves_is_found() {
+    let server = safe();
+    server.command(&["CONFIG", "SET", "no-appendfsync-on-rewrite", "yes"]);
+    assert_found(&server, &server.url(), &[], &["no_sync_on_rewrite"]);
 }

@@ -27,7 +27,31 @@ fn a_job_runs_on_one_host_only_unless_it_fails() {
     let late = once("echo again").with_code(0);
     assert_eq!(late.stdout, "");
     assert!(late.stderr.contains("another client runs the command, or has run it"), "{late:?}");
+    let status = run(&cluster.urls(), ["status", &job]).with_code(0);
+    assert!(status.stdout.contains(": done; the job can run again in "), "{status:?}");
+    // Longer than the test may take: the wait ends because the job is done.
+    let args = ["run", "--once", "3h", "--wait", "2h", &job, "--", "echo", "again"];
+    assert_eq!(run(&cluster.urls(), args).with_code(0).stdout, "");
     assert_eq!(holders(&cluster, &job), 3);
+}
+
+#[test]
+fn a_lock_that_was_flushed_while_its_command_ran_is_reported_as_lost() {
+    let cluster = Cluster::start(1);
+    let mut running = start_work(&cluster, &["run", "--ttl", "1h", "job"]);
+    running.wait_for("started");
+    cluster[0].command(&["FLUSHALL"]);
+    drop(running.stdin());
+    assert!(running.end().with_code(76).stderr.contains("lock job was lost"));
+}
+
+#[test]
+fn a_waiter_that_took_the_lock_over_does_not_wait_for_itself() {
+    let cluster = Cluster::start(1);
+    let nonce = "0123456789abcdef".repeat(2);
+    cluster[0].command(&["SET", "job", &format!("{nonce}00000003"), "EX", "600"]);
+    cluster[0].command(&["ZADD", "redlatch:queue:{job}", "1", &nonce, "2", &"a".repeat(32)]);
+    assert!(run(&cluster.urls(), ["status", "job"]).stdout.contains("1 waiting"));
 }
 
 #[test]

@@ -431,3 +431,50 @@ fn a_majority_says_who_holds_a_lock() {
         assert_eq!(Agreement::of(quorum, &answers), expected, "{answers:?}");
     }
 }
+
+#[test]
+fn a_release_tells_whether_a_majority_still_had_the_lock() {
+    let cases: [(&[Reply], bool); 5] = [
+        (&[YES, YES], false),
+        (&[NO, NO], true),
+        (&[YES, NO, YES], false),
+        (&[YES, NO, NO], true),
+        (&[NO, YES, Reply::Unknown], false),
+    ];
+    for (replies, was_lost) in cases {
+        let mut driven = Driven::held(config(3));
+        driven.session.release(ms(0)).expect("it is held");
+        driven.drain();
+        for (node, reply) in replies.iter().enumerate() {
+            assert_eq!(driven.events, [], "{replies:?}");
+            driven.reply(node, *reply);
+        }
+        assert!(matches!(driven.events[..], [Event::Released(_)]), "{replies:?}");
+        assert_eq!(driven.session.was_lost_before_release(), was_lost, "{replies:?}");
+    }
+}
+
+#[test]
+fn a_release_waits_for_a_silent_node_until_it_is_due_and_a_repeated_one_proves_no_loss() {
+    let mut driven = Driven::held(config(3));
+    driven.session.release(ms(0)).expect("it is held");
+    driven.drain();
+    driven.reply(0, YES);
+    driven.reply(1, NO);
+    assert_eq!(driven.session.poll_timeout(), Some(ms(NODE_TIMEOUT)));
+    driven.timeout_at(NODE_TIMEOUT);
+    assert!(matches!(driven.events[..], [Event::Released(_)]));
+    driven.reply(2, NO);
+    assert!(!driven.session.was_lost_before_release());
+}
+
+#[test]
+fn a_wait_for_a_taken_lock_that_ends_during_an_attempt_is_contended() {
+    let retry = Retry::within(millis(11)).with_delays(millis(10), millis(10));
+    let mut driven = Driven::new(config(1).with_retry(retry));
+    driven.reply(0, NO);
+    driven.timeout_at(10);
+    driven.timeout_at(11);
+    let last = driven.events.last();
+    assert!(matches!(last, Some(Event::Failed { cause: Cause::Contended { .. }, .. })), "{last:?}");
+}

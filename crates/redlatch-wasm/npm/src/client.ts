@@ -3,7 +3,7 @@ import { systemTime } from "./clock.js";
 import { createCore, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
 import { Lock } from "./lock.js";
-import { type Context, LockLoop, type Sighting, type VoteObserver, agreement, look } from "./loop.js";
+import { ASK_MS, type Context, LockLoop, type Sighting, type VoteObserver, agreement, look } from "./loop.js";
 import type { Node, Signal } from "./node.js";
 import { type ClientOptions, type LockOptions, type Request, checkOptions, number, settingsOf, shown } from "./options.js";
 
@@ -34,9 +34,6 @@ export interface NodeSighting {
 
 /** Work that needs a lock. */
 export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
-
-/** How long a node may take to answer a question that is no part of the protocol, in ms. */
-const INSPECT_TIMEOUT_MS = 1000;
 
 /** @internal */
 export interface Extras {
@@ -99,12 +96,16 @@ export class Client {
     ): Promise<T> {
         const [options, work] = workOf<T>("using", rest);
         const lock = await traced(this.#acquire(resources, ttl, options, { isRenewed: true }));
-        try {
-            return await this.work(lock, options.signal, work);
-        } finally {
-            // The work is done; whether a majority confirms the release changes nothing of that.
-            await lock.release().catch(() => {});
-        }
+        return this.workAndRelease(lock, options.signal, work);
+    }
+
+    /** @internal */
+    async workAndRelease<T>(lock: Lock, signal: Signal | undefined, work: Work<T>): Promise<T> {
+        // Whether a majority confirms the release changes nothing of what the work did.
+        const output = await this.work(lock, signal, work).finally(() => lock.release().catch(() => {}));
+        // The release may be what finds the loss.
+        if (lock.loss) throw lock.loss;
+        return output;
     }
 
     /** Does `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
@@ -133,7 +134,7 @@ export class Client {
     /** Asks all nodes about a lock. For people: the answer may have changed since. */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         const context = await this.ready();
-        const answers = await look(context, namesOf(resources), INSPECT_TIMEOUT_MS, () => false);
+        const answers = await look(context, namesOf(resources), ASK_MS, () => false);
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
         const remaining = agreement(context, answers);
         if (remaining < 0) return { state: "undecided", nodes };
@@ -143,7 +144,7 @@ export class Client {
     async #acquire(resources: string | readonly string[], ttl: number, options: LockOptions, extras: Extras): Promise<Lock> {
         const names = namesOf(resources);
         const loop = await this.acquireLoop(names, ttl, options, extras);
-        return new Lock(names, loop, () => loop.check(names, options.nodeTimeout ?? INSPECT_TIMEOUT_MS));
+        return new Lock(names, loop, () => loop.check(names, options.nodeTimeout ?? ASK_MS));
     }
 
     /** Acquires a lock, without its handle. @internal */

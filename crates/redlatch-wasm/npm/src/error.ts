@@ -218,7 +218,7 @@ function redact(text: string, secrets: readonly string[]): string {
 
 function voteText({ node, vote, remaining, error }: Vote): string {
     const more = error === undefined ? remaining !== undefined && `for ${duration(remaining)}` : error.message;
-    return `${node} ${vote}${more ? ` (${more})` : ""}`;
+    return `${node} ${vote === "silent" ? "not waited for" : vote}${more ? ` (${more})` : ""}`;
 }
 
 function duration(ms: number): string {

@@ -13,4 +13,4 @@ export { type Connection, type RespOptions, resp } from "./nodes/resp.js";
 export { type UpstashOptions, upstash } from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
 export type { ClientOptions, LockOptions } from "./options.js";
-export { type Holder, Semaphore, announce, holder, lead, once, revoke } from "./uses.js";
+export { type Holder, Semaphore, announce, holder, isDone, lead, once, revoke } from "./uses.js";

@@ -53,7 +53,7 @@ export class Lock {
     }
 
     /**
-     * Resolves to the reason when the lock is lost, before another client can have it. Never resolves after a release.
+     * Resolves to the reason when the lock is lost, before another client can have it. Never resolves after a release that succeeded.
      */
     get lost(): Promise<LostError> {
         this.#lost ??= this.#loop.lost();
@@ -75,9 +75,10 @@ export class Lock {
         return this.#loop.settled();
     }
 
-    /** Leaves the keys to expire. @internal */
-    detach(): void {
+    /** Leaves the keys to expire, and returns their token. @internal */
+    detach(): string {
         this.#loop.detach();
+        return this.#loop.token;
     }
 
     /**
@@ -111,9 +112,8 @@ export class Lock {
 
     /** `await using`: releases. Rejects with `LostError` if the lock was lost before. */
     async [Symbol.asyncDispose](): Promise<void> {
-        const { loss } = this;
-        if (loss !== undefined) throw loss;
         // The work is done; whether a majority confirms the release changes nothing of that.
         await this.release().catch(() => {});
+        if (this.loss) throw this.loss;
     }
 }

@@ -366,7 +366,7 @@ export class LockLoop {
                 return this.#failed(new ContendedError(names, votes, time < 0 ? undefined : time));
             case EventKind.FailedNoQuorum: {
                 const needed = Math.floor(votes.length / 2) + 1;
-                const text = `${names} cannot be locked: too few nodes answered (${needed} of ${votes.length} needed)`;
+                const text = `${names} cannot be locked: too few nodes accepted (${needed} of ${votes.length} needed)`;
                 return this.#failed(new NoQuorumError(text, votes));
             }
             case EventKind.FailedTooLate:
@@ -447,6 +447,7 @@ export class LockLoop {
         this.#loss ??= new LostError(this.#names(), this.#isAtRisk ? votes : [], why);
         this.#publish("lost", { loss: why });
         this.#rejectExtensions(this.#loss);
+        this.#releasing?.reject(this.#loss);
         for (const listener of this.#onLost.splice(0)) listener(this.#loss);
     }
 }
@@ -542,8 +543,8 @@ function sightingOf(reply: unknown): Sighting {
     };
 }
 
-/** How long a node may take to answer {@link askAll}. */
-const ASK_MS = 1000;
+/** How long a node may take to answer a question that is no part of the protocol. @internal */
+export const ASK_MS = 1000;
 
 /** Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an answer. @internal */
 export function askAll({ nodes }: Context, args: readonly string[]): Promise<(string | undefined)[]> {

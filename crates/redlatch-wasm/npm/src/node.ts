@@ -6,8 +6,13 @@ export interface AbortSignalLike {
     removeEventListener(type: "abort", listener: () => void): void;
 }
 
+declare global {
+    // Merges with the class of Workers, which is no property of `globalThis` for the compiler.
+    interface AbortSignal {}
+}
+
 /** `AbortSignal`, from whatever library declares it. */
-export type Signal = typeof globalThis extends { AbortSignal: { prototype: infer S } } ? S : AbortSignalLike;
+export type Signal = "aborted" extends keyof AbortSignal ? AbortSignal : AbortSignalLike;
 
 /**
  * What a node answers to a command: null, an integer, a string, or an array of these. An error of the node is

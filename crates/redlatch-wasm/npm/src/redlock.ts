@@ -240,18 +240,18 @@ export default class Redlock extends EventEmitter {
             controller.abort(signal.error);
         };
         void loop.lost().then(lost);
+        let output: T;
         try {
-            const output = await routine(signal);
-            // It may have kept the thread, so that no timer could fire.
-            const { loss } = loop;
-            if (loss !== undefined) lost(loss);
-            if (signal.error !== undefined) throw signal.error;
-            return output;
+            output = await routine(signal);
         } finally {
             lock.expiration = 0;
             // What the routine came to is more important than whether the release is confirmed.
             await loop.release().catch(() => {});
         }
+        // The routine may have kept timers from firing, or the release may have found the loss.
+        if (loop.loss) lost(loop.loss);
+        if (signal.error !== undefined) throw signal.error;
+        return output;
     }
 
     async #acquire(given: string[], duration: number, settings: Settings, renewed: boolean): Promise<Lock> {

@@ -5,7 +5,7 @@ import { wakeAfter } from "./clock.js";
 import { AcquireError, ContendedError, DeadlineExceededError, InvalidRequestError, NoQuorumError, RedlatchError } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
-import { askAll } from "./loop.js";
+import { ASK_MS, askAll, look } from "./loop.js";
 import type { Signal } from "./node.js";
 import { type LockOptions, number, shown } from "./options.js";
 
@@ -53,13 +53,33 @@ export async function once<T>(
     ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
 ): Promise<T | null> {
     const [options, work] = workOf<T>("once", rest);
-    if (options.wait !== undefined && options.wait >= keep) throw new InvalidRequestError("`wait` must be shorter than `keep`");
-    let lock;
+    const { wait = 0 } = options;
+    if (wait >= keep) throw new InvalidRequestError("`wait` must be shorter than `keep`");
+    const name = `${job}@${nameOf(run)}`;
+    const context = await redlatch.ready();
+    // Over HTTP, an attempt and a look cost each node three of the 40 requests.
+    const maxAttempts = Math.max(Math.floor((40 / context.nodes.length - 1) / 3), Math.ceil(wait / 5000), 1);
+    const isCostly = context.isHttp && wait > 0 && !options.retryDelay;
+    const waiting = new AbortController();
+    const signal = waiting.signal as Signal;
+    if (options.signal?.aborted) throw options.signal.reason;
+    const forget = onAbort(options.signal, () => waiting.abort(options.signal?.reason));
+    const watch = async (): Promise<void> => {
+        while (wait > 0 && !signal.aborted) {
+            await pause(isCostly ? wait / maxAttempts : DONE_LOOK_MS, signal);
+            if (!signal.aborted && (await isDone(redlatch, job, run))) waiting.abort(DONE);
+        }
+    };
+    watch().catch((error) => waiting.abort(error));
+    let lock: Lock;
     try {
-        lock = await redlatch.acquire(`${job}@${nameOf(run)}`, keep, { wait: 0, renewUpTo: ALWAYS, ...options });
+        lock = await redlatch.acquire(name, keep, { renewUpTo: ALWAYS, ...(isCostly && { maxAttempts }), ...options, wait, signal });
     } catch (error) {
-        if (isContended(error)) return null;
+        if (error === DONE || isContended(error)) return null;
         throw error;
+    } finally {
+        forget();
+        waiting.abort();
     }
     let output;
     try {
@@ -70,8 +90,25 @@ export async function once<T>(
     }
     // If this fails, the nodes remember the run for less time.
     await lock.extend().catch(() => {});
-    lock.detach();
+    if (lock.isValid) {
+        const mark = lock.detach().slice(0, -DONE.length) + DONE;
+        await askAll(context, ["SET", context.keyPrefix + name, mark, "XX", "KEEPTTL"]);
+    }
     return output;
+}
+
+/** The end of the token of a job that is done: `Token::done`. */
+const DONE = "fffffffe";
+/** How often a replica that waits asks whether the job is done, unless that takes HTTP requests. */
+const DONE_LOOK_MS = 200;
+
+/**
+ * Whether a client has finished `job` for this `run`. Ask after {@link once} has resolved to
+ * `null`: otherwise the other client is still at work, and may fail.
+ */
+export async function isDone(redlatch: Client, job: string, run: string | number | Date): Promise<boolean> {
+    const answers = await look(await redlatch.ready(), [`${job}@${nameOf(run)}`], ASK_MS, () => false);
+    return answers.filter((answer) => answer?.holder?.endsWith(DONE)).length > answers.length / 2;
 }
 
 /** How long a candidate waits for one acquire, in ms. */
@@ -182,11 +219,7 @@ export class Semaphore {
     ): Promise<T> {
         const [options, work] = workOf<T>("using", rest);
         const lock = await this.acquire(ttl, { renewUpTo: 3_600_000, ...options });
-        try {
-            return await this.#redlatch.work(lock, options.signal, work);
-        } finally {
-            await lock.release().catch(() => {});
-        }
+        return this.#redlatch.workAndRelease(lock, options.signal, work);
     }
 
     /** Publishes `redlatch:other-permits` if another client has another number. */
@@ -275,7 +308,9 @@ export async function revoke(
     if (options.now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.
         const lease = { token, remaining: TURN_MS };
-        await redlatch.adoptLoop(context, names, 2 * TURN_MS, {}, lease, {}).release();
+        const loop = redlatch.adoptLoop(context, names, 2 * TURN_MS, {}, lease, {});
+        // A minority may have had it.
+        await loop.release().catch((error) => loop.loss ?? Promise.reject(error));
     }
     return true;
 }

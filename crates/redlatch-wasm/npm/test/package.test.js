@@ -87,7 +87,7 @@ test("both forms of the module are the same", async () => {
 const bundles = [
     ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 33_300],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 9_250],
-    ["all that there is", 'export * from "redlatch"', {}, 36_200],
+    ["all that there is", 'export * from "redlatch"', {}, 36_700],
     ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 34_300],
 ];
 
@@ -107,7 +107,7 @@ test("the README tells the size", () => {
 test("what is not used is not in a bundle", async () => {
     assert.equal(await bundle('import { Redlatch } from "redlatch"; import Redlock from "redlatch/redlock"; console.log(1)', { external: ["events"] }), "console.log(1);\n");
     const part = await bundle('import { upstash } from "redlatch"; console.log(upstash)');
-    assert.ok(part.length < 4450 && !part.includes("WebAssembly"), `${part.length} bytes`);
+    assert.ok(part.length < 4500 && !part.includes("WebAssembly"), `${part.length} bytes`);
     for (const code of ['export { Redlatch } from "redlatch"', 'export { default } from "redlatch/redlock"']) {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");
@@ -159,6 +159,14 @@ test("the types fit ioredis, node-redis and node:net", async () => {
     }));
     const tsc = join(require.resolve("typescript/package.json"), "../bin/tsc");
     const { code, log } = await run(process.execPath, [tsc, "--project", "types.clients.json"]);
+    assert.equal(code, 0, log);
+});
+
+test("the types fit those of Cloudflare Workers", async () => {
+    const tsc = join(require.resolve("typescript/package.json"), "../bin/tsc");
+    const options = "--strict --noEmit --lib es2022 --target es2022 --module nodenext".split(" ");
+    const types = ["--skipLibCheck", "--types", "@cloudflare/workers-types"];
+    const { code, log } = await run(process.execPath, [tsc, ...options, ...types, "programs/types.ts"]);
     assert.equal(code, 0, log);
 });
 

@@ -62,6 +62,18 @@ for (const count of [1, 3]) {
         const redlock = (settings) => new Redlock(servers.slice(0, count).map((server) => client(server)), settings);
         const original = (settings) => new NodeRedlock(servers.slice(0, count).map((server) => client(server)), settings);
 
+        test("the release of a lock that was deleted fails, as that of node-redlock", async () => {
+            for (const library of [original(quick), redlock(quick)]) {
+                const name = resource();
+                const remove = () => Promise.all([...library.clients].map((redis) => redis.del(name)));
+                const lock = await library.acquire([name], 60_000);
+                await lock.attempts.at(-1);
+                await remove();
+                await assert.rejects(lock.release(), { name: "ExecutionError" });
+                await assert.rejects(library.using([name], 60_000, remove), { name: "ExecutionError" });
+            }
+        });
+
         test("the examples of its README work", async () => {
             const [sender, recipient] = [resource(), resource()];
             const balance = await redlock().using([sender, recipient], 5000, async (signal) => {

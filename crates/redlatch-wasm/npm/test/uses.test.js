@@ -4,7 +4,7 @@ import { subscribe } from "node:diagnostics_channel";
 import { getEventListeners } from "node:events";
 import { after, before, test } from "node:test";
 import { Redis } from "ioredis";
-import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
+import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, isDone, lead, once, revoke } from "redlatch";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
 
@@ -155,4 +155,22 @@ test("a client that has told its name is known as the holder, until its lock is 
     const next = await operator.tryAcquire("report", TTL, patience);
     assert.ok(next.fence > lock.fence);
     await next.release();
+});
+
+test("a job that is done differs from one that runs, and ends the wait", async () => {
+    const [redlatch, day] = [client(), 86_400_000];
+    const ask = () => isDone(redlatch, "hook", 7);
+    assert.equal(await once(redlatch, "hook", 7, day, patience, ask), false);
+    assert.equal(await ask(), true);
+    assert.equal(await once(client(), "hook", 7, day, { ...patience, wait: day / 2 }, ask), null);
+});
+
+test("a release tells that the lock was taken away", async () => {
+    const redlatch = client();
+    const gone = { name: "LostError", loss: "gone" };
+    const takeAway = () => revoke(redlatch, "taken away", { now: true });
+    const lock = await redlatch.acquire("taken away", TTL, patience);
+    await takeAway();
+    await assert.rejects(lock.release(), gone);
+    await assert.rejects(redlatch.using("taken away", TTL, patience, takeAway), gone);
 });

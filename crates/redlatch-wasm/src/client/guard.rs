@@ -165,19 +165,26 @@ impl Guard {
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
         let output = self.run(work(self.view())).await?;
-        // The work is done, whether or not a majority confirms the release.
-        drop(self.release().await);
-        Ok(output)
+        match self.release().await {
+            Err(error @ Error::Lost { loss: Loss::Rejected, .. }) => Err(error),
+            // The work is done, whether or not a majority confirms the release.
+            Ok(()) | Err(_) => Ok(output),
+        }
     }
 
-    /// Leaves the lock on the nodes for its full ttl.
-    pub(super) async fn leave(self) {
+    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done.
+    pub(super) async fn mark_done(self) {
         // If this fails, less of the ttl is left.
         drop(self.extend().await);
         let driver = &self.view.driver;
         let now = driver.host.client().now();
-        let _lease = driver.session().hand_over(now);
+        let lease = driver.session().hand_over(now);
         driver.run();
+        if let (Some(lease), [name]) = (lease, &*driver.target.names) {
+            let command = [b"SET", &**name, &lease.token.done().to_hex(), b"XX", b"KEEPTTL"];
+            // If this fails, the job looks as if it were still running.
+            driver.host.client().ask_all(&command).await;
+        }
     }
 
     /// Releases the lock, or gives up to acquire it.

@@ -201,7 +201,11 @@ impl driver::Host for Host {
                 host.lose(loss);
             }
             Event::Released(released) => {
+                let was_lost = driver.session().was_lost_before_release();
                 let result = match released {
+                    _ if was_lost => {
+                        Err(Error::Lost { resources: resources(), loss: Loss::Rejected })
+                    }
                     Released::Confirmed => Ok(()),
                     Released::Unconfirmed { expires_at } => Err(Error::Unconfirmed {
                         resources: resources(),

@@ -46,17 +46,13 @@ impl Redlatch {
             Agreement::Held { remaining, node } => {
                 let sighting = sightings.get(node.index()).and_then(|it| it.as_ref().ok());
                 let token = sighting.and_then(|sighting| sighting.token);
-                if token.is_some_and(|token| token.is_revoked()) {
-                    (LockState::Revoked { remaining }, None)
-                } else {
-                    let name = match token {
-                        Some(token) => inner.client_name(&token).await,
-                        None => None,
-                    };
-                    let fence = sighting.and_then(|sighting| sighting.key.fence);
-                    let holder = name.map(|name| Holder::new(name, fence));
-                    (LockState::Held { remaining }, holder)
-                }
+                let state = LockState::of(token, remaining);
+                let name = match (state, token) {
+                    (LockState::Held { .. }, Some(token)) => inner.client_name(&token).await,
+                    (_, _) => None,
+                };
+                let fence = sighting.and_then(|sighting| sighting.key.fence);
+                (state, name.map(|name| Holder::new(name, fence)))
             }
         };
         let nodes =

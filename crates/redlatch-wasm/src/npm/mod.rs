@@ -397,6 +397,9 @@ impl Host for Js {
             Event::Lost { loss: Loss::Expired, .. } => (EventKind::LostExpired, None),
             Event::Lost { loss: Loss::Rejected, .. } => (EventKind::LostGone, None),
             Event::Lost { loss: Loss::MaxHold, .. } => (EventKind::LostMaxHold, None),
+            Event::Released(_) if driver.session().was_lost_before_release() => {
+                (EventKind::LostGone, None)
+            }
             Event::Released(Released::Confirmed) => (EventKind::Released, None),
             Event::Released(Released::Unconfirmed { expires_at }) => {
                 (EventKind::Unconfirmed, left(expires_at))

@@ -498,6 +498,7 @@ impl ManagedLock {
     fn report_release(&mut self, released: Released) {
         if let Some(caller) = self.releaser.take() {
             let result = match released {
+                _ if self.session.was_lost_before_release() => Err(self.lost(Loss::Rejected)),
                 Released::Confirmed => Ok(()),
                 Released::Unconfirmed { expires_at } => Err(Error::Unconfirmed {
                     resources: self.resource_names(),

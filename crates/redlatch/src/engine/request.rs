@@ -142,13 +142,15 @@ async fn send_in_time(
         return Err(NodeError::new("not connected in time"));
     }
     let reply = send(context, node, &connection, command, &[Form::Sha1, Form::Text]).await?;
-    // If a `SET NX` is repeated and rejected, the key may be that of the first one.
-    let is_set_nx =
-        matches!((context.dialect, command.op), (ClientDialect::Plain, Op::Acquire { .. }));
-    if is_set_nx && again == Try::Again && matches!(reply, Reply::Rejected { .. }) {
-        return Err(NodeError::new("the connection broke"));
+    if again == Try::First || !matches!(reply, Reply::Rejected { .. }) {
+        return Ok(reply);
     }
-    Ok(reply)
+    // The first try may have set the key that this one found, or deleted the one that it missed.
+    match (context.dialect, command.op) {
+        (ClientDialect::Plain, Op::Acquire { .. }) => Err(NodeError::new("the connection broke")),
+        (_, Op::Release { position: None, .. }) => Ok(Reply::Accepted { fence: None }),
+        (_, _) => Ok(reply),
+    }
 }
 
 /// Sends the command in these forms, until the node has the script.

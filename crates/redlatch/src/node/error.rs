@@ -28,6 +28,8 @@ pub(crate) enum NodeErrorKind {
     Denied,
     /// The user may not run the command, or the server does not have it.
     Forbidden,
+    /// The node runs no scripts for this user.
+    NoScripts,
     /// The node is the same server as this other one.
     SameServer(Arc<str>),
     Other,
@@ -75,7 +77,10 @@ impl From<&redis::RedisError> for NodeError {
         let text = text.split(", with args beginning with").next().unwrap_or_default();
         // redis-rs adds its name for the error, and Redis the line of our script.
         let text = text.replacen(&format!(" - {:?}", error.kind()), "", 1);
-        let text = text.split(" script: ").next().unwrap_or_default();
+        let text = match text.rsplit_once(" script: ") {
+            Some((error, place)) if place.contains("@user_script") => error,
+            Some(_) | None => &text,
+        };
         let kind = match (error.kind(), error.code()) {
             (redis::ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "WRONGPASS")) => {
                 NodeErrorKind::Denied
@@ -91,6 +96,7 @@ impl From<&redis::RedisError> for NodeError {
             NodeErrorKind::Denied => format!("{} {ENCODING}", text.trim_end_matches('.')),
             NodeErrorKind::Disconnected
             | NodeErrorKind::Forbidden
+            | NodeErrorKind::NoScripts
             | NodeErrorKind::SameServer(_)
             | NodeErrorKind::Other => text.to_owned(),
         };

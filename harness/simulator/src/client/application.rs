@@ -160,7 +160,10 @@ impl Application {
             Doing::Releasing { released, lease } => {
                 let Poll::Ready(result) = released.as_mut().poll(cx) else { return false };
                 out.tell(match result {
-                    Ok(()) => Event::Released(Released::Confirmed),
+                    // A proxy that repeats the release makes it look as if the keys had been gone.
+                    Ok(()) | Err(Error::Lost { loss: Loss::Rejected, .. }) => {
+                        Event::Released(Released::Confirmed)
+                    }
                     Err(Error::Lost { loss, .. }) => Event::Lost { lease: *lease, loss },
                     Err(_) => Event::Released(Released::Unconfirmed { expires_at: now }),
                 });

@@ -141,7 +141,8 @@ async fn parts_are_released_without_adopting_them() {
     // Somebody else's lock is not touched by a second one.
     let other = giver.acquire("job", options()).await.expect("a free lock");
     let token = holder(&cluster, "job");
-    taker.release(&parts).await.expect("there is nothing to release");
+    let error = taker.release(&parts).await.expect_err("there is nothing to release");
+    assert_eq!(error.loss(), Some(redlatch::Loss::Rejected));
     assert_eq!(holder(&cluster, "job"), token);
     assert!(other.is_valid());
 }

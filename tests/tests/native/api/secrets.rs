@@ -104,11 +104,7 @@ async fn what_a_server_repeats_is_not_passed_on() {
     paper.error(&scripts);
 
     let plain = builder(&cluster).plain().build().expect("a client");
-    let guard = plain.acquire("job", options()).await.expect("SET is there");
-    let token = holder(&cluster, "job").expect("a majority");
-    paper.error(&guard.extend().await.expect_err("no scripts"));
-    paper.error(&guard.release().await.expect_err("no scripts"));
-    paper.assert_hides(&[&token, &token[..32]]);
+    paper.error(&plain.acquire("job", options()).await.expect_err("it could not be released"));
     paper.assert_has_no_token();
 }
 

@@ -83,7 +83,9 @@ impl Redlatch {
             let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
             let host = Host::new(inner.clone(), resources, None);
             let session = Session::adopt(config, now, &lease);
-            Guard::new(Driver::new(host, target, session)).release().await?;
+            let released = Guard::new(Driver::new(host, target, session)).release().await;
+            // A minority may have had it.
+            released.or_else(|error| error.loss().map(drop).ok_or(error))?;
         }
         Ok(is_revoked)
     }
