@@ -5,7 +5,7 @@
 //! the same on a busy machine.
 
 use redlatch_simulator::plan::Profile;
-use redlatch_simulator::sim::{Campaign, Shipped};
+use redlatch_simulator::sim::{Campaign, Sessions};
 
 mod processor;
 
@@ -20,7 +20,7 @@ fn main() {
     for profile in Profile::ALL {
         let campaign = Campaign { jobs: jobs as usize, ..Campaign::new(profile, seeds) };
         let before = processor::seconds();
-        let report = campaign.run(&Shipped, |_| {});
+        let report = campaign.run(&Sessions::default(), |_| {});
         let seconds = processor::seconds() - before;
         let rate = report.events as f64 / seconds;
         let verdict = if rate >= TARGET { "" } else { "  (below the target of 5 M)" };

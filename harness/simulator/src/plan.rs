@@ -144,7 +144,16 @@ impl Plan {
     /// # Errors
     /// [`PlanError`] for another version, an unknown field, or a plan that makes no world.
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
-        let plan: Self = serde_json::from_str(json).map_err(|e| PlanError::new(e.to_string()))?;
+        let invalid = |error: serde_json::Error| PlanError::new(error.to_string());
+        let mut value: serde_json::Value = serde_json::from_str(json).map_err(invalid)?;
+        // Plans of commit c9ff9eb have a switch for which there is no counterpart.
+        let shape = value.get_mut("shape").and_then(|shape| shape.as_object_mut());
+        let plan: Self = match shape.and_then(|shape| shape.remove("fences_survive")) {
+            Some(_) => serde_json::from_value(value),
+            // Its errors name the line.
+            None => serde_json::from_str(json),
+        }
+        .map_err(invalid)?;
         check_version(plan.version, VERSION)?;
         plan.checked()?;
         Ok(plan)

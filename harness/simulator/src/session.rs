@@ -1,18 +1,49 @@
 //! The shipped session, driven as real drivers do it: each acquire has a session of its own, which
 //! goes on beside the next one until it is over. Replies after that reach nobody.
 
+use redlatch_core::wire::KeyState;
 use redlatch_core::{
-    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Reply, Response,
-    Session, Tally,
+    Agreement, Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Quorum,
+    Reply, Response, Session, Tally,
 };
-use redlatch_node::Nonce;
+use redlatch_node::{Cell, Nonce};
 
 use crate::history::Asked;
-use crate::system::{Client, CoreClient, CoreRequest, Explorable, Input, Outbox, Request};
+use crate::system::{Client, CoreRequest, Input, Outbox, Request, System};
+
+/// Redlatch's lock as drivers run it, in a [`Session`], and the model of its nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sessions {
+    pub(crate) bug: SessionBug,
+}
+
+impl System for Sessions {
+    type Request = CoreRequest;
+    type Client = SessionClient;
+    type Node = Cell;
+
+    fn client(&self, config: &Config) -> SessionClient {
+        SessionClient::new(config, self.bug)
+    }
+
+    fn node(&self) -> Cell {
+        Cell::default()
+    }
+
+    fn agreement(&self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
+        if self.bug != SessionBug::Plurality {
+            return Agreement::of(quorum, answers);
+        }
+        // As many of the nodes as possible, but fewer than a majority will do.
+        let quorums = (1..=answers.len()).rev().filter_map(|nodes| Quorum::of(nodes).ok());
+        let mut verdicts = quorums.map(|quorum| Agreement::of(quorum, answers));
+        verdicts.find(|verdict| *verdict != Agreement::Undecided).unwrap_or(Agreement::Undecided)
+    }
+}
 
 /// What is wrong with a driver, or with the sessions that it drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SessionBug {
+pub(crate) enum SessionBug {
     /// Nothing: the bug is elsewhere.
     #[default]
     None,
@@ -37,7 +68,7 @@ pub enum SessionBug {
 /// One client's side of a lock: a driver, and the [`Session`]s of its acquires.
 #[derive(Debug)]
 pub struct SessionClient {
-    pub(crate) config: Config,
+    config: Config,
     bug: SessionBug,
     max_commands: u32,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
@@ -64,11 +95,7 @@ struct Driven {
 }
 
 impl SessionClient {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self::with_bug(config, SessionBug::None)
-    }
-
-    pub(crate) fn with_bug(config: &Config, bug: SessionBug) -> Self {
+    fn new(config: &Config, bug: SessionBug) -> Self {
         Self {
             config: *config,
             bug,
@@ -288,14 +315,6 @@ impl Client for SessionClient {
 }
 
 /// The model checker explores the lock below the sessions.
-impl Explorable for SessionClient {
-    type Model = CoreClient;
-
-    fn into_model(self) -> CoreClient {
-        CoreClient::new(self.config)
-    }
-}
-
 /// The responses to the latest question of a session. Nodes without one that are in `earlier` count
 /// as accepted.
 fn votes(session: &Session, earlier: NodeSet) -> Tally {

@@ -14,7 +14,7 @@ use redlatch_node::{Cell, Nonce, Notify, WallMillis, correct_proposal};
 use crate::history::Asked;
 use crate::plan::Plan;
 
-pub use crate::session::{SessionBug, SessionClient};
+pub use crate::session::{SessionClient, Sessions};
 
 /// A lock under test. Implement it for a lock of your own, and [`check`](crate::sim::check) it.
 ///
@@ -249,18 +249,17 @@ pub trait Node: Copy + Debug + PartialEq {
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
 
-/// Redlatch's lock and the model of its nodes. The simulator runs sessions, as drivers do, and the
-/// model checker the lock below them.
+/// Redlatch's lock and the model of its nodes. [`Sessions`] adds what drivers have around it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shipped;
 
 impl System for Shipped {
     type Request = CoreRequest;
-    type Client = SessionClient;
+    type Client = CoreClient;
     type Node = Cell;
 
-    fn client(&self, config: &Config) -> SessionClient {
-        SessionClient::new(config)
+    fn client(&self, config: &Config) -> CoreClient {
+        CoreClient::new(*config)
     }
 
     fn node(&self) -> Cell {
@@ -410,23 +409,6 @@ impl<const W: usize> Node for Cell<W> {
 pub trait ModelClient: Client<Request = CoreRequest> + Clone + Eq + Hash + Send + Sync {}
 
 impl<M: Client<Request = CoreRequest> + Clone + Eq + Hash + Send + Sync> ModelClient for M {}
-
-/// A client's side, and the part of it that the model checker explores.
-pub trait Explorable {
-    /// That part.
-    type Model: ModelClient;
-
-    /// Takes it, as it is when the client's process starts.
-    fn into_model(self) -> Self::Model;
-}
-
-impl<M: ModelClient> Explorable for M {
-    type Model = M;
-
-    fn into_model(self) -> M {
-        self
-    }
-}
 
 /// A node's side that the model checker can store and compare.
 pub trait ModelNode: Node<Request = CoreRequest> + Eq + Hash + Send + Sync {}

@@ -8,7 +8,7 @@ use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, parse_seed};
 use redlatch_harness::report::Case;
-use redlatch_harness::sim::{Counterexample, Shipped, replay};
+use redlatch_harness::sim::{Counterexample, Sessions, replay};
 
 use super::artefacts::Place;
 use super::sim::SizesArg;
@@ -133,7 +133,7 @@ fn run_plan(args: &Args, is_native: bool, plan: &Plan, command: &str) -> Result<
     tell!("{plan}");
     let (outcome, history) = match is_native {
         true => replay(plan, &Native::default(), Invariants::ALL)?,
-        false => replay(plan, &Shipped, Invariants::ALL)?,
+        false => replay(plan, &Sessions::default(), Invariants::ALL)?,
     };
     say!(
         "{} events, {} locks granted, history {:016x}",

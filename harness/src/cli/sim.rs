@@ -6,7 +6,7 @@ use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
 use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
-use redlatch_harness::sim::{Campaign, Failure, Report, Shipped, System, Verdict as Found, check};
+use redlatch_harness::sim::{Campaign, Failure, Report, Sessions, System, Verdict as Found, check};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::artefacts::{self, Place};
@@ -107,7 +107,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
             Found::Violated => {
                 let (told, command) = match args.native {
                     true => explain(args, &report, &Native::default())?,
-                    false => explain(args, &report, &Shipped)?,
+                    false => explain(args, &report, &Sessions::default())?,
                 };
                 replay.get_or_insert(command);
                 (Verdict::Violation, told)

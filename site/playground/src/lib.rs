@@ -11,7 +11,7 @@ use redlatch_simulator::check::Invariants;
 use redlatch_simulator::history::{Event, History, What};
 use redlatch_simulator::plan::{Fault, Network, Plan, PlanError, Profile, Retries, Shape, Work};
 use redlatch_simulator::report::{Case, timeline_json};
-use redlatch_simulator::sim::{Shipped, System, World};
+use redlatch_simulator::sim::{Sessions, System, World};
 
 use naive::Naive;
 
@@ -35,7 +35,7 @@ extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
     TEXT.with_borrow_mut(|text| {
         let history = match serde_json::from_slice(text) {
             Ok(faults) if is_naive => history(&Naive, &unguarded(plan(seed.into(), faults))),
-            Ok(faults) => history(&Shipped, &plan(seed.into(), faults)),
+            Ok(faults) => history(&Sessions::default(), &plan(seed.into(), faults)),
             Err(error) => Err(PlanError::new(error.to_string())),
         };
         *text = history.unwrap_or_else(|error| error.to_string()).into_bytes();

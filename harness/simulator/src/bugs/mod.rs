@@ -1,12 +1,12 @@
 //! Planted bugs: what a lock gets wrong in the wild, one at a time, to see whether the harness notices.
 //!
-//! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`],
-//! one [`NodeBug`], one [`SessionBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`],
-//! says which invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
+//! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`], one
+//! [`NodeBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`], says which invariant finds each of
+//! them, and at which [`Place`]; [`run_one`] shows it.
 //!
-//! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs
-//! of what a session decides for its driver. X were added so that every invariant has a bug that no
-//! other of its tier sees ([`Seen::Once`]): an invariant without one could be left out unnoticed.
+//! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs of sessions, which [`run_one`] plants by their id. X were added so that
+//! every invariant has a bug that no other of its tier sees ([`Seen::Once`]): an invariant without one could be
+//! left out unnoticed.
 //!
 //! There is no bug for an acquire that takes a key which is reserved for another client. It breaks no promise,
 //! because a reservation is no lock; it only makes waiting unfair.
@@ -17,16 +17,13 @@ mod registry;
 mod runner;
 mod session;
 
-use redlatch_core::wire::KeyState;
-use redlatch_core::{Agreement, Config, Quorum};
+use redlatch_core::Config;
 
 pub use lock::{LockBug, PlantedLock};
 pub use node::{NodeBug, PlantedNode};
 pub use registry::{BUGS, Place, PlantedBug, Seen};
 pub use runner::{Evidence, Finding, Report, Row, Verdict, run_one};
-pub use session::PlantedClient;
 
-pub use crate::session::SessionBug;
 use crate::system::{CoreRequest, Environment, System};
 
 /// The shipped lock and nodes with a bug.
@@ -34,9 +31,6 @@ use crate::system::{CoreRequest, Environment, System};
 pub struct Planted {
     /// What is wrong with each client.
     pub lock: LockBug,
-    /// What is wrong with the sessions of each client, or with their driver. Only the simulator
-    /// runs them, unless the lock has a bug.
-    pub session: SessionBug,
     /// What is wrong with each node.
     pub node: NodeBug,
     /// What surrounds them in the simulator.
@@ -45,23 +39,13 @@ pub struct Planted {
 
 impl Planted {
     /// No bug.
-    pub const NONE: Self = Self {
-        lock: LockBug::None,
-        session: SessionBug::None,
-        node: NodeBug::None,
-        environment: Environment::CORRECT,
-    };
+    pub const NONE: Self =
+        Self { lock: LockBug::None, node: NodeBug::None, environment: Environment::CORRECT };
 
     /// With a bug in each client.
     #[must_use]
     pub const fn lock(lock: LockBug) -> Self {
         Self { lock, ..Self::NONE }
-    }
-
-    /// With a bug in the sessions of each client.
-    #[must_use]
-    pub const fn session(session: SessionBug) -> Self {
-        Self { session, ..Self::NONE }
     }
 
     /// With a bug in each node.
@@ -73,11 +57,11 @@ impl Planted {
 
 impl System for Planted {
     type Request = CoreRequest;
-    type Client = PlantedClient;
+    type Client = PlantedLock;
     type Node = PlantedNode;
 
-    fn client(&self, config: &Config) -> PlantedClient {
-        PlantedClient::new(self, config)
+    fn client(&self, config: &Config) -> PlantedLock {
+        PlantedLock::new(self.lock, config)
     }
 
     fn node(&self) -> PlantedNode {
@@ -86,9 +70,5 @@ impl System for Planted {
 
     fn environment(&self) -> Environment {
         self.environment
-    }
-
-    fn agreement(&self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
-        session::agreement(self.session, quorum, answers)
     }
 }

@@ -10,6 +10,7 @@ use crate::check::{Invariant, Invariants};
 use crate::model::{Bounds, Budget, Story, explore};
 use crate::plan::{Plan, Profile};
 use crate::sim::{Campaign, Counterexample, Failure, check_only};
+use crate::system::System;
 
 /// What came of looking for a planted bug.
 #[derive(Clone, Debug)]
@@ -91,7 +92,10 @@ fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
         Place::Simulator(profile, seeds) => {
             let jobs = budget.threads.map_or(0, NonZeroUsize::get);
             let campaign = Campaign { checked, jobs, ..Campaign::new(profile, seeds) };
-            simulate(&bug.system, &campaign, profile)
+            match super::session::with_bug(bug.id) {
+                Some(sessions) => simulate(&sessions, &campaign, profile),
+                None => simulate(&bug.system, &campaign, profile),
+            }
         }
     }
 }
@@ -118,7 +122,7 @@ fn model(system: &Planted, bounds: &Bounds, budget: Budget) -> Verdict {
     }))
 }
 
-fn simulate(system: &Planted, campaign: &Campaign, profile: Profile) -> Verdict {
+fn simulate(system: &(impl System + Sync), campaign: &Campaign, profile: Profile) -> Verdict {
     let started = Instant::now();
     let report = campaign.run(system, |_| {});
     let Some((seed, _)) = report.failures.first() else {

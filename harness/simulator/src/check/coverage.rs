@@ -96,12 +96,6 @@ situations! {
     NotifiedInVain "notified-in-vain",
     /// A free lock was granted while a minority of nodes hung.
     MinorityHung "minority-hung",
-    /// An application saw the end of its lease before its lock did.
-    SeenOver "seen-over",
-    /// An acquire was given up because most nodes denied access.
-    AccessDenied "access-denied",
-    /// An inspection found the holder of a lock.
-    Inspected "inspected",
 }
 
 impl Situation {
@@ -112,8 +106,6 @@ impl Situation {
             (self, profile),
             // Nodes have no restart guard.
             (Self::Quarantined, Profile::Lossy)
-                // Only sessions do these.
-                | (Self::SeenOver | Self::AccessDenied, _)
                 // The lock prevents it as long as its assumptions hold.
                 | (Self::TwoHolders | Self::FenceOvertaken, Profile::Synchronous)
                 | (Self::FenceOvertaken, Profile::Lossy)
@@ -129,7 +121,7 @@ impl fmt::Display for Situation {
 
 /// The situations that a run has met.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Coverage(u64);
+pub struct Coverage(u32);
 
 impl Coverage {
     /// No situation.

@@ -22,7 +22,7 @@ macro_rules! invariants {
         }
 
         impl Invariant {
-            /// Every invariant, I1 to I15.
+            /// Every invariant, I1 to I13.
             pub const ALL: [Self; [$(Self::$invariant),+].len()] = [$(Self::$invariant),+];
 
             /// Its name, as in JSON.
@@ -100,7 +100,7 @@ invariants! {
     Progress "progress" needs []
     "Once all faults are over, a free lock must be granted."
 
-    /// I11: every operation ends by its deadline, and an acquire at once if most nodes deny access.
+    /// I11: every operation ends by its deadline, and an acquire at once if most nodes deny access. It costs no more commands than allowed, but for extensions, repeated seals and late acceptances.
     Termination "termination" needs []
     "Every operation must end by its deadline."
 
@@ -110,19 +110,9 @@ invariants! {
 
     /// I13: events and replies come in an order that makes sense: nothing is held without a grant, nor after its deadline,
     /// a release or a loss, or once its application has seen its end; no client believes while its keys are being released;
-    /// and of two attempts one after the other, notifications begin one at most.
+    /// and of two attempts one after the other, notifications begin one at most. Errors and inspections match what the nodes answered.
     Api "api" needs []
     "What a client is told must make sense: it holds nothing before a grant or after a release."
-
-    /// I14: what people are told about a lock is what its nodes answered: why an attempt or an
-    /// extension failed, and who holds the lock.
-    Explanation "explanation" needs []
-    "What a client says about a lock must be what its nodes have answered."
-
-    /// I15: an acquire costs no more commands than allowed, but for extensions, repeated seals and
-    /// late acceptances.
-    Cost "cost" needs []
-    "An acquire must not cost more commands than allowed."
 }
 
 /// What may be taken for granted.

@@ -333,10 +333,7 @@ impl Checker {
                 self.lost(client, now, reading, granted, *loss);
                 Some(Operation::None)
             }
-            (Event::Lost { .. }, Operation::SeenOver) => {
-                self.cover(Situation::SeenOver);
-                Some(Operation::None)
-            }
+            (Event::Lost { .. }, Operation::SeenOver) => Some(Operation::None),
             // The release came too late: the lease had ended before.
             (Event::Lost { .. }, Operation::Releasing { valid_until, .. })
                 if reading >= valid_until =>

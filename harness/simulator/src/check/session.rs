@@ -1,4 +1,4 @@
-//! I14 explanation, I15 cost, and what else a session decides: which keys it releases late, and
+//! Explanations, cost, and what else a session decides: which keys it releases late, and
 //! when it gives up because access is denied.
 
 use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
@@ -119,7 +119,7 @@ impl Checker {
         session.commands += 1;
         let commands = session.commands;
         if session.max_commands.is_some_and(|max_commands| commands > max_commands) {
-            self.violate(Invariant::Cost, now, Some(client), || {
+            self.violate(Invariant::Termination, now, Some(client), || {
                 format!("c{client} sends command {commands} of one acquire")
             });
         }
@@ -209,7 +209,7 @@ impl Checker {
             // An attempt can end before a node is late.
             || !votes.unknown.minus(changed).minus(tally.unknown).is_empty()
         {
-            self.violate(Invariant::Explanation, now, Some(client), || {
+            self.violate(Invariant::Api, now, Some(client), || {
                 let (told, counted) = (in_words(votes), in_words(tally));
                 format!("c{client} explains a failure: {told}; but what counted is: {counted}")
             });
@@ -225,12 +225,9 @@ impl Checker {
         let others = view.limits.nodes - tally.unknown.union(view.session.denied).len();
         // A node that has accepted the lock may not have answered the seal.
         if others >= view.limits.majority && !view.sealed {
-            self.violate(Invariant::Explanation, now, Some(client), || {
+            self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} gives up for want of a quorum, but {others} nodes can give one")
             });
-        }
-        if !self.has_access(client) {
-            self.cover(Situation::AccessDenied);
         }
     }
 
@@ -261,11 +258,8 @@ impl Checker {
                 ("may be held or free", !seen().any(|sighting| is_common(sighting.owner, 0)))
             }
         };
-        if matches!(verdict, Agreement::Held { .. }) {
-            self.cover(Situation::Inspected);
-        }
         if !is_right {
-            self.violate(Invariant::Explanation, now, Some(client), || {
+            self.violate(Invariant::Api, now, Some(client), || {
                 let owner_of = |(node, sighting): (usize, &Option<Sighting>)| {
                     let owner = sighting.as_ref()?.owner;
                     let owner = owner.map_or("none".into(), |owner| name(&owner).to_string());

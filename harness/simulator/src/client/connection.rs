@@ -123,8 +123,8 @@ impl Connections {
             return drop(self.open.remove(index));
         }
         connection.client.send(&answer);
-        // The only push that answers a command.
-        connection.is_subscribed |= answer.starts_with(b">");
+        // Only the answer to `SUBSCRIBE` names the channel.
+        connection.is_subscribed |= answer.windows(8).any(|part| part == b":notify:");
         connection.pending.pop_front();
         connection.first += 1;
         self.got_answer = true;

@@ -10,7 +10,7 @@ use super::bounds::{Bounds, BoundsError, MARGIN_MS, MAX_CLIENTS, Reductions, TIC
 use super::dissect::{CLIENT_EPOCH, Dissector, Frame};
 use super::node::PLACE;
 use crate::check::{Coverage, Situation};
-use crate::system::{CoreRequest, Explorable, Input, ModelClient, Outbox, System};
+use crate::system::{CoreRequest, Input, ModelClient, Outbox, System};
 
 /// What the clients of a model have in common.
 #[derive(Clone, Debug)]
@@ -118,10 +118,10 @@ pub(crate) struct Effects {
 
 impl<M: ModelClient> Rules<M> {
     pub(crate) fn new(
-        system: &impl System<Client: Explorable<Model = M>>,
+        system: &impl System<Client = M>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
-        let lock = |client| Ok(system.client(&bounds.config(client)?).into_model());
+        let lock = |client| Ok(system.client(&bounds.config(client)?));
         let locks = (0..bounds.clients).map(lock).collect::<Result<_, BoundsError>>()?;
         let proposals = match &bounds.fences {
             None => None,

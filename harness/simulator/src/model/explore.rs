@@ -9,7 +9,7 @@ use super::known::Known;
 use super::space::{Memo, Space, State};
 use super::story::{self, Story};
 use crate::check::{Coverage, Invariant, Situation};
-use crate::system::{Explorable, ModelClient, ModelNode, Shipped, System};
+use crate::system::{ModelClient, ModelNode, Shipped, System};
 
 /// States that a thread takes at a time.
 const CHUNK: usize = 64;
@@ -118,7 +118,7 @@ pub fn explore_shipped(bounds: &Bounds, budget: &Budget) -> Result<Outcome, Boun
 ///
 /// # Errors
 /// [`BoundsError`] if the bounds make no model.
-pub fn explore<S: System<Client: Explorable, Node: ModelNode>>(
+pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     system: &S,
     bounds: &Bounds,
     budget: &Budget,

@@ -14,7 +14,7 @@ use super::dissect::{digest, mix};
 use super::node::NodeState;
 use super::table::Table;
 use crate::check::{Coverage, Invariant, Situation};
-use crate::system::{Explorable, ModelClient, ModelNode, System};
+use crate::system::{ModelClient, ModelNode, System};
 
 /// The most waiters of one queue: one nonce of each client.
 const MAX_WAITERS: u8 = MAX_CLIENTS as u8;
@@ -144,7 +144,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     /// # Errors
     /// [`BoundsError`] if the bounds make no model.
     pub(crate) fn new(
-        system: &impl System<Client: Explorable<Model = M>, Node = C>,
+        system: &impl System<Client = M, Node = C>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
         let mut namings = vec![[0, 1, 2]];

@@ -22,8 +22,6 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     let more = &mut Dice::new(!seed ^ profile as u64);
     plan.shape.queues = more.chance(600);
     plan.shape.older = more.chance(200).then(|| older(more, &plan.shape));
-    // Drivers behind HTTP get no notifications.
-    plan.shape.max_commands = (!plan.shape.queues && more.chance(500)).then_some(40);
     plan.faults.clear();
     // Swarm: each plan has its own few kinds, and many plans have few faults.
     let mut enabled = dice.next() & dice.next() | 1 << dice.between(0, KINDS - 1);
@@ -103,7 +101,6 @@ fn shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
             delay_max_ms: delay_min_ms.max(dice.pick(&[5, 20, 100])),
         },
         queues: false,
-        max_commands: None,
         renewal_ms: renewed.then(|| range(dice, ttl_ms / 2, ttl_ms * 4)),
         fenced,
         restart_guard_ms,
@@ -246,7 +243,7 @@ fn fault(
             (node, kind)
         }
         19 => (node, FaultKind::HalfScripts { permille: dice.pick(&[100, 500, 1_000]) }),
-        20 => (dice.pick(&[node, Target::All]), FaultKind::DenyAccess),
+        20 => (dice.pick(&[node, Target::All]), FaultKind::Refuse),
         _ => return None,
     })
 }

@@ -18,6 +18,7 @@ pub struct Fault {
     /// How long it lasts.
     pub for_us: u64,
     /// What it strikes.
+    #[serde(alias = "who")]
     pub target: Target,
     /// What it is.
     pub kind: FaultKind,
@@ -158,13 +159,13 @@ pub enum FaultKind {
         /// How many of a thousand.
         permille: u16,
     },
-    /// The node denies access: it answers each command with an error, and does nothing.
-    DenyAccess,
     /// The node forgets all scripts, again and again.
+    #[serde(alias = "scripts_forgotten")]
     ForgetScripts,
     /// The node becomes a replica: it keeps its data, and answers each write with an error.
     ReadOnly,
-    /// Connections are reset, and new ones refused.
+    /// Connections are reset, and new ones refused. In the simulator, the node denies access: it answers each command with an error.
+    #[serde(alias = "refused")]
     Refuse,
     /// The next command that names a lock's key is held back until the fault ends.
     HoldRequest {
@@ -172,10 +173,13 @@ pub enum FaultKind {
         reset: bool,
     },
     /// The node runs the next command that names a lock's key, but the client gets no reply on this connection any more.
+    #[serde(alias = "reply_lost")]
     DropReply,
     /// The node runs the next command that names a lock's key, and then the connection is reset.
+    #[serde(alias = "reset_after")]
     ResetReply,
     /// Another program holds the key of the first resource until client 0 has been granted it.
+    #[serde(alias = "occupied")]
     OccupyKey,
 }
 
@@ -239,7 +243,7 @@ impl FaultKind {
             | Self::Jump { .. }
             | Self::Evict
             | Self::Flush => &[Simulator, Embedded, Live],
-            Self::Duplicate { .. } | Self::Failover => &[Simulator, Live],
+            Self::Duplicate { .. } | Self::Failover | Self::Refuse => &[Simulator, Live],
             Self::Suspend
             | Self::Split { .. }
             | Self::Bridge { .. }
@@ -248,11 +252,9 @@ impl FaultKind {
             | Self::Reorder { .. }
             | Self::Freeze
             | Self::WallSkew { .. }
-            | Self::HalfScripts { .. }
-            | Self::DenyAccess => &[Simulator],
+            | Self::HalfScripts { .. } => &[Simulator],
             Self::ForgetScripts
             | Self::ReadOnly
-            | Self::Refuse
             | Self::HoldRequest { .. }
             | Self::DropReply
             | Self::ResetReply
@@ -287,7 +289,6 @@ impl FaultKind {
             Self::Flush => "flushed",
             Self::Failover => "replaced by a replica that lagged",
             Self::HalfScripts { .. } => "scripts stop half-way",
-            Self::DenyAccess => "access denied",
             Self::ForgetScripts => "scripts forgotten",
             Self::ReadOnly => "read-only",
             Self::Refuse => "connections refused",
@@ -401,7 +402,6 @@ impl fmt::Display for FaultKind {
             | Self::Evict
             | Self::Flush
             | Self::Failover
-            | Self::DenyAccess
             | Self::ForgetScripts
             | Self::ReadOnly
             | Self::Refuse

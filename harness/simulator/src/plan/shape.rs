@@ -39,9 +39,6 @@ pub struct Shape {
     /// Whether the clients wait in the queues of the nodes, and are called (R18).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queues: bool,
-    /// The most commands of an acquire, where each costs something. Extensions do not count.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_commands: Option<u32>,
     /// Renewal by itself, up to this long.
     pub renewal_ms: Option<u32>,
     /// Whether the workers ask for fences.
@@ -115,6 +112,7 @@ fn within(name: &str, value: usize, max: usize) -> Result<(), PlanError> {
 #[serde(deny_unknown_fields)]
 pub struct Retries {
     /// Attempts of one acquire, at least 1.
+    #[serde(alias = "attempts_max")]
     pub max_attempts: u32,
     /// How long one acquire goes on.
     pub wait_ms: Option<u32>,
@@ -203,7 +201,6 @@ impl Shape {
             drift_ppm: 10_000,
             retries: Retries { max_attempts: 5, wait_ms: None, delay_min_ms: 2, delay_max_ms: 20 },
             queues: false,
-            max_commands: None,
             renewal_ms: None,
             fenced: true,
             restart_guard_ms: None,
@@ -312,9 +309,6 @@ impl fmt::Display for Shape {
         f.write_str(if self.network.ordered { ", ordered" } else { ", unordered" })?;
         f.write_str(if self.fenced { ", fenced" } else { ", no fence" })?;
         f.write_str(if self.queues { ", queues" } else { "" })?;
-        if let Some(max_commands) = self.max_commands {
-            write!(f, ", up to {max_commands} commands")?;
-        }
         if let Some(max_hold) = self.renewal_ms {
             write!(f, ", renewal up to {max_hold} ms")?;
         }

@@ -63,7 +63,6 @@ fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
     add(&|shape| shape.fenced = false);
     add(&|shape| shape.queues = false);
     add(&|shape| shape.older = None);
-    add(&|shape| shape.max_commands = None);
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault do nothing here")]

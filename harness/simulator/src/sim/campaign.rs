@@ -10,7 +10,7 @@ use crate::check::{Coverage, Invariants, Situation, Violation};
 use crate::plan::{Plan, Profile, Sizes};
 use crate::sim::dice::mix;
 use crate::sim::world::World;
-use crate::system::{Shipped, System};
+use crate::system::{Sessions, System};
 
 /// Seeds that a thread takes at a time.
 const CHUNK: u64 = 32;
@@ -134,7 +134,7 @@ impl Campaign {
 
     /// Runs it against the protocol that ships. Debug builds of other crates use the optimized code of this one.
     pub fn run_shipped(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
-        self.run(&Shipped, progress)
+        self.run(&Sessions::default(), progress)
     }
 
     /// Runs it against the client for Rust, likewise.

@@ -127,8 +127,8 @@ impl<S: System> World<'_, S> {
             (FaultKind::HalfScripts { permille }, _) => {
                 target.half_permille = if begins { permille } else { 0 };
             }
-            (FaultKind::DenyAccess, true) => target.denying += 1,
-            (FaultKind::DenyAccess, false) => target.denying = target.denying.saturating_sub(1),
+            (FaultKind::Refuse, true) => target.denying += 1,
+            (FaultKind::Refuse, false) => target.denying = target.denying.saturating_sub(1),
             _ => {}
         }
     }

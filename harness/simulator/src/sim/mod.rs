@@ -33,7 +33,9 @@ mod shrink;
 mod worker;
 mod world;
 
-pub use crate::system::{Client, Environment, Input, Node, Outbox, Request, Shipped, System};
+pub use crate::system::{
+    Client, Environment, Input, Node, Outbox, Request, Sessions, Shipped, System,
+};
 pub use campaign::{Campaign, Report, Verdict};
 pub use failure::{Counterexample, Failure, check, check_only, replay};
 pub use schedule::Schedule;

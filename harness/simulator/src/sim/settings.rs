@@ -62,6 +62,8 @@ impl Settings {
         let (delays, reserved) =
             if shape.queues { (5, MAX_GONE_WAITERS * RESERVATION) } else { (1, 0) };
         let retry = ms(shape.retries.delay_max_ms) * delays + node_timeout + think;
+        // Half of the clients without queues are behind HTTP, where each command costs something.
+        let max_commands = (!shape.queues && plan.seed % 4 >= 2).then_some(40);
         Ok(Self {
             seed: plan.seed,
             resources: shape.resources.into(),
@@ -75,7 +77,7 @@ impl Settings {
                 .map(|guard| u64::from(guard) * environment.quarantine_percent / 100),
             fenced: shape.fenced,
             queues: shape.queues,
-            max_commands: shape.max_commands,
+            max_commands,
             mode: if shape.fenced { shape.resource } else { ResourceMode::Unfenced },
             environment,
             sync: ms(shape.sync_ms).max(1),
@@ -90,7 +92,7 @@ impl Settings {
                 + 4 * (4 * ttl + guard + setbacks + tail + latency)
                 + 60 * retry,
             setbacks,
-            can_break_ties: can_break_ties(shape),
+            can_break_ties: can_break_ties(shape, max_commands),
         })
     }
 
@@ -101,10 +103,10 @@ impl Settings {
 
 /// Whether the delays between attempts, whose ceiling doubles with each, come to differ by more than a few round trips
 /// before the last one.
-fn can_break_ties(shape: &Shape) -> bool {
+fn can_break_ties(shape: &Shape, max_commands: Option<u32>) -> bool {
     let Retries { max_attempts, wait_ms, delay_min_ms, delay_max_ms } = shape.retries;
     // Each attempt may cost three commands to each node.
-    let affordable = shape.max_commands.unwrap_or(u32::MAX) / (3 * u32::from(shape.nodes));
+    let affordable = max_commands.unwrap_or(u32::MAX) / (3 * u32::from(shape.nodes));
     let doublings = max_attempts.min(affordable).saturating_sub(1).min(16);
     let ceiling = (u64::from(delay_min_ms) << doublings).min(delay_max_ms.into());
     let spread_us = ceiling.saturating_sub(delay_min_ms.into()) * 1_000;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::plan::{Plan, Profile, plans};
-use redlatch_simulator::sim::{Campaign, Shipped, check, replay};
+use redlatch_simulator::sim::{Campaign, Sessions, check, replay};
 
 use crate::{passes, seeds};
 
@@ -12,7 +12,7 @@ fn the_same_seeds_give_the_same_hash_twice_and_with_any_number_of_jobs() {
     for profile in Profile::ALL {
         let hash = |jobs| {
             let campaign = Campaign { jobs, ..Campaign::new(profile, seeds(4_000)) };
-            let report = campaign.run(&Shipped, |_| {});
+            let report = campaign.run(&Sessions::default(), |_| {});
             (report.hash, report.events, report.coverage)
         };
         let once = hash(1);
@@ -27,7 +27,7 @@ fn recording_changes_nothing_but_that_there_is_a_history() {
     for seed in 0..50 {
         let plan = Plan::draw(seed, Profile::Lossy);
         let outcome = passes(&plan);
-        let (recorded, history) = replay(&plan, &Shipped, Invariants::ALL).unwrap();
+        let (recorded, history) = replay(&plan, &Sessions::default(), Invariants::ALL).unwrap();
         assert_eq!(recorded, outcome);
         assert_eq!(history.hash(), outcome.hash);
         assert!(history.events().is_sorted_by_key(|event| event.time));
@@ -38,7 +38,7 @@ fn recording_changes_nothing_but_that_there_is_a_history() {
 #[test]
 fn a_history_is_written_as_one_object_a_line() {
     let plan = Plan::calm(3, Profile::Synchronous);
-    let (_, history) = replay(&plan, &Shipped, Invariants::ALL).unwrap();
+    let (_, history) = replay(&plan, &Sessions::default(), Invariants::ALL).unwrap();
     let lines = history.to_json_lines();
     assert_eq!(lines.lines().count(), history.events().len());
     for (number, line) in lines.lines().enumerate() {
@@ -77,7 +77,7 @@ proptest! {
             target: redlatch_simulator::plan::Target::Node(200),
             kind: redlatch_simulator::plan::FaultKind::Pause,
         });
-        let grants = |plan: &Plan| check(plan, &Shipped).map(|outcome| outcome.grants).ok();
+        let grants = |plan: &Plan| check(plan, &Sessions::default()).map(|outcome| outcome.grants).ok();
         prop_assert_eq!(grants(&with), grants(&without));
     }
 }

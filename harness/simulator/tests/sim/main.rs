@@ -10,7 +10,7 @@ mod stories;
 mod toy;
 
 use redlatch_simulator::plan::Plan;
-use redlatch_simulator::sim::{Outcome, Shipped, check};
+use redlatch_simulator::sim::{Outcome, Sessions, check};
 
 /// Seeds that fit into a test run: debug builds are a dozen times slower.
 const fn seeds(release: u64) -> u64 {
@@ -19,7 +19,7 @@ const fn seeds(release: u64) -> u64 {
 
 /// Runs a plan of the shipped lock, which must pass.
 fn passes(plan: &Plan) -> Outcome {
-    match check(plan, &Shipped) {
+    match check(plan, &Sessions::default()) {
         Ok(outcome) => outcome,
         Err(failure) => panic!("{failure}"),
     }

@@ -1,20 +1,17 @@
 //! The shipped lock under every profile.
 
-use redlatch_simulator::check::{Coverage, Situation};
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::sim::{Campaign, Shipped, Verdict};
+use redlatch_simulator::sim::{Campaign, Sessions, Verdict};
 
 use crate::seeds;
 
 fn campaign(profile: Profile) {
-    let report = Campaign::new(profile, seeds(20_000)).run(&Shipped, |_| {});
+    let report = Campaign::new(profile, seeds(20_000)).run(&Sessions::default(), |_| {});
     assert_eq!(report.failures, []);
     assert_eq!(report.runs, seeds(20_000));
     // Rare things need many seeds.
     if !cfg!(debug_assertions) {
         assert_eq!(report.verdict(), Verdict::Valid);
-        let met = report.coverage.keys().copied().fold(Coverage::NONE, Coverage::union);
-        assert!(met.contains(Situation::SeenOver) && met.contains(Situation::AccessDenied));
     }
 }
 
@@ -35,7 +32,7 @@ fn keeps_fences_and_the_resource_when_clocks_go_wrong() {
 
 #[test]
 fn a_run_without_seeds_is_unknown() {
-    let verdict = Campaign::new(Profile::Lossy, 0).run(&Shipped, |_| {}).verdict();
+    let verdict = Campaign::new(Profile::Lossy, 0).run(&Sessions::default(), |_| {}).verdict();
     assert!(matches!(&verdict, Verdict::Unknown(missing) if !missing.is_empty()));
 }
 
