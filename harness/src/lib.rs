@@ -19,6 +19,8 @@ pub use redlatch_simulator::bugs;
 pub use redlatch_simulator::client;
 pub use redlatch_simulator::{check, history, model, plan, report, sim, system};
 
+#[cfg(feature = "demo")]
+pub mod demo;
 #[cfg(feature = "embedded")]
 pub mod embedded;
 pub mod judge;

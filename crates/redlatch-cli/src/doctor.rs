@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use redlatch::{ClockReading, HealthReport, NodeHealth, Problem, Severity};
 use serde::{Serialize, Serializer};
+use serde_json::json;
 
 use crate::args::DoctorArgs;
 use crate::config::Settings;
@@ -24,6 +25,8 @@ struct Document<'a> {
     version: u32,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
+    /// The same under the names of commit c9ff9eb.
+    findings: Vec<serde_json::Value>,
 }
 
 #[derive(Serialize)]
@@ -102,7 +105,11 @@ fn document<'a>(report: &'a HealthReport, diagnostics: &'a [Diagnostic<'a>]) -> 
         clock_ahead_us: node.clock.map(|clock| clock.ahead_us),
         clock_uncertainty_us: node.clock.map(|clock| micros(clock.uncertainty)),
     });
-    Document { version: VERSION, nodes: nodes.collect(), diagnostics }
+    let findings = diagnostics.iter().map(|Diagnostic { node, kind, severity, message, hint }| {
+        let weight = if *severity == Severity::Warning { "mend" } else { word(*severity) };
+        json!({ "node": node, "kind": kind, "weight": weight, "finding": message, "remedy": hint })
+    });
+    Document { version: VERSION, nodes: nodes.collect(), diagnostics, findings: findings.collect() }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

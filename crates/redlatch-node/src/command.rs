@@ -2,7 +2,7 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
+    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, Script, all_scripts,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
 
@@ -151,7 +151,7 @@ impl<'a> Command<'a> {
 }
 
 fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
-    SCRIPTS.into_iter().find(is_wanted)
+    all_scripts().find(is_wanted)
 }
 
 /// The arguments are explained at the top of each Lua file.
@@ -190,7 +190,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         (EXTEND | EXTEND_SEVERAL, [token, ttl]) => {
             run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, count, 0, 0)
         }
-        (RELEASE | RELEASE_SEVERAL, [token, n, since @ ..]) => {
+        (RELEASE | RELEASE_45A02A2 | RELEASE_SEVERAL, [token, n, since @ ..]) => {
             let since = since.first().map(|since| number(since)).transpose()?;
             let position = since.map(QueuePosition::since_millis);
             run(Op::Release { token: parse_token(token)?, position }, n, 0, 0)

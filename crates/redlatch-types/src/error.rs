@@ -144,6 +144,7 @@ pub enum InvalidInput {
 
 /// What a key has instead of a lock of Redlatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Found {
     /// A text that expires. The locks of other libraries are such texts.
     ExpiringText,

@@ -12,7 +12,7 @@ use redlatch_types::redact;
 use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
 use crate::engine::{LockContext, unexpected};
-use crate::inspect::run_script;
+use crate::node::run_script;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, ServerInfo, SharedSettings};
 
 /// How long a node may take for one answer.

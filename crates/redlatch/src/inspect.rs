@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::wire::{Form, KeyState, SCRIPTS, Value, WireError, encode_declare_fresh};
+use redlatch_core::wire::{KeyState, Value, all_scripts, encode_declare_fresh};
 use redlatch_core::{Agreement, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState, Place};
 
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
 use crate::holder::ClientNames;
-use crate::node::{Connection, Node, NodeError, value};
+use crate::node::{Connection, Node, NodeError, run_script, value};
 use crate::notify::{client_of, parse};
 
 /// How long a node may take to answer.
@@ -139,21 +139,6 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     nonces.iter().filter(waits).filter_map(|nonce| Some(parse(nonce)?.0)).collect()
 }
 
-/// Runs a script by its hash, or by its text if the node does not have it.
-pub(crate) async fn run_script(
-    node: &Node,
-    connection: &Connection,
-    mut encode: impl FnMut(Form) -> Result<redis::Cmd, WireError>,
-) -> Result<redis::Value, NodeError> {
-    for form in [Form::Sha1, Form::Text] {
-        match node.send(connection, encode(form).map_err(NodeError::new)?).await {
-            Err(error) if error.code() == Some("NOSCRIPT") => {}
-            answer => return answer.map_err(NodeError::from),
-        }
-    }
-    Err(NodeError::new("the node does not keep scripts"))
-}
-
 /// Tells the nodes that they are new. Returns the names of those that had not been used before.
 pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
     let ask = |node| ask(node, |connection| declare_node_fresh(node, connection, &key_prefix));
@@ -182,7 +167,7 @@ pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), Stri
 }
 
 async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
-    for script in SCRIPTS {
+    for script in all_scripts() {
         let mut command = redis::cmd("SCRIPT");
         command.arg("LOAD").arg(script.text);
         node.send(&connection, command).await?;

@@ -59,6 +59,11 @@
 //! - `test-util`: `Redlatch::fake`, a client with nodes in memory for your unit tests.
 //! - `clock-faults`: wrong clocks and simulated machines, for tests of the protocol. Not for production.
 //!
+//! # Types of other crates
+//!
+//! [`Builder`] takes clients, connections and resolvers of `redis` 1, and a runtime of `tokio` 1.
+//! Features use `metrics` 0.24, `tracing` 0.1 and `serde` 1. Your program needs the same versions.
+//!
 //! # What it does not do
 //!
 //! - There are no read-write locks and no re-entrant locks.
@@ -86,6 +91,7 @@ mod node;
 mod notify;
 mod once;
 mod recorder;
+mod renamed;
 mod revoke;
 mod semaphore;
 #[cfg(feature = "clock-faults")]
@@ -109,4 +115,6 @@ pub use redlatch_types::{
     Error, Found, Holder, Inspection, InvalidInput, LockState, NodeInspection, NodeState, Options,
     Resources, Vote, Votes, redact,
 };
+#[doc(hidden)]
+pub use renamed::*;
 pub use semaphore::Semaphore;

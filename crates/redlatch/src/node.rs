@@ -7,6 +7,7 @@ mod error;
 pub(crate) mod inbox;
 pub(crate) mod lookup;
 mod reporter;
+mod script;
 mod server_info;
 mod shared_settings;
 mod socket;
@@ -23,11 +24,11 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{BoxFuture, Shared, join};
 use redis::PushInfo;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::Instant;
-use redlatch_core::wire::{Compare, RELEASE};
+use redlatch_core::wire::{Compare, EXTEND};
 
 pub(crate) use self::connect::Connector;
 pub use self::connect::Credentials;
@@ -38,6 +39,7 @@ pub(crate) use self::endpoint::{Endpoint, connect_fn, display};
 pub(crate) use self::error::{NodeError, NodeErrorKind};
 use self::inbox::Inbox;
 pub(crate) use self::reporter::{Listener, Reporter};
+pub(crate) use self::script::{run_script, send_script};
 pub(crate) use self::server_info::ServerInfo;
 pub(crate) use self::shared_settings::SharedSettings;
 #[cfg(fuzzing)]
@@ -140,7 +142,7 @@ impl Connection {
             self.channel.send(command).await.and_then(redis::Value::extract_error).err()
         };
         // Without keys, the script fails before it writes.
-        let error = match run("EVALSHA", RELEASE.sha1).await {
+        let error = match run("EVALSHA", EXTEND.sha1).await {
             Some(error) if error.code() == Some("NOSCRIPT") => run("EVAL", "return 1").await,
             error => error,
         };
@@ -224,7 +226,11 @@ impl Node {
             let on_push = Arc::new(on_push);
             let mut subscription =
                 connector.connect_for_pushes(&self.name, server, on_push).await?;
-            subscription.subscribe(channel).await?;
+            // Clients of commit c9ff9eb notify on another channel. It has a command of its own,
+            // because the user may lack the right to either.
+            let (mut same, other) = (subscription.clone(), channel.replace(":notify:", ":call:"));
+            let (old, new) = join(same.subscribe(other), subscription.subscribe(channel)).await;
+            new.or(old)?;
             Ok(subscription)
         })
         .await

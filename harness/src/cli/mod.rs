@@ -50,6 +50,7 @@ enum Command {
     /// Explores every interleaving of small worlds
     Model(model::Args),
     /// Plants bugs one at a time, each of which has to be found
+    #[command(alias = "mutants")]
     Bugs(bugs::Args),
     /// Runs one failure, or one seed, again
     Replay(replay::Args),
@@ -64,6 +65,12 @@ enum Command {
     Soak(soak::Args),
     /// Runs every scenario with every client that comes with the harness, and writes a table
     Scorecard(scorecard::Args),
+    /// Shows Redlatch at work on nodes in memory that fail
+    #[command(disable_help_flag = true)]
+    Demo {
+        #[arg(allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
     /// Serves embedded nodes for Redlatch's clients, until Ctrl-C
     Serve(serve::Args),
     /// Lists, installs and checks adapters for lock clients
@@ -124,6 +131,11 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
         Command::Stress(args) => stress::run(&args),
         Command::Soak(args) => soak::run(&args),
         Command::Scorecard(args) => scorecard::run(&args),
+        Command::Demo { words } => Ok(match redlatch_harness::demo::main(words) {
+            code if code == ExitCode::SUCCESS => Verdict::Valid,
+            code if code == ExitCode::FAILURE => Verdict::Violation,
+            _ => Verdict::Unknown,
+        }),
         Command::Serve(args) => serve::run(&args),
         Command::Adapter(args) => adapter::run(&args),
     }

@@ -20,7 +20,7 @@ pub(crate) struct Args {
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
     /// Gives a model up when it has more states than this
-    #[arg(long, default_value_t = Budget::default().max_states)]
+    #[arg(long, alias = "states-max", default_value_t = Budget::default().max_states)]
     max_states: usize,
     #[command(flatten)]
     place: Place,

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::history::What;
+use crate::plan::{FaultKind, Target};
 use fastrand::Rng;
 use redlatch::{Options, Redlatch};
-use redlatch_harness::history::What;
-use redlatch_harness::plan::{FaultKind, Target};
 use tokio::time::sleep;
 
-use crate::world::World;
-use crate::{LOCK, TTL};
+use super::world::World;
+use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
 const PAUSE_EVERY: u32 = 16;

@@ -11,20 +11,19 @@ macro_rules! say {
 mod client;
 mod world;
 
-use std::env;
 use std::fs;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::check::Invariant;
+use crate::embedded::{Cluster, Node as Server};
+use crate::judge::Broken;
+use crate::plan::{Direction, FaultKind, Keep, Target};
+use crate::report::timeline_html;
 use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use redlatch_core::Op;
-use redlatch_harness::check::Invariant;
-use redlatch_harness::embedded::{Cluster, Node as Server};
-use redlatch_harness::judge::Broken;
-use redlatch_harness::plan::{Direction, FaultKind, Keep, Target};
-use redlatch_harness::report::timeline_html;
 use redlatch_node::{Command, Node, Notify, Value, WallMillis};
 use tokio::time::sleep;
 
@@ -60,11 +59,13 @@ struct Args {
     is_broken: bool,
 }
 
-fn main() -> ExitCode {
+/// Runs the demo with these arguments of a command line, and prints what happens.
+pub fn main(words: impl IntoIterator<Item = String>) -> ExitCode {
     let mut args = Args { seed: fastrand::u64(..1_000_000), is_broken: false };
-    for word in env::args().skip(1) {
+    for word in words {
         match (word.as_str(), word.parse()) {
             ("--broken", _) => args.is_broken = true,
+            ("--seed", _) => {}
             (_, Ok(seed)) => args.seed = seed,
             ("--help" | "-h", Err(_)) => {
                 say!("{USAGE}");

@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use crate::check::Violation;
+use crate::embedded::Cluster;
+use crate::history::{History, Process, TokenName, What};
+use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
+use crate::plan::{FaultKind, Target};
+use crate::report::{Case, Fault, Shape};
 use redlatch::LeaseView;
 use redlatch_core::Token;
-use redlatch_harness::check::Violation;
-use redlatch_harness::embedded::Cluster;
-use redlatch_harness::history::{History, Process, TokenName, What};
-use redlatch_harness::judge::{Access, Broken, Lock, Resource, Tolerance};
-use redlatch_harness::plan::{FaultKind, Target};
-use redlatch_harness::report::{Case, Fault, Shape};
 
-use crate::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
+use super::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
 
 /// Everything that is known about a run.
 pub(crate) struct World {
@@ -191,7 +191,7 @@ impl World {
     pub(crate) fn look(&self) {
         let mut state = self.state();
         let seen = self.cluster.look(|nodes| {
-            let look = |node: &redlatch_harness::embedded::Snapshot<'_>| {
+            let look = |node: &crate::embedded::Snapshot<'_>| {
                 let key = node.data.key(node.now, LOCK.as_bytes());
                 let left = key.map_or(0, |key| key.expires_at.saturating_sub(node.now));
                 (key.map(|key| key.token), left * 1_000_000, node.data.is_quarantined(node.now))

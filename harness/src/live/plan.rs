@@ -97,6 +97,7 @@ pub struct Fault {
     /// How long it lasts.
     pub for_ms: u32,
     /// What it strikes.
+    #[serde(alias = "who")]
     pub target: Target,
     /// What it is.
     pub kind: FaultKind,

@@ -434,3 +434,14 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
         assert!(!text.contains("s3cret"), "{url}: {text}");
     }
 }
+
+#[tokio::test]
+async fn the_scripts_that_the_first_release_loaded_are_enough() {
+    use redlatch_core::wire::{ACQUIRE, EXTEND, INSPECT, RELEASE_45A02A2};
+    let server = RedisServer::start();
+    for script in [ACQUIRE, EXTEND, INSPECT, RELEASE_45A02A2] {
+        server.command(&["SCRIPT", "LOAD", script.text]);
+    }
+    grant(&server, &[SCRIPTS, &["-eval"]].concat());
+    round_trip(&as_locker(&server).build().expect("a client"), "job:1").await.expect("a lock");
+}

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn the_server_computes_the_same_hash_of_every_script() {
     let node = Node::start();
-    for script in SCRIPTS {
+    for script in redlatch_core::wire::all_scripts() {
         let sha1: String = node.server.query(&["SCRIPT", "LOAD", script.text]);
         assert_eq!(sha1, script.sha1);
     }

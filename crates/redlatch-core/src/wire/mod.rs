@@ -33,11 +33,14 @@ pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, MARKER, QUARANTINE};
 use keys::{FENCE, QUEUE};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
+    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script, all_scripts,
 };
 
 use crate::command::{Op, Reply};
 use crate::lease::{Fence, Token, Ttl};
+
+/// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
+pub const FORMAT: u32 = 1;
 
 /// How nodes are spoken to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,7 +30,13 @@ for _ = 1, KEYS[2] and not held and 100 or 0 do
   local channel = 'redlatch:notify:' .. client
   local is_new = redis.pcall('ZADD', KEYS[2], 'NX', 'inf', '!' .. client) == 1
   redis.call('ZREM', KEYS[2], waiter)
-  if is_new and (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) > 0 then
+  if is_new and (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) == 0 then
+    -- Clients of commit c9ff9eb listen on another channel, and would not remove the mark.
+    channel = 'redlatch:call:' .. client
+    is_new = (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) > 0
+    if is_new then redis.call('ZREM', KEYS[2], '!' .. client) end
+  end
+  if is_new then
     redis.call('SET', KEYS[1], waiter .. '00000000', 'PX', 500)
     redis.pcall('PUBLISH', channel, waiter)
     break

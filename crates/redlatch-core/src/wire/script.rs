@@ -37,7 +37,7 @@ pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c45
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "9772260308e329349600b825eae12d5cf077808d");
+pub const RELEASE: Script = script!("release.lua", "6e56d344a9d478995db29daedfb10675d9709b53");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -64,7 +64,17 @@ pub const INSPECT_SEVERAL: Script =
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
-/// Every script, for `SCRIPT LOAD`.
+/// [`RELEASE`] as commit 45a02a2 has it, with the same arguments. Nodes whose users may not send
+/// scripts have only this one until scripts are loaded again, and need it for those clients.
+pub const RELEASE_45A02A2: Script =
+    script!("release_45a02a2.lua", "9772260308e329349600b825eae12d5cf077808d");
+
+/// Every script that a client of any release calls, for `SCRIPT LOAD`.
+pub fn all_scripts() -> impl Iterator<Item = Script> {
+    SCRIPTS.into_iter().chain([RELEASE_45A02A2])
+}
+
+/// The scripts of exclusive locks. See also [`all_scripts`].
 pub const SCRIPTS: [Script; 11] = [
     ACQUIRE,
     SEAL,

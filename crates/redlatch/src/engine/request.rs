@@ -10,7 +10,7 @@ use redlatch_core::{Command, CommandId, Instant, NodeClock, Op, QueuePosition, R
 use redlatch_types::Resources;
 
 use crate::clock;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, Try, value};
+use crate::node::{Connection, Node, NodeError, Try, run_script, send_script, value};
 use crate::sync::lock;
 
 /// What all commands of a lock need.
@@ -121,7 +121,7 @@ pub(crate) async fn deliver(
     let first = match first {
         None => None,
         Some(FirstAnswer { connection, answer: Ok(Answer::ScriptMissing) }) => {
-            Some(send(&context, node, &connection, &command, &[Form::Text]).await)
+            Some(send(&context, node, &connection, &command, Form::Text).await)
         }
         Some(FirstAnswer { answer: Ok(Answer::Reply(_)), .. }) => Some(Err(unexpected())),
         Some(FirstAnswer { answer: Err(error), .. }) => Some(Err(error.into())),
@@ -141,7 +141,7 @@ async fn send_in_time(
     if clock::now() >= command.deadline && !matches!(command.op, Op::Release { .. }) {
         return Err(NodeError::new("not connected in time"));
     }
-    let reply = send(context, node, &connection, command, &[Form::Sha1, Form::Text]).await?;
+    let reply = send(context, node, &connection, command, Form::Sha1).await?;
     if again == Try::First || !matches!(reply, Reply::Rejected { .. }) {
         return Ok(reply);
     }
@@ -153,35 +153,23 @@ async fn send_in_time(
     }
 }
 
-/// Sends the command in these forms, until the node has the script.
+/// Sends the command, beginning with this form.
 async fn send(
     context: &LockContext,
     node: &Node,
     connection: &Connection,
     Command { id, op, .. }: &Command,
-    forms: &[Form],
+    form: Form,
 ) -> Result<Reply, NodeError> {
     let dialect = context.dialect.with(connection.compare);
-    for form in forms {
-        let op = context.without_stale_position(op);
-        let command = context.encode(dialect, &op, *form).map_err(NodeError::new)?;
-        let answer = node.send(connection, command).await;
-        match context.decode(dialect, id, &op, answer).map_err(|error| not_sent(*form, &error))? {
-            Answer::Reply(Reply::Unknown) => break,
-            Answer::Reply(reply) => return Ok(reply),
-            Answer::ScriptMissing => {}
-        }
-    }
-    Err(unexpected())
-}
-
-/// Explains the error of a node that has no scripts, and does not take them from this user.
-fn not_sent(form: Form, error: &redis::RedisError) -> NodeError {
-    match (form, NodeError::from(error)) {
-        (Form::Text, error) if error.kind == NodeErrorKind::Forbidden => {
-            error.explained("has no scripts (run `redlatch load-scripts`)")
-        }
-        (Form::Text | Form::Sha1, error) => error,
+    let encode = |form| context.encode(dialect, &context.without_stale_position(op), form);
+    let value = match form {
+        Form::Sha1 => run_script(node, connection, encode).await?,
+        Form::Text => send_script(node, connection, encode(form).map_err(NodeError::new)?).await?,
+    };
+    match context.decode(dialect, id, op, Ok(value))? {
+        Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err(unexpected()),
+        Answer::Reply(reply) => Ok(reply),
     }
 }
 

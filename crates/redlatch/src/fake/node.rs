@@ -46,11 +46,14 @@ impl ConnectionLike for FakeNode {
 impl FakeNode {
     fn answer(&self, cmd: &Cmd) -> RedisResult<redis::Value> {
         let args: Vec<&[u8]> = cmd.args_iter().filter_map(simple).collect();
-        let command = Command::parse(&args).map_err(error)?;
         let node =
             self.cluster.nodes.get(self.index).ok_or_else(|| error("there is no such node"))?;
         let now = clock::now().as_nanos() / 1_000_000;
-        self.run(&mut lock(node), now, &command).and_then(convert)
+        let mut node = lock(node);
+        convert(match Command::parse(&args) {
+            Ok(command) => self.run(&mut node, now, &command)?,
+            Err(_) => node.execute(now, &args, &mut redlatch_node::no_listener),
+        })
     }
 
     fn run(&self, node: &mut Node, now: WallMillis, command: &Command<'_>) -> RedisResult<Value> {

@@ -244,6 +244,9 @@ pub(super) struct Fields {
     fence: Option<u64>,
     error: Option<String>,
     kind: Option<FailureKind>,
+    /// Adapters for commit c9ff9eb send it with each failure.
+    #[serde(rename = "definite")]
+    _definite: Option<bool>,
 }
 
 /// What is wrong with a line. It does not quote the line.
