@@ -14,7 +14,7 @@ setup:
 
 # Everything that CI runs: all checks, all tests, the npm package in every runtime, the harness
 [group('test')]
-test: setup check prove cargo-test edge-test npm-test site-test harness live
+test: setup check prove cargo-test edge-test npm-test promises site-test harness live
 
 # The protocol, its model and the client's test double: a green result in minutes, with nothing but Rust
 [group('test')]
@@ -107,9 +107,16 @@ edge-test *FILTER:
 # The npm package in every runtime, from its tarball, e.g. `just npm-test redlock.test.js`
 [group('test')]
 npm-test *ARGS:
-    cargo build --locked --quiet -p redlatch-cli
+    cargo build --locked --quiet --workspace --all-features --bin redlatch
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/test.js {{ ARGS }}
+
+# Programs, files and clients of earlier releases against today's, e.g. `just promises -k Surface`
+[group('test')]
+promises *ARGS:
+    cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch
+    node crates/redlatch-wasm/npm/scripts/test.js --prepare
+    python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}
 
 # Every page of the website in Chromium: errors, links, requests to other hosts, and whether it fits on a phone
 [group('test')]
@@ -126,7 +133,7 @@ fmt-check:
     cargo fmt --all --check
     cargo fmt --manifest-path examples/worker-rs/Cargo.toml --check
 
-# Shell scripts, workflows and the Compose file
+# JavaScript, TypeScript, Python, shell scripts, workflows and the Compose file
 [group('check')]
 lint:
     scripts/lint.sh

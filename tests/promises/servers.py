@@ -1,0 +1,52 @@
+"""Redis servers that can hang and restart."""
+
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+
+
+def until(what: str, condition: Callable[[], object], seconds: float = 60) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"not within {seconds} s: {what}")
+        time.sleep(0.02)
+
+
+class Server:
+    """A server that keeps its data when it is killed."""
+
+    def __init__(self, folder: str) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = str(free.getsockname()[1])
+        self.folder, self.url = folder, f"redis://127.0.0.1:{self.port}"
+        self.start()
+
+    def start(self) -> None:
+        place = ["--bind", "127.0.0.1", "--port", self.port, "--dir", self.folder]
+        data = ["--save", "", "--appendonly", "yes", "--appendfsync", "no"]
+        self.process = subprocess.Popen(["redis-server", *place, *data], stdout=subprocess.DEVNULL)
+        until("the server answers", lambda: self.ask("PING") == ["PONG"])
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def ask(self, *command: str) -> list[str]:
+        """Returns the lines of the answer."""
+        client = ["redis-cli", "-p", self.port, *command]
+        answer = subprocess.run(client, capture_output=True, text=True, timeout=60, check=False)
+        return answer.stdout.strip().splitlines()
+
+
+@contextmanager
+def start_servers(count: int) -> Iterator[list[Server]]:
+    with ExitStack() as stack:
+        servers = []
+        for _ in range(count):
+            servers.append(Server(stack.enter_context(tempfile.TemporaryDirectory())))
+            stack.callback(servers[-1].kill)
+        yield servers

@@ -1,0 +1,157 @@
+"""Everything that programs can rely on, as one fact a line.
+
+`python3 tests/promises/surface.py CHECKOUT` prints the facts of a checkout whose commands and npm
+package are built. The promises hold as long as no fact of a release goes missing. In a line
+`X has A B`, each word is a fact.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import rust_api
+from servers import Server, start_servers, until
+
+
+def facts(root: Path) -> list[str]:
+    programs = root / "target/debug"
+    found = [*rust_api.facts(root), *declarations(root), *metrics(root), *scripts(root)]
+    found += [*flags(programs / "redlatch"), *flags(programs / "redlatch-harness")]
+    found += histories(programs / "redlatch-harness")
+    with start_servers(1) as [server]:
+        found += [*stored(programs / "redlatch", server), *outputs(programs / "redlatch", server)]
+    return sorted(set(found))
+
+
+def missing(released: Iterable[str], today: Iterable[str]) -> list[str]:
+    def single(lines: Iterable[str]) -> Iterator[str]:
+        for line in lines:
+            subject, has, parts = line.partition(" has ")
+            yield from (f"{subject}{has}{part}" for part in parts.split() or [""])
+
+    return sorted(set(single(released)) - set(single(today)))
+
+
+def run(*command: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    words, env = [str(word) for word in command], os.environ | {"REDLATCH_CONFIG": os.devnull}
+    return subprocess.run(
+        words, input=stdin, env=env, capture_output=True, text=True, timeout=300, check=False
+    )
+
+
+def has(subject: str, parts: Iterable[str]) -> str:
+    return f"{subject} has {' '.join(sorted(set(parts)))}"
+
+
+def flags(program: Path, *words: str) -> Iterator[str]:
+    text = run(program, *words, "--help").stdout
+    found = re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?", text, re.MULTILINE)
+    names = [name + "=" * bool(value) for *both, value in found for name in both if name]
+    yield has(" ".join([program.name, *words]), names)
+    commands = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for command in re.findall(r"^  (?!help)([\w-]+)", commands, re.MULTILINE):
+        yield from flags(program, *words, command)
+
+
+def fields(value: object, path: str = "") -> Iterator[str]:
+    if isinstance(value, dict):
+        for key, part in value.items():
+            yield from fields(part, f"{path}.{key}")
+    elif isinstance(value, list):
+        for part in value:
+            yield from fields(part, f"{path}[]")
+    elif path.endswith((".state", ".kind", ".severity", ".version", ".released")):
+        yield f"{path}={value}"
+    else:
+        yield f"{path}:{type(value).__name__}"
+
+
+def outputs(redlatch: Path, server: Server) -> Iterator[str]:
+    """Exit codes and JSON, of commands that build on one another."""
+    steps = """declare-fresh --json; status --json a; acquire --json --ttl 1h a; extend --json;
+        status --json a; run --wait 0 a -- true; release --json; extend; revoke a; doctor --json;
+        run b -- false; run b -- /nonexistent; run b -- /; run --ttl 0 b -- true; load-scripts;
+        run --max-hold 2s b -- sleep 60; release --lease-file /nonexistent; declare-fresh"""
+    lease = ""
+    for number, step in enumerate(steps.split(";"), 1):
+        command, *args = step.split()
+        ended = run(redlatch, command, "-n", server.url, "--node-timeout=9s", *args, stdin=lease)
+        lease = ended.stdout if command == "acquire" else lease
+        found = fields(json.loads(ended.stdout)) if "--json" in args else []
+        yield has(f"step {number:02}: {step.strip()}", [f"exit={ended.returncode}", *found])
+    ended = run(redlatch, "release", "-n", server.url, stdin="no lease")
+    yield f"release of what is no lease has exit={ended.returncode}"
+
+
+def stored(redlatch: Path, server: Server) -> Iterator[str]:
+    """The keys and channels on a node while one client holds a permit and another one waits."""
+
+    def form(text: str) -> str:
+        text = re.sub(r"[0-9a-f]{32,}", lambda found: f"HEX{len(found[0])}", text)
+        return re.sub(r"\b[0-9a-f]{10,16}\b", "ID", text)
+
+    node = ["-n", server.url, "--key-prefix=p:", "--restart-guard=1h", "--node-timeout=9s"]
+    run(redlatch, "declare-fresh", *node)
+    run(redlatch, "acquire", *node, "--ttl=1h", "job#1")
+    run(redlatch, "run", *node, "--limit=1", "--wait=1s", "job", "--", "true")
+    with subprocess.Popen([redlatch, "acquire", "-q", *node, "--wait=1m", "job#1"]) as waiter:
+        until(
+            "it waits in a queue",
+            lambda: server.ask("SCAN", "0", "COUNT", "99", "TYPE", "zset")[1:],
+        )
+        yield has("channel", map(form, server.ask("PUBSUB", "CHANNELS")))
+        for key in server.ask("KEYS", "*"):
+            [kind] = server.ask("TYPE", key)
+            value = server.ask(*(["ZRANGE", key, "0", "0"] if kind == "zset" else ["GET", key]))
+            parts = [] if ":client:" in key else form(" ".join(value)).split()
+            yield has(f"key {form(key)}", [kind, *parts])
+        waiter.kill()
+
+
+def scripts(root: Path) -> Iterator[str]:
+    """Users who may not send scripts call them by their hashes."""
+    source = (root / "crates/redlatch-core/src/wire/script.rs").read_text()
+    return (f"script {sha1}" for sha1 in re.findall(r'"([0-9a-f]{40})"', source))
+
+
+def histories(harness: Path) -> Iterator[str]:
+    with tempfile.TemporaryDirectory() as folder:
+        run(harness, "bugs", "--stories", "--out", folder, "M01", "M02", "M03", "M05")
+        events = [
+            json.loads(line)
+            for file in Path(folder).rglob("history.jsonl")
+            for line in file.read_text().splitlines()
+        ]
+    for kind in ("acquire", "sent", "granted"):
+        yield has(f"history {kind}", (key for it in events if it["f"] == kind for key in it))
+
+
+def metrics(root: Path) -> Iterator[str]:
+    """From the table in the manual, which a test compares with what clients report."""
+    pages = "".join(page.read_text() for page in root.glob("docs/*.md"))
+    for name, kind, labels in re.findall(r"\n\| `(redlatch_\w+)` \| (.*?) \| (.*?) \|", pages):
+        names = "".join(re.findall(r"`\w+`", labels))
+        yield has(f"metric {name}{names} ({kind})", ["values", *re.findall(r"\w+", labels)])
+
+
+def declarations(root: Path) -> Iterator[str]:
+    """The names in the npm package. Its compiler compares their types: see `test_promises.py`."""
+    package = root / "crates/redlatch-wasm/npm"
+    yield has("npm", json.loads((package / "package.json").read_text())["exports"])
+    yield has(
+        "npm exports", re.findall(r"\b\w+(?=,| })", (package / "dist/exports.d.ts").read_text())
+    )
+    for file in package.glob("dist/**/*.d.ts"):
+        block = r"^export [\w ]*(?:class|interface|type) (\w+)\b(?! = typeof).*\{\n((?:    .*\n)+)"
+        for name, body in re.findall(block, file.read_text(), re.MULTILINE):
+            members = re.findall(r"^    (?:readonly |get )?(\w+\??)", body, re.MULTILINE)
+            yield has(f"npm {name}", members)
+
+
+if __name__ == "__main__":
+    print("\n".join(facts(Path(sys.argv[1]).resolve())))

@@ -1,0 +1,214 @@
+"""Programs that were written against a release keep working, and so does what they stored."""
+
+import functools
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import time
+import unittest
+from collections import Counter
+from pathlib import Path
+
+import surface
+from servers import start_servers, until
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+WORK = ROOT / "target/promises"
+REDLATCH, HARNESS = ROOT / "target/debug/redlatch", ROOT / "target/debug/redlatch-harness"
+# Where `just npm-test` has installed the package.
+NPM = ROOT / "target/npm/fresh"
+# Each folder is named after a commit.
+RELEASES = sorted((HERE / "released").iterdir())
+
+
+def released(pattern):
+    files = [file for release in RELEASES for file in release.glob(pattern)]
+    assert files, pattern
+    return files
+
+
+def run(*command, cwd=ROOT, **options):
+    ended = subprocess.run(
+        command, cwd=cwd, capture_output=True, text=True, timeout=1800, check=False, **options
+    )
+    assert ended.returncode == 0, f"{command}: {ended.stdout}{ended.stderr}"
+    return ended.stdout
+
+
+@functools.cache
+def checkout(commit):
+    folder = WORK / commit
+    folder.mkdir(parents=True, exist_ok=True)
+    if run("git", "rev-parse", "--is-shallow-repository").strip() == "true":
+        run("git", "fetch", "--unshallow")
+    run("git", "archive", "--output", WORK / "tree.tar", commit)
+    run("tar", "-xf", WORK / "tree.tar", "-C", folder)
+    return folder
+
+
+@functools.cache
+def build(source, tree):
+    """Builds a program in a project of its own, with the client of this tree."""
+    name = re.sub(r"\W", "-", f"{source.stem}-{source.parent.name}-{tree.name}")
+    project = WORK / name
+    project.mkdir(parents=True, exist_ok=True)
+    shutil.copy(ROOT / "Cargo.lock", project)
+    (project / "Cargo.toml").write_text(f"""
+        package = {{ name = "{name}", edition = "2024" }}
+        bin = [{{ name = "{name}", path = "{source}" }}]
+        profile.dev.debug = false
+        [workspace]
+        [dependencies]
+        redlatch = {{ path = "{tree}/crates/redlatch", default-features = false }}
+        tokio = {{ version = "1", features = ["macros", "rt-multi-thread", "signal", "time"] }}
+    """)
+    run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
+    return WORK / "target/debug" / name
+
+
+def environment(servers):
+    nodes = ",".join(server.url for server in servers)
+    return os.environ | {"REDLATCH_NODES": nodes, "PATH": f"{REDLATCH.parent}:{os.environ['PATH']}"}
+
+
+def judge(lines):
+    """Counts the turns of each worker, in a log that all of them append to."""
+    holder, last_fence, turns = None, 0, Counter()
+    for event, name, fence in map(str.split, lines):
+        if event == "in":
+            assert holder is None, f"{holder} and {name} hold the lock at once"
+            assert int(fence) > last_fence, f"the fence of {name} fell"
+            last_fence = int(fence)
+            turns[name] += 1
+        holder = name if event == "in" else None
+    return turns
+
+
+class Surface(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.today = surface.facts(ROOT)
+        cls.released = "".join(file.read_text() for file in released("surface.txt")).splitlines()
+
+    def test_nothing_of_a_release_is_missing(self):
+        missing = surface.missing(self.released, self.today)
+        self.assertFalse(len(missing), "\n".join(["add, deprecate, keep. Gone are:", *missing]))
+
+    def test_a_rename_a_dropped_flag_and_a_changed_key_or_channel_would_be_missed(self):
+        for name in [
+            "::try_acquire",
+            "--max-hold",
+            "redlatch:fence:",
+            "redlatch:notify:",
+            "renewUpTo",
+        ]:
+            changed = [fact.replace(name, "other") for fact in self.today]
+            self.assertIn(name, " ".join(surface.missing(self.released, changed)))
+
+
+class Fixtures(unittest.TestCase):
+    def test_none_was_ever_edited(self):
+        for changes in [("log", "--format="), ("diff", "HEAD")]:
+            edited = run("git", *changes, "--diff-filter=MDR", "--name-only", HERE / "released")
+            self.assertEqual(edited, "")
+
+    def test_programs_take_their_locks(self):
+        commands = [[build(file, ROOT)] for file in released("*.rs")]
+        commands += [["node", shutil.copy(file, NPM)] for file in released("*.mjs")]
+        commands += [["sh", "-e", file] for file in released("*.sh")]
+        with start_servers(3) as servers:
+            for command in commands:
+                self.assertIn("fence", run(*command, env=environment(servers)))
+
+    def test_the_npm_package_fits_the_old_declarations(self):
+        for folder in released("types"):
+            shutil.copytree(folder, NPM / "released", dirs_exist_ok=True)
+            shutil.copytree(NPM / "node_modules/redlatch/dist", NPM / "today", dirs_exist_ok=True)
+            # Private members would make each class differ from its copy.
+            for file in NPM.glob("today/**/*.d.ts"):
+                file.write_text(file.read_text().replace("#private;", ""))
+            (NPM / "fits.ts").write_text(
+                "".join(
+                    f'import * as {it} from "./today/{it}.js";\n'
+                    f'{it} satisfies typeof import("./released/{it}.js");\n'
+                    for it in ("index", "web", "redlock")
+                )
+            )
+            options = "--strict --noEmit --target es2022 --module nodenext --types node fits.ts"
+            run("../node_modules/.bin/tsc", *options.split(), cwd=NPM)
+
+    def test_adapters_follow_the_protocol(self):
+        [python] = ROOT.glob("target/adapters/plain/**/bin/python")
+        for adapter in released("adapter.py"):
+            run(HARNESS, "adapter", "check", "--", python, adapter)
+
+    def test_plans_are_replayed(self):
+        for plan in released("plan.json"):
+            run(HARNESS, "replay", "--out", WORK / "replay", plan.parent)
+
+    def test_histories_are_drawn(self):
+        for history in released("history.json"):
+            self.assertIn("<svg", run("node", "harness/simulator/src/report/page/svg.mjs", history))
+
+    def test_leases_are_released_with_the_old_configuration(self):
+        for file in released("lease.*"):
+            # The fixtures have expired.
+            lease = re.sub(r"\b\d{13}\b", str(int(time.time() + 600) * 1000), file.read_text())
+            with start_servers(1) as [server]:
+                server.ask("SET", "lock:deploy", re.search("[0-9a-f]{40}", lease)[0], "EX", "600")
+                flags = ["--json", "--config", file.parent / "redlatch.toml", "-n", server.url]
+                self.assertTrue(
+                    json.loads(run(REDLATCH, "release", *flags, input=lease))["released"]
+                )
+                self.assertEqual(server.ask("EXISTS", "lock:deploy"), ["0"])
+
+
+class Together(unittest.TestCase):
+    def compete(self, commands):
+        """Starts workers on five servers. Returns these, and a function that awaits more turns."""
+        servers = self.enterContext(start_servers(5))
+        log = WORK / "turns.log"
+        log.unlink(missing_ok=True)
+        for command in commands:
+            with log.open("a") as out:
+                worker = subprocess.Popen(command, env=environment(servers), stdout=out)
+            self.enterContext(worker)
+            self.addCleanup(worker.kill)
+
+        def so_far():
+            return judge(log.read_text().split("\n")[:-1])
+
+        def more(count):
+            before = so_far()
+            until(f"{count} more turns", lambda: (so_far() - before).total() >= count, 300)
+            return so_far() - before
+
+        until("each has had a turn", lambda: len(so_far()) == len({it[-1] for it in commands}))
+        return servers, more
+
+    def test_old_and_new_clients_take_turns_while_servers_hang_and_restart(self):
+        for release in RELEASES:
+            trees = {release.name: checkout(release.name), "today": ROOT}
+            workers = [[build(HERE / "worker.rs", tree), name] for name, tree in trees.items()]
+            servers, more = self.compete(workers * 2)
+            turns = more(150)
+            for server in servers[:2]:
+                server.process.send_signal(signal.SIGSTOP)
+                turns += more(40)
+                server.process.send_signal(signal.SIGCONT)
+                turns += more(40)
+                server.kill()
+                turns += more(40)
+                server.start()
+                turns += more(40)
+            self.doCleanups()
+            print(dict(turns))
+            self.assertGreater(min(turns[name] for name in trees), turns.total() / 4, turns)
+
+    def test_the_judge_finds_two_holders_and_a_fence_that_falls(self):
+        for log in (["in a 1", "in b 2"], ["in a 2", "out a 0", "in b 1"]):
+            self.assertRaises(AssertionError, judge, log)
