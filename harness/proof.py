@@ -6,8 +6,9 @@ solver z3 looks for a state and a step that contradict this. Then each assumptio
 
 import sys
 from pathlib import Path
+from typing import Any
 
-from z3 import *
+from z3 import And, BoolSort, BoolVal, Const, Consts, DeclareSort, Distinct, ExprRef, ForAll, Function, If, Implies, Ints, IntSort, Not, Or, Real, Reals, RealSort, Solver, sat, unsat
 
 PAGE = Path(__file__).parent.parent / "docs/proof.md"
 
@@ -29,6 +30,14 @@ def is_client(token):
 
 class Proof:
     """Assumptions by name. One of them can be left out."""
+
+    # Each theorem has its own.
+    state: Any
+    axioms: Any
+    beginning: Any
+    invariant: Any
+    steps: Any
+    promise: Any
 
     def __init__(self, left_out=None):
         self.left_out, self.assumptions = left_out, []
@@ -91,7 +100,7 @@ def same(now, then, *names):
 def put(f, g, place, value):
     """`g` is `f`, but for one place."""
     args = [Const(f"x{i}", f.domain(i)) for i in range(f.arity())]
-    is_place = And([arg == at for arg, at in zip(args, place)])
+    is_place = And([arg == at for arg, at in zip(args, place, strict=True)])
     return ForAll(args, g(*args) == If(is_place, value, f(*args)))
 
 

@@ -1,11 +1,23 @@
 #!/usr/bin/env bash
-# Checks what no compiler reads: shell scripts, workflows and the GitHub Action, the Compose file.
+# Checks what Rust's tools do not: JavaScript, TypeScript, Python, comments, shell scripts, workflows and the GitHub Action, the Compose file.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 bin=$tools/lint/bin
 [ -x "$bin/zizmor" ] || { say "lint: the linters are missing; run: just setup"; exit 1; }
 
+crates/redlatch-wasm/npm/test/node_modules/.bin/biome ci --error-on-warnings
+"$bin/ruff" check --quiet
+"$bin/ruff" format --quiet --check
+# One at a time: they are programs, and several have one name.
+git ls-files '*.py' ':!*/released/*' ':!*/test_*' ':!harness/tests' | xargs -n 1 "$bin/mypy" \
+    --cache-dir target/mypy --check-untyped-defs --ignore-missing-imports --no-error-summary
+# Rows of tables cannot be wrapped.
+if LC_ALL=C.UTF-8 git --no-pager grep -nP '^(?=.{101}) *(//[/!]?|/\*\*|\*|#|--) (?!\|)' -- \
+    '*.rs' '*.ts' '*js' '*.py' '*.sh' '*.lua' ':!*/released/*'; then
+    say "lint: these comments have more than 100 columns"
+    exit 1
+fi
 "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR install.sh .ci/run scripts/*.sh
 schema() { "$bin/check-jsonschema" --quiet --builtin-schema "vendor.$1" "${@:2}"; }
 schema github-workflows .github/workflows/*.yml

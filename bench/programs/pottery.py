@@ -7,7 +7,7 @@ here = str(Path(__file__).resolve().parent)
 sys.path = [place for place in sys.path if place != here] + [here]
 
 from measure import TIMEOUT, TTL, run  # noqa: E402
-from pottery import Redlock  # noqa: E402
+from pottery import Redlock  # type: ignore[attr-defined]  # noqa: E402
 from redis import Redis  # noqa: E402
 from redis.backoff import NoBackoff  # noqa: E402
 from redis.retry import Retry  # noqa: E402

@@ -4,6 +4,7 @@ import os
 import queue
 import sys
 import threading
+from typing import Any
 
 
 class Failure(Exception):
@@ -19,7 +20,9 @@ def unknown(*_):
 def serve(name, caps, start, key="{resource}"):
     """`start(nodes, options)` is a client with acquire(resource, ttl_ms, wait_ms) -> (lock, valid_ms), release(lock), and,
     where `caps` has them, extend(lock, ttl_ms) and check(lock) -> valid_ms."""
-    client, locks, count = None, {}, 0
+    client: Any = None
+    locks: dict[str, Any] = {}
+    count = 0
 
     def held(request):
         if request["handle"] not in locks:
@@ -63,7 +66,7 @@ def serve(name, caps, start, key="{resource}"):
 
 def requests():
     """Reads on a thread, so that the end of stdin ends the process whatever the library is doing."""
-    lines = queue.Queue()
+    lines: queue.Queue[str] = queue.Queue()
 
     def read():
         for line in sys.stdin:

@@ -26,11 +26,11 @@ class Client:
         try:
             lock.extend()
         except ExtendUnlockedLock as error:
-            raise Failure("lost", str(error))
+            raise Failure("lost", str(error)) from None
         except TooManyExtensions as error:
-            raise Failure("other", str(error))
+            raise Failure("other", str(error)) from None
         except QuorumIsImpossible as error:
-            raise Failure("unavailable", str(error))
+            raise Failure("unavailable", str(error)) from None
         return lock.locked() * 1000
 
     def check(self, lock):
@@ -43,9 +43,9 @@ class Client:
         try:
             lock.release()
         except ReleaseUnlockedLock as error:
-            raise Failure("lost", str(error))
+            raise Failure("lost", str(error)) from None
         except QuorumIsImpossible as error:
-            raise Failure("unavailable", str(error))
+            raise Failure("unavailable", str(error)) from None
 
 
 serve("pottery 3.0.1", ["extend", "check"], Client, key="redlock:{resource}")

@@ -19,7 +19,7 @@ class Client:
                 if lock.acquire(blocking=False):
                     return lock, ttl_ms - (time.monotonic() - begin) * 1000
             except (ConnectionError, TimeoutError) as error:
-                raise Failure("unavailable", str(error))
+                raise Failure("unavailable", str(error)) from None
             if time.monotonic() + lock.sleep > until:
                 raise Failure("contended", "acquire() returned False")
             time.sleep(lock.sleep)
@@ -29,18 +29,18 @@ class Client:
         try:
             lock.extend(ttl_ms / 1000, replace_ttl=True)
         except LockError as error:
-            raise Failure("lost", str(error))
+            raise Failure("lost", str(error)) from None
         except (ConnectionError, TimeoutError) as error:
-            raise Failure("unavailable", str(error))
+            raise Failure("unavailable", str(error)) from None
         return ttl_ms - (time.monotonic() - begin) * 1000
 
     def release(self, lock):
         try:
             lock.release()
         except LockError as error:
-            raise Failure("lost", str(error))
+            raise Failure("lost", str(error)) from None
         except (ConnectionError, TimeoutError) as error:
-            raise Failure("unavailable", str(error))
+            raise Failure("unavailable", str(error)) from None
 
 
 serve("Lock of redis-py 8.1.0", ["extend"], Client)

@@ -14,7 +14,7 @@ class Client:
         try:
             lock = self.manager.lock(resource, ttl_ms)
         except MultipleRedlockException as error:
-            raise Failure("unavailable", str(error))
+            raise Failure("unavailable", str(error)) from None
         if not lock:
             # False is all that it says, whether the lock is taken or the nodes are silent.
             raise Failure("other", "lock() returned False")

@@ -11,7 +11,7 @@ export type EventName = "acquired" | "contended" | "at-risk" | "lost" | "release
 
 /** Publishes an event by `node:diagnostics_channel`, in runtimes that have it. */
 export function publish(event: EventName, message: () => object): void {
-    let channel;
+    let channel: { hasSubscribers: boolean; publish(message: object): void } | undefined;
     try {
         const { process } = globalThis as Runtime;
         channel = process?.getBuiltinModule?.("node:diagnostics_channel")?.channel(`redlatch:${event}`);

@@ -1,4 +1,4 @@
-// The build leaves it to the runtime, or to a bundler.
+// biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
 import { Client, type Extras, namesOf } from "./client.js";
 import { Op, Vote } from "./enums.js";

@@ -81,7 +81,7 @@ export async function once<T>(
         forget();
         waiting.abort();
     }
-    let output;
+    let output: T;
     try {
         output = await redlatch.work(lock, options.signal, work);
     } catch (error) {

@@ -307,7 +307,8 @@ suite("where node-redlock has defects", () => {
         try {
             const redlock = new Redlock(servers.map((server) => client(server)), quick);
             await (await redlock.acquire([resource()], 1000)).release();
-            for (const server of servers.slice(0, 2)) hung.add(server).forEach(({ process }) => process.kill("SIGSTOP"));
+            for (const server of servers.slice(0, 2)) hung.add(server);
+            for (const { process } of hung) process.kill("SIGSTOP");
             const error = await rejection(redlock.acquire([resource()], 1000));
             assert.ok(error.cause instanceof NoQuorumError);
             for (const attempt of error.attempts) assert.equal((await attempt).votesAgainst.size, 2);
@@ -445,7 +446,7 @@ test("a cluster is one client", async (t) => {
         return infos.every((info) => info.includes("cluster_state:ok") && info.includes("cluster_known_nodes:3"));
     });
     const clusters = versions.map(({ Cluster }) => new Cluster([{ host: "127.0.0.1", port: nodes[0].port }]));
-    t.after(() => clusters.forEach((cluster) => cluster.disconnect()));
+    t.after(() => clusters.map((cluster) => cluster.disconnect()));
     const cluster = clusters.at(-1);
     for (const older of clusters) {
         const redlock = new Redlock([older], quick);

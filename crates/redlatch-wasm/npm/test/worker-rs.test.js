@@ -77,7 +77,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
     const other = await startWorkerd("counting-worker.js");
     t.after(() => other.close());
     const clients = fleet.config.redis.map((port) => new Redis({ host: "127.0.0.1", port }));
-    t.after(() => clients.forEach((client) => client.disconnect()));
+    t.after(() => clients.map((client) => client.disconnect()));
     const redlock = new NodeRedlock(clients, { retryCount: -1, retryDelay: 30, retryJitter: 20 });
     redlock.on("error", () => {});
     const participants = {

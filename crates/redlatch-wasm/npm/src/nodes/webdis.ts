@@ -21,7 +21,7 @@ export function webdis(options: WebdisOptions): Node {
         secrets.push(credentials, password);
     }
     const proxy = httpProxy(options, headers, secrets, () => undefined);
-    const escape = escaper();
+    const escaped = escaper();
     return {
         name: proxy.name,
         isHttp: true,
@@ -34,7 +34,7 @@ export function webdis(options: WebdisOptions): Node {
                 isOurs = text.startsWith(`${callback}(`);
                 return isOurs ? text.slice(callback.length + 1, text.lastIndexOf(")")) : text;
             };
-            const json = await proxy.post(`/?callback=${callback}`, args.map(escape).join("/"), signal as Signal, jsonOf);
+            const json = await proxy.post(`/?callback=${callback}`, args.map(escaped).join("/"), signal as Signal, jsonOf);
             const answer = reply(json, args[0] as string, secrets);
             if (!isOurs) throw new NodeError("the answer is not to this request");
             return answer;

@@ -1,5 +1,5 @@
 // Where neither a browser's types nor Node's are there.
-import { ContendedError, LostError, Redlatch, resp, upstash, webdis, type Lock, type Node, type Vote } from "redlatch";
+import { ContendedError, type LostError, Redlatch, resp, upstash, webdis, type Lock, type Node, type Vote } from "redlatch";
 
 const custom: Node = { send: async (args, { signal }) => (signal.aborted ? null : [1, args.length]) };
 const redlatch = new Redlatch([

@@ -28,7 +28,7 @@ export async function old(redlock: Redlock, settings: Partial<Settings>): Promis
     lock = await lock.extend(5000);
     try {
         const { attempts } = await lock.release();
-        const { votesFor, votesAgainst, membershipSize } = await attempts[0]!;
+        const { votesFor, votesAgainst, membershipSize } = await attempts[0];
         console.log(votesFor.size, votesAgainst.size, membershipSize, lock.value, lock.expiration);
     } catch (error) {
         if (error instanceof ExecutionError) console.log(error.attempts.length);

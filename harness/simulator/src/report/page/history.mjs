@@ -50,7 +50,7 @@ export function read(history) {
       at.leases.push(lease);
       leases.push(lease);
     },
-    extended(at, now, { until }) {
+    extended(at, _now, { until }) {
       if (at.leases.at(-1)?.isOpen) at.leases.at(-1).to = until;
     },
     failed: (at, now) => endWait(at, now, false),
@@ -102,7 +102,7 @@ export function read(history) {
       }
       at.clock = { since: now, ahead, ppm };
     },
-    fault_began(at, now, { fault: number }, index) {
+    fault_began(_at, now, { fault: number }, index) {
       const { text = `fault ${number}`, who = [], effect } = history.faults?.[number] ?? {};
       const fault = { number, text, from: now, to: effect === "moment" ? now : Infinity, index };
       faults.push(fault);
@@ -181,7 +181,7 @@ function meetings(leases) {
 }
 
 /** What to show first: the violation and what led to it, or the stretch in which most happens. */
-function focus({ history, leases, lanes, nodes, faults, meetings, begin, from, end, isSteps }) {
+function focus({ history, leases, lanes, nodes, faults, meetings, begin, end, isSteps }) {
   const { violation } = history;
   if (!violation) {
     // So many faults and rejections fit on a screen.

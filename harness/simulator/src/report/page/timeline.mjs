@@ -56,12 +56,12 @@ export const STYLE = `.timeline{font:12px ${FONT}}
 ${ofClients.join("\n")}`;
 
 /** Text of any kind as the content of an element or an attribute. */
-const escape = (text) =>
-  String(text).replace(/[\0-\x1f\x7f\ufffe\uffff]/g, "\ufffd").replace(/[&<>"']/g, (sign) => `&#${sign.charCodeAt(0)};`);
+const escaped = (text) =>
+  String(text).replace(/[\p{Cc}\ufffe\uffff]/gu, "\ufffd").replace(/[&<>"']/g, (sign) => `&#${sign.charCodeAt(0)};`);
 const round = (place) => Math.round(place * 10) / 10;
 function tag(name, attributes, ...children) {
   const given = Object.entries(attributes).filter(([, value]) => value !== undefined);
-  const text = given.map(([key, value]) => ` ${key}="${typeof value === "number" ? round(value) : escape(value)}"`).join("");
+  const text = given.map(([key, value]) => ` ${key}="${typeof value === "number" ? round(value) : escaped(value)}"`).join("");
   return `<${name}${text}>${children.join("")}</${name}>`;
 }
 const LETTER = 6.8;
@@ -113,15 +113,15 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     const begin = Math.max(x(free), 0), room = Math.min(right, plot) - begin;
     const label = texts.find((text) => widthOf(text) <= room);
     const shade = text === "on" && begin >= x(story.end) ? "" : text;
-    if (label) labels.push(tag("text", { class: `label ${shade}`, x: begin + 5, y: y + height / 2 + 4 }, escape(label)));
+    if (label) labels.push(tag("text", { class: `label ${shade}`, x: begin + 5, y: y + height / 2 + 4 }, escaped(label)));
     const length = Math.max(right - left, 2);
     const box = { class: kind, x: left, y, width: length, height, rx: Math.min(corner, length / 4) };
-    bars.push(tag("g", { "data-event": span.index }, tag("title", {}, escape(tip)), tag("rect", box)));
+    bars.push(tag("g", { "data-event": span.index }, tag("title", {}, escaped(tip)), tag("rect", box)));
   }
   function lane(id, y, height, tip, name = nameOf(story, id)) {
     lanes.push(tag("rect", { class: "lane", x: 0, y, width: plot, height, rx: 3 }));
     const right = gutter - (story.resources > 1 && id[0] === "n" ? 26 : 10);
-    names.push(tag("text", { class: "name", x: right, y: y + height / 2 + 4 }, tag("title", {}, escape(tip)), escape(name)));
+    names.push(tag("text", { class: "name", x: right, y: y + height / 2 + 4 }, tag("title", {}, escaped(tip)), escaped(name)));
   }
   /** Where a process does not run. Keys and locks that it has meanwhile keep their labels. */
   function standstill({ id, leases, down, paused, quarantined }, y, height) {
@@ -149,7 +149,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
         // A label may be longer than its bar, up to the next one.
         const left = Math.max(0, x(from)), right = Math.min(plot, row[place + 1] ? x(row[place + 1].from) : plot);
         const label = isSeen(from, to) && texts.find((text) => widthOf(text) <= right - left);
-        if (label) marks.push(tag("text", { x: left + 5, y: top + FAULT - 5 }, escape(label)));
+        if (label) marks.push(tag("text", { x: left + 5, y: top + FAULT - 5 }, escaped(label)));
       }
     });
     y += rows.length * FAULT + 4 + PAD;
@@ -166,7 +166,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
       const dot = tag("circle", { class: `f${hue}`, cx: begin, cy: at, r: 3 });
       const tip = `${name} asks for ${lockOf(story, wait.resource)}${wait.isGranted === false ? ", and does not get it" : ""}: ${stretch(wait)}`;
       const failed = wait.isGranted === false ? cross(end, at, `wait s${hue}`, 3) : "";
-      arrows.push(tag("g", { "data-event": wait.index }, tag("title", {}, escape(tip)), line, dot, failed));
+      arrows.push(tag("g", { "data-event": wait.index }, tag("title", {}, escaped(tip)), line, dot, failed));
     }
     for (const lease of leases) {
       const lock = lockOf(story, lease.resource).replace("the ", ""), fence = lease.fence && `fence ${story.fence(lease.fence)}`;
@@ -197,10 +197,10 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
       const tip = `${nameOf(story, who)} ${did}: ${accepted ? "accepted" : "rejected"}${isLost ? ", and an update is lost" : ""}, ${time(access.at)}`;
       const stem = isWrite && isSparse ? [tag("path", { class: accepted ? `message s${hue}` : "redline", d: `M${round(place)} ${middle[who]}V${at}` })] : [];
       const dot = isWrite ? tag("circle", { class: isLost ? "red" : `f${hue}`, cx: place, cy: at, r: 5 }) : tag("circle", { class: `s${hue}`, cx: place, cy: at, r: 3 });
-      marks.push(tag("g", { "data-event": access.index }, tag("title", {}, escape(tip)), ...stem, accepted ? dot : cross(place, at, "redline", 5)));
+      marks.push(tag("g", { "data-event": access.index }, tag("title", {}, escaped(tip)), ...stem, accepted ? dot : cross(place, at, "redline", 5)));
       const said = isLost ? "update lost" : `${fence ? story.fence(fence) : ""} ${!accepted ? "rejected" : isWrite ? "accepted" : "read"}`.trim();
       const room = (seen[index + 1] ? x(seen[index + 1].at) : plot) - place;
-      if (isSparse && widthOf(said) + 8 < room) marks.push(tag("text", { class: accepted && !isLost ? "" : "redtext", x: place + 9, y: at + 4 }, escape(said)));
+      if (isSparse && widthOf(said) + 8 < room) marks.push(tag("text", { class: accepted && !isLost ? "" : "redtext", x: place + 9, y: at + 4 }, escaped(said)));
     }
     y += ACCESS + 2;
   }
@@ -245,7 +245,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     }
     const became = !executed ? (lost ? "lost" : "under way") : `${answered} at ${time(executed)}${heard ? `, heard at ${time(heard)}` : lost ? ", the reply is lost" : ""}`;
     const tip = `${nameOf(story, client)} sends ${asked} ${token} to ${nameOf(story, node)} at ${time(sent)}: ${became}`;
-    arrows.push(tag("g", { "data-event": message.index }, tag("title", {}, escape(tip)), ...parts));
+    arrows.push(tag("g", { "data-event": message.index }, tag("title", {}, escaped(tip)), ...parts));
   }
 
   // What is wrong.
@@ -259,7 +259,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     });
     const places = holders.map(({ client }) => middle[client]);
     const link = tag("path", { class: "redline", d: `M${round(x(begin))} ${Math.min(...places)}V${Math.max(...places)}` });
-    arrows.push(tag("g", { "data-event": holders[1].index }, tag("title", {}, escape(tip)), ...frames, link));
+    arrows.push(tag("g", { "data-event": holders[1].index }, tag("title", {}, escaped(tip)), ...frames, link));
     flags.push([x(begin), "two holders"]);
   }
   const { violation } = history;
@@ -274,7 +274,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     const begin = place + 5 > left ? place - widthOf(text) - 2 : left;
     if (taken.some(([from, to]) => from < right && begin < to)) continue;
     taken.push([begin, right]);
-    marks.push(tag("text", { class: "redtext", x: begin, y: 13 }, escape(text)));
+    marks.push(tag("text", { class: "redtext", x: begin, y: 13 }, escaped(text)));
   }
   if (cursor !== undefined) lines.push(tag("path", { class: "cursor", d: `M${round(x(cursor))} ${HEAD - 4}V${bottom}` }));
   // What is still to come when the history ends.
@@ -286,7 +286,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
   const inside = [...lanes, ...grid, ...arrows, ...bars, future, ...lines, ...times, ...labels, ...marks];
   const margin = headline === undefined ? 0 : 12;
   const whole = { width: width + 2 * margin, height: bottom + 2 * margin };
-  const alone = margin ? [tag("title", {}, escape(headline)), ownStyle(), tag("rect", { class: "page", x: -margin, y: -margin, ...whole, rx: 8 })] : [];
+  const alone = margin ? [tag("title", {}, escaped(headline)), ownStyle(), tag("rect", { class: "page", x: -margin, y: -margin, ...whole, rx: 8 })] : [];
   const viewBox = [-margin, -margin, whole.width, whole.height].map(round).join(" ");
   return tag(
     "svg",
