@@ -1,10 +1,12 @@
 #!/bin/sh
-# Installs a program of the latest release into ~/.local/bin: `redlatch`, or the one that the argument names.
+# Installs a program of the latest release into ~/.local/bin: `redlatch`, or the one that the
+# argument names.
 #
 #     curl -fsSL https://…/releases/latest/download/install.sh | sh
 #     curl -fsSL https://…/releases/latest/download/install.sh | sh -s -- redlatch-harness
 #
-# REDLATCH_VERSION=0.1.0 takes another version, REDLATCH_INSTALL_DIR another folder, and REDLATCH_DOWNLOAD_URL a mirror.
+# REDLATCH_VERSION=0.1.0 takes another version, REDLATCH_INSTALL_DIR another folder, and
+# REDLATCH_DOWNLOAD_URL a mirror.
 set -eu
 
 repository= # scripts/dist.sh sets it

@@ -8,7 +8,30 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from z3 import And, BoolSort, BoolVal, Const, Consts, DeclareSort, Distinct, ExprRef, ForAll, Function, If, Implies, Ints, IntSort, Not, Or, Real, Reals, RealSort, Solver, sat, unsat
+from z3 import (
+    And,
+    BoolSort,
+    BoolVal,
+    Const,
+    Consts,
+    DeclareSort,
+    Distinct,
+    ExprRef,
+    ForAll,
+    Function,
+    If,
+    Implies,
+    Ints,
+    IntSort,
+    Not,
+    Or,
+    Real,
+    Reals,
+    RealSort,
+    Solver,
+    sat,
+    unsat,
+)
 
 PAGE = Path(__file__).parent.parent / "docs/proof.md"
 
@@ -115,7 +138,8 @@ T, N, Q = Const("T", Token), Const("N", Node), Const("Q", Majority)
 class MutualExclusion(Proof):
     """Two clients never hold a lock at the same time."""
 
-    # In true time: how long a node keeps a key at least, and how long a client counts on it at most.
+    # In true time: how long a node keeps a key at least, and how long a client counts on it at
+    # most.
     kept, counted = Reals("kept counted")
     # How long a node with a restart guard does not vote after a restart.
     guard = Real("guard")
@@ -212,8 +236,8 @@ class MutualExclusion(Proof):
 class Fences(Proof):
     """Each lock has a higher fence than all that were granted before it was asked for, whatever clients' clocks do."""
 
-    # Fences are times on the nodes' clocks. How long after its time a number is remembered, by how much a clock is set back at
-    # most, and how far a client's proposal may be from the node's time.
+    # Fences are times on the nodes' clocks. How long after its time a number is remembered, by how
+    # much a clock is set back at most, and how far a client's proposal may be from the node's time.
     retention, set_back, tolerance = Ints("retention set_back tolerance")
     m, k, V = Ints("m k V")
 
@@ -273,7 +297,7 @@ class Fences(Proof):
         answer = ForAll([t, n, m], z.answered(t, n, m) == Or(s.answered(t, n, m), And(t == T, n == N, m == V)))
         store = And(put(s.stored, z.stored, [N], V), put(s.highest, z.highest, [N], larger(s.highest(N), V)), answer)
         asks = And(is_client(T), s.begun(T))
-        near = V >= s.clock(N) - self.tolerance
+        near = s.clock(N) - self.tolerance <= V
         return {
             "a client asks for a lock": And(
                 is_client(T),
@@ -285,7 +309,7 @@ class Fences(Proof):
             "a node accepts an acquire": And(
                 asks,
                 Not(is_client(s.key(N))),
-                self.assume("the number rises with each owner", V > s.stored(N)),
+                self.assume("the number rises with each owner", s.stored(N) < V),
                 self.assume("a node takes no number that is far behind its clock", near),
                 put(s.key, z.key, [N], T),
                 store,
@@ -294,7 +318,7 @@ class Fences(Proof):
             "a node accepts a seal": And(
                 asks,
                 s.key(N) == T,
-                V >= s.stored(N),
+                s.stored(N) <= V,
                 self.assume("a seal arrives before the number is forgotten", s.stored(N) == s.highest(N)),
                 store,
                 same(s, z, "key"),
@@ -309,7 +333,7 @@ class Fences(Proof):
             ),
             "a clock is set, or goes on": And(
                 put(s.clock, z.clock, [N], V),
-                V >= s.latest(N) - self.set_back,
+                s.latest(N) - self.set_back <= V,
                 put(s.latest, z.latest, [N], larger(s.latest(N), V)),
                 same(s, z, "key", "stored", "highest", "answered", "begun", "granted", "voters", "before"),
             ),

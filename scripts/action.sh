@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and puts the adapter COMMAND to the
-# test. Reports are in the folder redlatch-harness.
+# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and puts
+# the adapter COMMAND to the test. Reports are in the folder redlatch-harness.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 

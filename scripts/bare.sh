@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Proves that redlatch-core runs where there is no operating system, in two halves that need each other:
+# Proves that redlatch-core runs where there is no operating system, in two halves that need each
+# other:
 # 1. it compiles for a target that has no std (alloc exists there, so this half would not see it);
-# 2. it links into a program with its own panic handler and no allocator: std brings a second panic handler,
-#    alloc asks for an allocator, and either ends the build. Two canaries show that it really does.
+# 2. it links into a program with its own panic handler and no allocator: std brings a second panic
+#    handler, alloc asks for an allocator, and either ends the build. Two canaries show that it
+#    really does.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -14,7 +16,8 @@ build_for_bare_target() {
         cargo build --locked --quiet -p redlatch-core --target "$bare_target" --target-dir "$out"
         say "bare: redlatch-core builds for $bare_target ($(rustc --version | cut -d' ' -f1,2))"
     elif has_debian_source; then
-        # Debian ships the library's source instead of a built one; building it is the only use of an unstable flag.
+        # Debian ships the library's source instead of a built one; building it is the only use of
+        # an unstable flag.
         RUSTC="$debian_rustc" RUSTC_BOOTSTRAP=1 "$debian_cargo" build --locked --quiet -Zbuild-std=core \
             -p redlatch-core --target "$bare_target" --target-dir "$out"
         say "bare: redlatch-core builds for $bare_target, with core from source ($("$debian_rustc" --version | cut -d' ' -f1,2))"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds a release for this machine as the workflow does, and uses it: in a container that has nothing else, and as the GitHub
-# Action does.
+# Builds a release for this machine as the workflow does, and uses it: in a container that has
+# nothing else, and as the GitHub Action does.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

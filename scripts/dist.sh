@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the archives of a release for TARGET in target/dist, each with its checksum: `redlatch` and `redlatch-harness`. Beside them
-# it puts install.sh with the address of this project.
+# Builds the archives of a release for TARGET in target/dist, each with its checksum: `redlatch` and
+# `redlatch-harness`. Beside them it puts install.sh with the address of this project.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of the edge driver in Node and in headless Chromium: all, or those with the argument in their name.
+# Runs the tests of the edge driver in Node and in headless Chromium: all, or those with the
+# argument in their name.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

@@ -4,7 +4,8 @@
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root" || exit 1
 
-# Our own tools stay below target/, so that `cargo clean` takes them along and nothing of the user's is touched.
+# Our own tools stay below target/, so that `cargo clean` takes them along and nothing of the user's
+# is touched.
 tools="$root/target/tools"
 machete_version=0.9.2
 mutants_version=27.1.0
@@ -17,7 +18,8 @@ bare_target=thumbv7em-none-eabi
 wasm_target=wasm32-unknown-unknown
 node_min=20.19
 
-# Debian 12 packages a second, current toolchain with the library's source, for where rustup cannot download.
+# Debian 12 packages a second, current toolchain with the library's source, for where rustup cannot
+# download.
 debian_cargo=/usr/bin/cargo
 debian_rustc=/usr/bin/rustc
 debian_packages="rustc-web cargo-web rust-web-src"
@@ -77,7 +79,8 @@ build_for_wasm() {
     if has_wasm_target; then
         cargo "$command" --locked --target "$wasm_target" "$@"
     elif has_debian_source; then
-        # Debian ships the library's source instead of a built one; building it is the only use of an unstable flag.
+        # Debian ships the library's source instead of a built one; building it is the only use of
+        # an unstable flag.
         RUSTC="$debian_rustc" RUSTC_BOOTSTRAP=1 CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER=$(rust_lld) \
             "$debian_cargo" "$command" --locked -Zbuild-std=std,panic_abort --target "$wasm_target" "$@"
     else

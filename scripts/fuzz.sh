@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Fuzzes every parser that reads foreign bytes, for some seconds each. What is found lies in target/fuzz/found.
+# Fuzzes every parser that reads foreign bytes, for some seconds each. What is found lies in
+# target/fuzz/found.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -7,7 +8,8 @@ seconds=${1:-60}
 cargo install --quiet --locked --version "$fuzz_version" --root "$tools" cargo-fuzz >&2
 
 found=$root/target/fuzz/found
-# Our crates have no unsafe code, so the fuzzer does without the sanitizers that only nightly compilers have.
+# Our crates have no unsafe code, so the fuzzer does without the sanitizers that only nightly
+# compilers have.
 export RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$root/target/fuzz
 for target in resp address lease adapter; do
     corpus=$root/target/fuzz/corpus/$target

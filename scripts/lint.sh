@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks what Rust's tools do not: JavaScript, TypeScript, Python, comments, shell scripts, workflows and the GitHub Action, the Compose file.
+# Checks what Rust's tools do not: JavaScript, TypeScript, Python, comments, shell scripts,
+# workflows and the GitHub Action, the Compose file.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

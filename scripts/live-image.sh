@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds the image of the harness's containers from Debian's packages: a redis-server, the libraries it needs, and
-# libfaketime. Reaches no registry of images, and installs nothing. Takes a moment when the image is there; with
-# `--force` it is built anew.
+# Builds the image of the harness's containers from Debian's packages: a redis-server, the libraries
+# it needs, and libfaketime. Reaches no registry of images, and installs nothing. Takes a moment
+# when the image is there; with `--force` it is built anew.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

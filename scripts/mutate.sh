@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs cargo-mutants on the core: each change to its source must make a test fail. First the tests that are quick to
-# build and run; what they do not notice is put to all tests of the core.
+# Runs cargo-mutants on the core: each change to its source must make a test fail. First the tests
+# that are quick to build and run; what they do not notice is put to all tests of the core.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Puts servers that this system may not package below target/servers: all, or those that the arguments name.
+# Puts servers that this system may not package below target/servers: all, or those that the
+# arguments name.
 #   redis       knows DELEX, for the tests of the plain dialect
 #   valkey      knows DELIFEQ, likewise
 #   webdis      the oldest version that Redlatch supports, or a newer one
 #   webdis-old  may answer a request with the answer to another, which must not count as a vote
-# Nothing is installed: the packages of Debian's releases are unpacked there, with the libraries they need, and run
-# by a wrapper. Exits 0 only when all are there in the right version; takes a moment when they already were.
+# Nothing is installed: the packages of Debian's releases are unpacked there, with the libraries
+# they need, and run by a wrapper. Exits 0 only when all are there in the right version; takes a
+# moment when they already were.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -124,7 +126,8 @@ unpack() { # unpack NAME
     libc=${libc#./}
     libc=${libc#usr/}
     rm -rf "$place/root/usr/share" "$place/root/etc" "$place/root/var"
-    # The server of Redis and its checkers are one program, which looks at the name it was called by.
+    # The server of Redis and its checkers are one program, which looks at the name it was called
+    # by.
     cat >"$place/$run" <<EOF
 #!/bin/sh
 root=\$(cd "\${0%/*}" && pwd)/root

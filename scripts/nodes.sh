@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Starts N Redis servers on ports 7101…, without persistence, until Ctrl-C or until none is left; leaves nothing behind.
+# Starts N Redis servers on ports 7101…, without persistence, until Ctrl-C or until none is left;
+# leaves nothing behind.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# The part of setup.sh that gets containers: an engine, and the image of the live harness. Sourced by it.
+# The part of setup.sh that gets containers: an engine, and the image of the live harness. Sourced
+# by it.
 
 engine_log="$root/target/dockerd.log"
 engine_patience=60 # seconds; it takes two or three
@@ -10,7 +11,8 @@ has_systemd() { [ -d /run/systemd/system ]; }
 # Debian's dockerd is not in the PATH of everybody.
 dockerd_path() { command -v dockerd || { [ -x /usr/sbin/dockerd ] && echo /usr/sbin/dockerd; }; }
 
-# Where systemd runs it keeps the engine; elsewhere, as in a container, it runs in the background from now on.
+# Where systemd runs it keeps the engine; elsewhere, as in a container, it runs in the background
+# from now on.
 start_engine() {
     local dockerd
     dockerd=$(dockerd_path)

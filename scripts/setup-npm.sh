@@ -1,9 +1,11 @@
 # shellcheck shell=bash
-# What the npm package and the website need beside Node and a browser, sourced by setup.sh: the packages of their lock files.
+# What the npm package and the website need beside Node and a browser, sourced by setup.sh: the
+# packages of their lock files.
 
 npm_package=crates/redlatch-wasm/npm
 
-# setup_npm_folder FOLDER: its node_modules are those of its lock file. No package runs a script of its own.
+# setup_npm_folder FOLDER: its node_modules are those of its lock file. No package runs a script of
+# its own.
 setup_npm_folder() {
     local folder=$1
     if cmp -s "$folder/package-lock.json" "$folder/node_modules/.installed.json"; then return; fi

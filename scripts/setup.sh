@@ -129,7 +129,8 @@ setup_bare_target() {
         "rustup target add $bare_target (on Debian 12 also: sudo apt-get install $debian_packages)"
 }
 
-# What JavaScript engines run is built by rustup's library, or with Debian's source and rustup's linker.
+# What JavaScript engines run is built by rustup's library, or with Debian's source and rustup's
+# linker.
 setup_wasm_target() {
     if has_wasm_target || { has_debian_source && [ -x "$(rust_lld)" ]; }; then return; fi
     say "setup: Rust's library for $wasm_target"
@@ -147,7 +148,8 @@ has_wasm_runner() {
     [ "$("$tools/bin/wasm-bindgen-test-runner" --version 2>/dev/null)" = "wasm-bindgen-test-runner $(wasm_bindgen_version)" ]
 }
 
-# Not with `--locked`: its lock file may name a version that a mirror of the registry does not have yet.
+# Not with `--locked`: its lock file may name a version that a mirror of the registry does not have
+# yet.
 setup_wasm_runner() {
     if has_wasm_runner; then return; fi
     say "setup: wasm-bindgen-test-runner $(wasm_bindgen_version) (two minutes, once)"
@@ -158,7 +160,8 @@ setup_wasm_runner() {
         "the message of cargo above says why it could not be installed"
 }
 
-# has_packages NAME LIST MODULES: the Python packages of LIST are in target/tools/NAME, MODULES among them
+# has_packages NAME LIST MODULES: the Python packages of LIST are in target/tools/NAME, MODULES
+# among them
 has_packages() {
     cmp -s "$2" "$tools/$1/installed.txt" && "$tools/$1/bin/python" -c "import $3" 2>/dev/null
 }
@@ -175,7 +178,8 @@ setup_python() {
         "the message of pip above says why they could not be installed"
 }
 
-# The lock clients that the tests of the live harness put under test; `redlatch-harness adapter install` has the others.
+# The lock clients that the tests of the live harness put under test; `redlatch-harness adapter
+# install` has the others.
 tested_adapters="plain rslock toy"
 
 has_adapters() {
@@ -201,7 +205,8 @@ setup_adapters() {
         "the message above says why they could not be installed"
 }
 
-# has_npm NAME FOLDER PACKAGE: the npm packages of FOLDER are in target/tools/NAME, PACKAGE among them
+# has_npm NAME FOLDER PACKAGE: the npm packages of FOLDER are in target/tools/NAME, PACKAGE among
+# them
 has_npm() {
     cmp -s "$2/package-lock.json" "$tools/$1/installed.json" && [ -d "$tools/$1/node_modules/$3" ]
 }

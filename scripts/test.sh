@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs all tests (or those that the arguments to `cargo test` choose) and prints the sum of what they said.
+# Runs all tests (or those that the arguments to `cargo test` choose) and prints the sum of what
+# they said.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Fails when a crate depends on something that it never names. Installs cargo-machete below target/ first.
+# Fails when a crate depends on something that it never names. Installs cargo-machete below target/
+# first.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

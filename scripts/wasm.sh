@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes the wasm module of the npm package, target/wasm/core.wasm: cargo builds it, wasm-opt makes it smaller. The same sources
-# give the same bytes, wherever the tree lies.
+# Makes the wasm module of the npm package, target/wasm/core.wasm: cargo builds it, wasm-opt makes
+# it smaller. The same sources give the same bytes, wherever the tree lies.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -8,15 +8,16 @@ target_dir="${CARGO_TARGET_DIR:-$root/target}"
 out="$target_dir/wasm"
 opt="$root/crates/redlatch-wasm/npm/node_modules/.bin/wasm-opt"
 
-# Paths stand in what a panic would say, were it told. Of all thresholds for inlining this one gives the smallest
-# module: what is inlined is often less than its call.
+# Paths stand in what a panic would say, were it told. Of all thresholds for inlining this one gives
+# the smallest module: what is inlined is often less than its call.
 export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="--remap-path-prefix=$root=. \
 --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo -Cllvm-args=-inline-threshold=45"
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }
 build_for_wasm rustc --quiet -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm
 cargo run --locked --quiet -p redlatch-glue -- "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
-# The control flow is made anew first, which leaves less to jump over. This order of functions compresses best.
+# The control flow is made anew first, which leaves less to jump over. This order of functions
+# compresses best.
 "$opt" --enable-bulk-memory --enable-bulk-memory-opt --enable-multivalue --enable-mutable-globals \
     --enable-nontrapping-float-to-int --enable-reference-types --enable-sign-ext \
     --flatten --rereloop -Oz -Oz --converge --reorder-functions --low-memory-unused \

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds the example worker in Rust for workerd: target/worker-rs/module. Its users do so with worker-build, which downloads other programs.
+# Builds the example worker in Rust for workerd: target/worker-rs/module. Its users do so with
+# worker-build, which downloads other programs.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

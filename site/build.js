@@ -1,5 +1,6 @@
-// Builds the website below target/site/html. SITE_BASE is the path under which it will be served, if that is not /.
-// The texts are those of the repository: README.md becomes the start page, and pages.js lists the others.
+// Builds the website below target/site/html. SITE_BASE is the path under which it will be served,
+// if that is not /. The texts are those of the repository: README.md becomes the start page, and
+// pages.js lists the others.
 import { copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { basename, dirname, extname, join, posix } from "node:path";
 import { build } from "vitepress";
@@ -24,7 +25,10 @@ function write(file, content) {
     writeFileSync(join(staged, file), content);
 }
 
-/** Returns the address on the website of a file that a page links to or shows, and adds the file if it has no page. */
+/**
+ * Returns the address on the website of a file that a page links to or shows, and adds the file if
+ * it has no page.
+ */
 function publish(link) {
     // A link to a folder shows its README.
     const file = existsSync(join(root, link, "README.md")) ? join(link, "README.md") : link;
@@ -41,7 +45,9 @@ function publish(link) {
     return `/${name}`;
 }
 
-/** The text of a page, with links to other files of the repository turned into links to their pages. */
+/**
+ * The text of a page, with links to other files of the repository turned into links to their pages.
+ */
 function onSite(text, file) {
     const code = /^```[\s\S]*?^```$|`[^`\n]+`/gm;
     const link = /\]\((?!https?:|#)([^)#\s]+)(#[^)\s]*)?\)/g;

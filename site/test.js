@@ -1,5 +1,5 @@
-// Opens every page of the built website in Chromium: node --test site/test.js
-// Pages must show no errors, link to nothing that is missing, load nothing from other hosts, and fit on a phone.
+// Opens every page of the built website in Chromium: node --test site/test.js Pages must show no
+// errors, link to nothing that is missing, load nothing from other hosts, and fit on a phone.
 import assert from "node:assert/strict";
 import { existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -104,7 +104,9 @@ test("the search finds a page", async () => {
     close();
 });
 
-/** Opens the start page, plays the playground to its end, and returns what it shows of each lock. */
+/**
+ * Opens the start page, plays the playground to its end, and returns what it shows of each lock.
+ */
 async function openPlayground() {
     const { origin, close } = await serve(html);
     const page = await browser.newPage({ viewport: PHONE, reducedMotion: "reduce" });

@@ -1,4 +1,5 @@
 """Measures a lock client in Python: the same as bench/src/measure.rs does for subjects in Rust."""
+
 import json
 import resource as processors
 import sys

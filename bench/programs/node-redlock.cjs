@@ -1,4 +1,5 @@
-// node-redlock 5 with ioredis, measured: the same as `bench/src/measure.rs` does for subjects in Rust.
+// node-redlock 5 with ioredis, measured: the same as `bench/src/measure.rs` does for subjects in
+// Rust.
 "use strict";
 const { performance } = require("node:perf_hooks");
 const readline = require("node:readline");

@@ -1,4 +1,5 @@
 """Redlock of pottery, as its README uses it: a new object for each lock."""
+
 import sys
 from pathlib import Path
 

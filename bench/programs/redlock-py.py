@@ -1,4 +1,5 @@
 """redlock-py, as its README uses it."""
+
 from measure import TIMEOUT, TTL, run
 from redis import Redis
 from redis.backoff import NoBackoff

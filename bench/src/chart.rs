@@ -1,4 +1,5 @@
-//! The chart of docs/bench.md: how fast each client is with all nodes well, and with one that hangs.
+//! The chart of docs/bench.md: how fast each client is with all nodes well, and with one that
+//! hangs.
 
 use std::fmt::Write as _;
 

@@ -11,7 +11,8 @@ use crate::run::{self, Plan};
 use crate::scenario::Scenario;
 use crate::{chart, measure as child, report, subject};
 
-/// Measures the native driver against the raw floor and other clients, on five servers of this machine.
+/// Measures the native driver against the raw floor and other clients, on five servers of this
+/// machine.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -52,11 +53,13 @@ struct Measure {
     /// How many rounds; 3, or 1 with `--quick`.
     #[arg(long)]
     rounds: Option<usize>,
-    /// How long each measurement takes, and half of what one of contention takes; 0.8, or 0.4 with `--quick`.
+    /// How long each measurement takes, and half of what one of contention takes; 0.8, or 0.4 with
+    /// `--quick`.
     #[arg(long)]
     seconds: Option<f64>,
     /// Only these scenarios: one, many, hung1, hung2, down1, down2, held, contention, contention-8,
-    /// contention-8-own, contention-8-hung1 and so on; the beginning of a name up to a dash will do.
+    /// contention-8-own, contention-8-hung1 and so on; the beginning of a name up to a dash will
+    /// do.
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
     /// Only these subjects, such as ours-plain, ours-fenced, raw-2t or rslock.

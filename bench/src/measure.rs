@@ -413,8 +413,8 @@ async fn lock_shared<C: Client>(
     }
 }
 
-/// Timers of tokio have a resolution of a millisecond, which is as long as the work: threads can sleep
-/// for as long as they are told.
+/// Timers of tokio have a resolution of a millisecond, which is as long as the work: threads can
+/// sleep for as long as they are told.
 async fn work() {
     let worked = tokio::task::spawn_blocking(|| std::thread::sleep(WORK)).await;
     debug_assert!(worked.is_ok(), "nothing there panics");

@@ -1,4 +1,5 @@
-//! A run: every subject in every scenario, each in a process of its own, in rounds of changing order.
+//! A run: every subject in every scenario, each in a process of its own, in rounds of changing
+//! order.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,8 +35,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether the subject is measured in the scenario. What tells least is left out, so that a whole run
-    /// takes minutes: a library that waits for every node, or has no renewal, tells nothing by some.
+    /// Whether the subject is measured in the scenario. What tells least is left out, so that a
+    /// whole run takes minutes: a library that waits for every node, or has no renewal, tells
+    /// nothing by some.
     fn has(subject: &str, scenario: &Scenario) -> bool {
         let is_driver = matches!(subject, "ours-plain" | "ours-fenced");
         let is_swift_peer = matches!(subject, "rslock" | "node-redlock");

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# postgres.sh FOLDER: runs a new PostgreSQL server with its data in FOLDER, where only a socket leads to it.
+# postgres.sh FOLDER: runs a new PostgreSQL server with its data in FOLDER, where only a socket
+# leads to it.
 set -euo pipefail
 cd "$1"
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# start.sh [PROGRAM]: starts three Redis servers, PostgreSQL and three replicas of the service (or of PROGRAM), until Ctrl-C.
-# The replicas listen on the ports from PORT (8081) on.
+# start.sh [PROGRAM]: starts three Redis servers, PostgreSQL and three replicas of the service (or
+# of PROGRAM), until Ctrl-C. The replicas listen on the ports from PORT (8081) on.
 set -euo pipefail
 [ $# -eq 0 ] || set -- "$(realpath "$1")"
 cd "$(dirname "${BASH_SOURCE[0]}")"

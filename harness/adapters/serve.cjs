@@ -12,9 +12,9 @@ class Failure extends Error {
 const write = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
 
 /**
- * `start(nodes, options)` is a client with acquire(resource, ttl_ms, wait_ms, lost) that resolves to { lock, valid_ms, fence },
- * release(lock), and, where `caps` has them, extend(lock, ttl_ms) and check(lock) that resolve to { lock, valid_ms }. `lost` is
- * to be called when the lock is lost.
+ * `start(nodes, options)` is a client with acquire(resource, ttl_ms, wait_ms, lost) that resolves
+ * to { lock, valid_ms, fence }, release(lock), and, where `caps` has them, extend(lock, ttl_ms) and
+ * check(lock) that resolve to { lock, valid_ms }. `lost` is to be called when the lock is lost.
  */
 function serve({ name, caps, start, key = "{resource}" }) {
     const locks = new Map();

@@ -1,4 +1,5 @@
 """What the adapters in Python share: the protocol of docs/adapters.md."""
+
 import json
 import os
 import queue
@@ -36,7 +37,9 @@ def serve(name, caps, start, key="{resource}"):
             client = start(request["nodes"], request["options"])
             return {"name": name, "caps": caps, "key": key}
         if op == "acquire":
-            lock, valid_ms = client.acquire(request["resource"], request["ttl_ms"], request["wait_ms"])
+            lock, valid_ms = client.acquire(
+                request["resource"], request["ttl_ms"], request["wait_ms"]
+            )
             count += 1
             locks[f"h{count}"] = lock
             return {"handle": f"h{count}", "valid_ms": max(0, valid_ms)}

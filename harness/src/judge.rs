@@ -1,7 +1,7 @@
 //! The rules of locks in real time, for everything that watches clients at work.
 //!
-//! The stress run and the demo judge each claim when it is made. A scenario records what its clients claim, and judges it when the run
-//! is over. Both ask the same [`Lock`].
+//! The stress run and the demo judge each claim when it is made. A scenario records what its
+//! clients claim, and judges it when the run is over. Both ask the same [`Lock`].
 
 use std::fmt;
 use std::time::Duration;
@@ -22,7 +22,8 @@ pub struct Broken {
 
 /// One lock over time: who holds it, and which fencing tokens were granted.
 ///
-/// Times may be counted from any origin. What is over is forgotten, so a lock takes no more memory after an hour than after a second.
+/// Times may be counted from any origin. What is over is forgotten, so a lock takes no more memory
+/// after an hour than after a second.
 #[derive(Debug)]
 pub struct Lock {
     resource: usize,
@@ -68,7 +69,8 @@ impl Lock {
         Self { resource, tolerance, holders: Vec::new(), grants: Vec::new(), asking: Vec::new() }
     }
 
-    /// Notes that `client` is about to ask for the lock. [`grant`](Self::grant) or [`reject`](Self::reject) has to follow.
+    /// Notes that `client` is about to ask for the lock. [`grant`](Self::grant) or
+    /// [`reject`](Self::reject) has to follow.
     pub fn ask(&mut self, now: Duration, client: usize) {
         self.asking.push((client, now));
     }
@@ -204,7 +206,8 @@ impl Lock {
         }
     }
 
-    /// Forgets old grants except the largest: a later grant that is out of order is also lower than that one.
+    /// Forgets old grants except the largest: a later grant that is out of order is also lower than
+    /// that one.
     fn forget(&mut self, now: Duration) {
         let oldest = self.asking.iter().map(|(_, asked)| *asked).min().unwrap_or(now);
         let is_old = |grant: &Grant| grant.at + self.tolerance.delay < oldest;
@@ -214,8 +217,8 @@ impl Lock {
     }
 }
 
-/// Judges whether enough nodes back `client`, which holds the lock of resource number `resource`: I1. `bare` of `nodes` surely do
-/// not.
+/// Judges whether enough nodes back `client`, which holds the lock of resource number `resource`:
+/// I1. `bare` of `nodes` surely do not.
 #[must_use]
 pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
     let majority = nodes / 2 + 1;
@@ -320,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_fence_is_granted_once_and_grows() {
-        // Client 1 asks at `asked`, and is granted the lock at 30 ms. Client 0 was granted fence 7 at 20 ms.
+        // Client 1 asks at `asked`, and is granted the lock at 30 ms. Client 0 was granted fence 7
+        // at 20 ms.
         let grant = |fence, asked| {
             let mut lock = lock();
             lock.ask(at(5), 1);

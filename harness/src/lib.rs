@@ -1,4 +1,5 @@
-//! The harness that tests Redlock clients: a simulator, an exhaustive model, embedded nodes, and real servers that fail.
+//! The harness that tests Redlock clients: a simulator, an exhaustive model, embedded nodes, and
+//! real servers that fail.
 //!
 //! | module | what |
 //! | --- | --- |

@@ -11,10 +11,10 @@ const BACKLOG: u32 = 511;
 /// A port of 127.0.0.1 that the kernel gives to nobody else as long as this value lives.
 ///
 /// A server that is down must find its port free when it starts again, yet in between any other
-/// program could be given that number, as a listener or as the near end of a connection. Linux keeps
-/// it for a socket that is bound and does not listen, and still lets a server with `SO_REUSEADDR`
-/// (Redis sets it) listen there; connections are refused meanwhile. Other systems would turn that
-/// server away, so there the number is only found, not kept.
+/// program could be given that number, as a listener or as the near end of a connection. Linux
+/// keeps it for a socket that is bound and does not listen, and still lets a server with
+/// `SO_REUSEADDR` (Redis sets it) listen there; connections are refused meanwhile. Other systems
+/// would turn that server away, so there the number is only found, not kept.
 #[derive(Debug)]
 pub struct Port {
     addr: SocketAddr,

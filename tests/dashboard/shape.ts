@@ -1,6 +1,6 @@
 /**
- * The shape of docs/grafana.json: Grafana's own schema of dashboards, and of the panels that ours has.
- * A test puts the file beside this one as a constant of this type, and has it checked.
+ * The shape of docs/grafana.json: Grafana's own schema of dashboards, and of the panels that ours
+ * has. A test puts the file beside this one as a constant of this type, and has it checked.
  */
 import type { Dashboard, Panel } from '@grafana/schema';
 import type * as stat from '@grafana/schema/dist/esm/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen';
@@ -14,7 +14,9 @@ type Json<T> = T extends string
     ? { [K in keyof T]: Json<T[K]> }
     : T;
 
-/** What the editor of the Prometheus data source stores; its types are not in the schema's package. */
+/**
+ * What the editor of the Prometheus data source stores; its types are not in the schema's package.
+ */
 interface Query {
   refId: string;
   datasource: { type: 'prometheus'; uid: '${datasource}' };

@@ -1,11 +1,12 @@
-//! Fixtures of every test that needs a real Redis: servers, sets of servers, and faults between them.
+//! Fixtures of every test that needs a real Redis: servers, sets of servers, and faults between
+//! them.
 //!
-//! [`RedisServer`] is one `redis-server` process and [`Cluster`] is n of them. [`FaultProxy`] stands
-//! in front of a server and does to single commands what a network may do to them: it is a link of
-//! `redlatch_harness::live`. [`Sentinels`] watch a server and its replicas, and
-//! [`redis_cluster()`] is a node of several servers.
-//! [`Certificates`] are made afresh for TLS, [`unique_resource`] names a lock that no other test
-//! touches, and [`eventually`] waits for what no call can wait for.
+//! [`RedisServer`] is one `redis-server` process and [`Cluster`] is n of them. [`FaultProxy`]
+//! stands in front of a server and does to single commands what a network may do to them: it is a
+//! link of `redlatch_harness::live`. [`Sentinels`] watch a server and its replicas, and
+//! [`redis_cluster()`] is a node of several servers. [`Certificates`] are made afresh for TLS,
+//! [`unique_resource`] names a lock that no other test touches, and [`eventually`] waits for what
+//! no call can wait for.
 //!
 //! A fixture never skips: without `redis-server` the test fails and says what installs it. What
 //! breaks within a fixture panics, because a test cannot go on without its world. Every wait is

@@ -8,12 +8,15 @@ use crate::{Cluster, RedisServer, RedisServerBuilder, eventually};
 /// The slots of each master.
 const SLOTS: [&str; 3] = ["0-5460", "5461-10922", "10923-16383"];
 
-/// Starts a Redis Cluster: three masters with a third of the slots each, then `replicas` replicas of the first master.
+/// Starts a Redis Cluster: three masters with a third of the slots each, then `replicas` replicas
+/// of the first master.
 ///
-/// `configure` applies to all servers; `port` returns the port that a server announces to the others.
+/// `configure` applies to all servers; `port` returns the port that a server announces to the
+/// others.
 ///
-/// Each server reads its peers from its `nodes.conf`. After `CLUSTER MEET` they would learn of each other by gossip,
-/// which picks at random what it passes on: usually that takes two seconds, but sometimes more than ten.
+/// Each server reads its peers from its `nodes.conf`. After `CLUSTER MEET` they would learn of each
+/// other by gossip, which picks at random what it passes on: usually that takes two seconds, but
+/// sometimes more than ten.
 ///
 /// # Panics
 ///

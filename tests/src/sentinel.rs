@@ -44,8 +44,9 @@ impl Sentinels {
         Self { sentinels: (0..count).map(start).collect() }
     }
 
-    /// As [`start`](Self::start), with TLS everywhere: sentinels listen with the master's certificate and
-    /// on nothing else, and reach the servers, one another and their replicas by TLS.
+    /// As [`start`](Self::start), with TLS everywhere: sentinels listen with the master's
+    /// certificate and on nothing else, and reach the servers, one another and their replicas by
+    /// TLS.
     ///
     /// # Panics
     ///

@@ -196,8 +196,8 @@ impl RedisServer {
 
     /// Starts the server again on the same ports, with the same arguments and directory.
     ///
-    /// One that still runs is killed first. Without [`append_only`](RedisServerBuilder::append_only)
-    /// the data is lost.
+    /// One that still runs is killed first. Without
+    /// [`append_only`](RedisServerBuilder::append_only) the data is lost.
     ///
     /// # Panics
     ///

@@ -191,7 +191,8 @@ fn the_rust_version_is_no_older_than_that_of_any_dependency() {
     }
 }
 
-/// The lines of the dependency table of a manifest that give no reason. Crates of our own need none.
+/// The lines of the dependency table of a manifest that give no reason. Crates of our own need
+/// none.
 fn lines_without_reason(manifest: &str) -> Vec<&str> {
     let table = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
     let lines = table.take_while(|line| !line.starts_with('['));
@@ -260,8 +261,8 @@ fn files() -> Vec<(PathBuf, String)> {
     files
 }
 
-/// A path of one person's machine, or of what lies beside this tree. Written in parts, so that it is
-/// not found here.
+/// A path of one person's machine, or of what lies beside this tree. Written in parts, so that it
+/// is not found here.
 fn foreign_path(line: &str) -> Option<&'static str> {
     const BESIDE: &str = concat!("../", "shared");
     const FOLDERS: [&str; 4] = [

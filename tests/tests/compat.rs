@@ -1,5 +1,5 @@
-//! The native driver on every server that is here: those that the tests need, and whatever `just compat` has
-//! put beside them. It prints a table.
+//! The native driver on every server that is here: those that the tests need, and whatever `just
+//! compat` has put beside them. It prints a table.
 
 use std::collections::BTreeSet;
 use std::fs;

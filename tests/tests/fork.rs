@@ -21,7 +21,8 @@ fn a_forked_process_is_told_to_make_its_own_client_and_does_not_touch_the_locks_
     let options = Options::new(Duration::from_secs(600)).node_timeout(PATIENCE);
     let redlatch = Redlatch::new([server.url()]).expect("a client");
     let guard = redlatch.acquire("parent's", options.clone()).expect("a free lock");
-    // SAFETY: the child uses memory and locks only as after the `fork` of any daemon, and ends itself.
+    // SAFETY: the child uses memory and locks only as after the `fork` of any daemon, and ends
+    // itself.
     let child = unsafe { fork() };
     if child == 0 {
         // SAFETY: it ends a child that hangs.

@@ -1,8 +1,9 @@
-//! `redlatch_node::Node` answers as real servers do: both get the same random commands, and every reply must be equal.
+//! `redlatch_node::Node` answers as real servers do: both get the same random commands, and every
+//! reply must be equal.
 //!
-//! Keys expire by the server's clock, so the model is given the millisecond in which the server ran each command. The
-//! test reads the server's time before and after it. If the command ran at the edge of two milliseconds, nobody can tell
-//! in which of them, and the sequence ends there.
+//! Keys expire by the server's clock, so the model is given the millisecond in which the server ran
+//! each command. The test reads the server's time before and after it. If the command ran at the
+//! edge of two milliseconds, nobody can tell in which of them, and the sequence ends there.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -29,7 +30,8 @@ const GUARD_MS: u64 = 12;
 const SUBSCRIBED: u8 = 0x11;
 const CHANNEL: &str = "redlatch:notify:1111111111111111";
 
-/// Names that can be locked together. The first and the last have a fence key in common, and the last has no queue.
+/// Names that can be locked together. The first and the last have a fence key in common, and the
+/// last has no queue.
 const NAMES: [&[u8]; 3] = [b"a", b"{a}b", b"{a}"];
 /// A name that can have neither a fence nor a queue.
 const BARE: &[u8] = b"a}b";
@@ -151,7 +153,8 @@ impl Server {
         micros(self.text(&["TIME"]))
     }
 
-    /// Runs a command. Returns its reply and the millisecond of the server's clock in which it ran, if that is certain.
+    /// Runs a command. Returns its reply and the millisecond of the server's clock in which it ran,
+    /// if that is certain.
     fn run(&mut self, command: &[Vec<u8>]) -> (Value, Option<u64>) {
         // Early in a millisecond the command is likely to end in the same one.
         let before = loop {
@@ -325,7 +328,8 @@ fn compare(process: &RedisServer, execute: Execute) {
     for script in SCRIPTS {
         server.text(&["SCRIPT", "LOAD", script.text]);
     }
-    // New servers may delete a key in the background during its last millisecond, in which a client can still read it.
+    // New servers may delete a key in the background during its last millisecond, in which a client
+    // can still read it.
     server.text(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
     let mut subscriber = Server::connect(process);
     let mut messages = subscriber.connection.as_pubsub();

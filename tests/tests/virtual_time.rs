@@ -1,4 +1,5 @@
-//! The client in simulated time: a paused runtime, nodes in memory, and a network that takes its time.
+//! The client in simulated time: a paused runtime, nodes in memory, and a network that takes its
+//! time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -177,8 +177,8 @@ pub mod figures {
         Some((errors + u64::from(record.failure.is_some())) as f64)
     }
 
-    /// Sections a second, as a share of what one worker after the other could have: 1 ÷ (the work and
-    /// one uncontended pair, both as measured).
+    /// Sections a second, as a share of what one worker after the other could have: 1 ÷ (the work
+    /// and one uncontended pair, both as measured).
     pub fn share(record: &Record) -> Option<f64> {
         let [solo, _] = record.phases.as_slice() else { return None };
         let ideal_us = contention(record)?.hold_us + solo.measured.pair_us.mean;
@@ -311,7 +311,8 @@ fn table(run: &Run, scenario: Scenario) -> Table {
 /// What stands in a column: its heading, the figure, and with how many digits.
 type Column = (&'static str, Figure, usize);
 
-/// A row for each subject that was measured; first of the figures comes one `beside` that of the floor.
+/// A row for each subject that was measured; first of the figures comes one `beside` that of the
+/// floor.
 fn rows(
     run: &Run,
     scenario: Scenario,

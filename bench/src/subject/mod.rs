@@ -11,7 +11,8 @@ pub use ours::Ours;
 pub use peers::{Redlock, Rslock};
 pub use raw::{Apart, Raw};
 
-/// How long every lock lives that is not held: longer than any measurement, so that none goes by itself.
+/// How long every lock lives that is not held: longer than any measurement, so that none goes by
+/// itself.
 pub const TTL: Duration = Duration::from_secs(60);
 /// How long a held lock lives that is renewed.
 pub const TTL_HELD: Duration = Duration::from_secs(10);

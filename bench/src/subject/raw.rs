@@ -1,5 +1,5 @@
-//! The floor: what redis-rs alone needs for the same commands. It checks no validity, retries nothing,
-//! and is no lock that anybody should use.
+//! The floor: what redis-rs alone needs for the same commands. It checks no validity, retries
+//! nothing, and is no lock that anybody should use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,11 +17,12 @@ use crate::scenario::QUORUM;
 
 const DELETE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
-/// How long a node may take. What is late is late in the background; a command that is given up before
-/// it was sent is lost, and with it a release, so this is far longer than any node takes that is well.
+/// How long a node may take. What is late is late in the background; a command that is given up
+/// before it was sent is lost, and with it a release, so this is far longer than any node takes
+/// that is well.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Commands that may wait for a connection. With fewer than all workers have, redis-rs lets a command go
-/// before one that was sent earlier: a lock stays that was released before it was taken.
+/// Commands that may wait for a connection. With fewer than all workers have, redis-rs lets a
+/// command go before one that was sent earlier: a lock stays that was released before it was taken.
 const BUFFER: usize = 1_024;
 /// The longest delay before the next attempt at a lock that is taken.
 const RETRY: Duration = Duration::from_millis(200);
@@ -102,8 +103,8 @@ impl Raw {
         self.ask_all(delete, |value| matches!(value, Value::Int(_))).await
     }
 
-    /// Sends the command to all nodes; whether a majority said yes. What the others say is waited for in
-    /// the background: redis-rs does not send a command that nobody waits for any more.
+    /// Sends the command to all nodes; whether a majority said yes. What the others say is waited
+    /// for in the background: redis-rs does not send a command that nobody waits for any more.
     async fn ask_all(&self, command: redis::Cmd, is_yes: impl Fn(&Value) -> bool) -> bool {
         let command = Arc::new(command);
         let mut asked: FuturesUnordered<_> = self
@@ -137,8 +138,8 @@ impl Raw {
     }
 }
 
-/// On a thread of its own, as the driver is: what is beyond the floor there is the way to that thread
-/// and back.
+/// On a thread of its own, as the driver is: what is beyond the floor there is the way to that
+/// thread and back.
 #[derive(Clone)]
 pub struct Apart {
     raw: Raw,

@@ -70,8 +70,8 @@ async fn report_wait(
     pending().await
 }
 
-/// Explains why the lock was not acquired. An attempt can end before every node has answered. Then its votes do not tell a locked
-/// resource from a lack of nodes, so this asks all nodes once more.
+/// Explains why the lock was not acquired. An attempt can end before every node has answered. Then
+/// its votes do not tell a locked resource from a lack of nodes, so this asks all nodes once more.
 async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Failure {
     if let Error::Invalid(InvalidInput::Resources(_)) = &error
         && resources.len() > 1

@@ -84,9 +84,9 @@ pub(crate) enum Command {
 /// Run a command while holding a lock
 ///
 /// Acquires the lock, renews it while the command runs, releases it, and exits with the code of the
-/// command. The environment of the command has the resource in REDLATCH_RESOURCE (several on one line
-/// each) and the fencing token in REDLATCH_FENCE: store it with your data, and reject writes with a
-/// lower one.
+/// command. The environment of the command has the resource in REDLATCH_RESOURCE (several on one
+/// line each) and the fencing token in REDLATCH_FENCE: store it with your data, and reject writes
+/// with a lower one.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch run --wait 1m nightly-report -- ./report.sh --all\n\n\
     Redlatch's own exit codes are 64 to 76, 126 and 127: see `redlatch --help`.")]
@@ -95,8 +95,8 @@ pub(crate) struct RunArgs {
     /// What to lock; several resources are locked together and need the same {hash tag}
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
-    /// Run the command on one host only: others exit with 0 while it runs, and for this long after it has
-    /// succeeded
+    /// Run the command on one host only: others exit with 0 while it runs, and for this long after
+    /// it has succeeded
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "ttl")]
     pub(crate) once: Option<Duration>,
     /// Run up to N commands at the same time, on all hosts together
@@ -161,9 +161,9 @@ that begins with `redlatch:`.";
 /// Run a command on one host at a time
 ///
 /// Waits until this host is elected, and then runs the command. If the lock is lost, the command is
-/// stopped, and started again when this host is elected again. When the command ends, redlatch exits with its
-/// code, and another host is elected. The environment of the command has the fencing token in REDLATCH_FENCE,
-/// which is higher for each new leader.
+/// stopped, and started again when this host is elected again. When the command ends, redlatch
+/// exits with its code, and another host is elected. The environment of the command has the fencing
+/// token in REDLATCH_FENCE, which is higher for each new leader.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch lead scheduler -- ./scheduler --port 8080")]
 pub(crate) struct LeadArgs {
@@ -191,8 +191,8 @@ pub(crate) struct ProgramFlags {
     /// [default: 10s, at most a third of --ttl and --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) grace: Option<Duration>,
-    /// Release the lock when the command ends, even if processes that it has started go on: for commands
-    /// that start a daemon
+    /// Release the lock when the command ends, even if processes that it has started go on: for
+    /// commands that start a daemon
     #[arg(short = 'o', long)]
     pub(crate) close: bool,
     /// Leave REDLATCH_NODES, which may have passwords, in the environment of the command
@@ -202,8 +202,8 @@ pub(crate) struct ProgramFlags {
 
 /// Acquire a lock and print its lease
 ///
-/// The lock expires after --ttl unless you pass the lease to `redlatch extend` in time. Anyone who has
-/// the lease can release the lock: keep it secret.
+/// The lock expires after --ttl unless you pass the lease to `redlatch extend` in time. Anyone who
+/// has the lease can release the lock: keep it secret.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   lease=$(redlatch acquire --ttl 1m report) || exit
@@ -218,7 +218,8 @@ pub(crate) struct AcquireArgs {
     /// Write the lease to this file instead of standard output; only you can read it
     #[arg(long, value_name = "FILE")]
     pub(crate) lease_file: Option<PathBuf>,
-    /// Print the lease as JSON: version, resources, token, fence, ttl_ms, valid_until_ms, valid_until
+    /// Print the lease as JSON: version, resources, token, fence, ttl_ms, valid_until_ms,
+    /// valid_until
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
@@ -262,8 +263,8 @@ pub(crate) struct ReleaseArgs {
 /// Show whether a lock is held, and for how much longer
 ///
 /// Asks every node. The lock may change hands at any time, so the answer can be outdated when it is
-/// printed. Exits with 0 if the lock is held, 1 if it is free, 75 if it is just being acquired or released,
-/// and 69 if too few nodes answered.
+/// printed. Exits with 0 if the lock is held, 1 if it is free, 75 if it is just being acquired or
+/// released, and 69 if too few nodes answered.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   redlatch status report
@@ -287,16 +288,17 @@ pub(crate) struct StatusArgs {
 
 /// Take a lock away from its holder
 ///
-/// The holder cannot renew the lock any more, and other clients get it when the current lease ends. Exits
-/// with 0 if the lock was revoked, 1 if it was free, and 65 if there is something that is no lock.
+/// The holder cannot renew the lock any more, and other clients get it when the current lease ends.
+/// Exits with 0 if the lock was revoked, 1 if it was free, and 65 if there is something that is no
+/// lock.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch revoke report")]
 pub(crate) struct RevokeArgs {
     /// What is locked; several resources as they are locked together
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
-    /// Give the lock to others at once. Until the lease ends, two clients can believe that they hold it, and
-    /// only fencing tokens protect your data
+    /// Give the lock to others at once. Until the lease ends, two clients can believe that they
+    /// hold it, and only fencing tokens protect your data
     #[arg(long)]
     pub(crate) now: bool,
     /// Also take away the lock of another library. Any text that expires is taken for one
@@ -312,13 +314,15 @@ pub(crate) struct RevokeArgs {
 ///
 /// Checks whether each node can be reached, accepts the login, runs scripts, is a separate server
 /// without replicas, keeps its data (persistence or the restart guard; no eviction), is new enough,
-/// agrees with the others on the time, and answers fast enough. Changes nothing. Prints a row for each
-/// problem: a `warning` with what to do, `unknown` if a node does not say, or `advice` if locks are safe
-/// anyway, or the nodes are there for tests. Exits with 0 if there is nothing but advice, else with 1.
+/// agrees with the others on the time, and answers fast enough. Changes nothing. Prints a row for
+/// each problem: a `warning` with what to do, `unknown` if a node does not say, or `advice` if
+/// locks are safe anyway, or the nodes are there for tests. Exits with 0 if there is nothing but
+/// advice, else with 1.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch doctor -n redis://a -n redis://b -n redis://c")]
 pub(crate) struct DoctorArgs {
-    /// The ttl of your locks; the allowed clock difference and answer time depend on it [default: 30s]
+    /// The ttl of your locks; the allowed clock difference and answer time depend on it [default:
+    /// 30s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) ttl: Option<Duration>,
     /// Print JSON: version, nodes, diagnostics
@@ -333,8 +337,8 @@ pub(crate) struct DoctorArgs {
 /// Let new nodes vote at once, despite the restart guard
 ///
 /// Use this only while you set up nodes. A node that has lost its data looks like a new one, and
-/// declaring it fresh can give a lock two holders. Prints the nodes that vote now, one per line. Exits
-/// with 0 if these are all, and with 69 if some were used before or did not answer.
+/// declaring it fresh can give a lock two holders. Prints the nodes that vote now, one per line.
+/// Exits with 0 if these are all, and with 69 if some were used before or did not answer.
 #[derive(Debug, Args)]
 pub(crate) struct DeclareFreshArgs {
     /// Print JSON: version, fresh
@@ -348,8 +352,9 @@ pub(crate) struct DeclareFreshArgs {
 
 /// Load the scripts of Redlatch into the nodes
 ///
-/// For nodes whose users may not send scripts themselves (see Permissions in the guide). A server forgets its
-/// scripts when it restarts, so run this after each start. Needs the right +script|load.
+/// For nodes whose users may not send scripts themselves (see Permissions in the guide). A server
+/// forgets its scripts when it restarts, so run this after each start. Needs the right
+/// +script|load.
 #[derive(Debug, Args)]
 #[command(after_help = "Example, in the systemd unit of a node:
   ExecStartPost=redlatch load-scripts -n redis://localhost")]
@@ -386,8 +391,8 @@ pub(crate) struct LeaseFlags {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Nodes (see `redlatch --help`)")]
 pub(crate) struct NodeFlags {
-    /// A node: redis://, rediss://, redis+unix://, redis+sentinel:// or redis+cluster://; repeat it for
-    /// each node [default: $REDLATCH_NODES, else those in the file]
+    /// A node: redis://, rediss://, redis+unix://, redis+sentinel:// or redis+cluster://; repeat it
+    /// for each node [default: $REDLATCH_NODES, else those in the file]
     // Not parsed by clap, whose errors would show the URL with its password.
     #[arg(short = 'n', long = "node", value_name = "URL")]
     pub(crate) nodes: Vec<String>,
@@ -397,8 +402,8 @@ pub(crate) struct NodeFlags {
     /// How long a node may take to answer [default: a tenth of the ttl, 50ms to 500ms]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) node_timeout: Option<Duration>,
-    /// Ignore the vote of a node for this long after it has restarted, because it may have forgotten
-    /// locks; use the longest ttl of any client [default: off]
+    /// Ignore the vote of a node for this long after it has restarted, because it may have
+    /// forgotten locks; use the longest ttl of any client [default: off]
     #[arg(long, value_name = "MAX_TTL", value_parser = humantime::parse_duration)]
     pub(crate) restart_guard: Option<Duration>,
     /// Put this before the name of every resource

@@ -95,7 +95,8 @@ impl Running {
         (self.reach == Reach::Group).then_some(self.pid)
     }
 
-    /// Whether there is a process in the group, if only one that has ended and that nobody waits for.
+    /// Whether there is a process in the group, if only one that has ended and that nobody waits
+    /// for.
     fn has_group(&self) -> bool {
         self.group().is_some_and(|group| {
             rustix::process::test_kill_process_group(group) != Err(Errno::SRCH)
@@ -177,13 +178,15 @@ pub(crate) fn exit_not_started(command: &[OsString], error: &io::Error) -> Exit 
     Exit::Command(not_started(program, error))
 }
 
-/// If this process was started to become the command, replaces it with the command. Must come first in `main`.
+/// If this process was started to become the command, replaces it with the command. Must come first
+/// in `main`.
 pub(crate) fn become_command() -> Option<ExitCode> {
     death_with_us::become_command().map(ExitCode::from)
 }
 
-/// On Linux, the kernel kills the command when redlatch is killed. The command has to request this between fork and exec, where only
-/// unsafe code can run. So redlatch starts itself again under another name, requests it, and becomes the command.
+/// On Linux, the kernel kills the command when redlatch is killed. The command has to request this
+/// between fork and exec, where only unsafe code can run. So redlatch starts itself again under
+/// another name, requests it, and becomes the command.
 #[cfg(target_os = "linux")]
 mod death_with_us {
     use std::env;

@@ -69,8 +69,8 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
     Ok(if all_well { Exit::Done } else { Exit::Problems })
 }
 
-/// The problems in the report. Several nodes on this machine that keep no data are there for tests, so this says that instead of
-/// warning about each node.
+/// The problems in the report. Several nodes on this machine that keep no data are there for tests,
+/// so this says that instead of warning about each node.
 fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     let forgetful = report.diagnostics.iter().filter(|it| it.problem == Problem::NotPersistent);
     let answering = report.nodes.iter().filter(|node| node.latency.is_some());

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use redlatch::{Error, Vote};
 
-/// How the process ends. The numbers are stable. Where `sysexits.h` has one, it is used, because few programs return those.
+/// How the process ends. The numbers are stable. Where `sysexits.h` has one, it is used, because
+/// few programs return those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// Success. `status`: the lock is held. `doctor`: no problems.
@@ -30,7 +31,8 @@ pub(crate) enum Exit {
     Lost,
     /// The exit code of the command.
     Command(u8),
-    /// A signal ended the command, or redlatch while it waited for the lock. Redlatch then ends by the same signal if it can.
+    /// A signal ended the command, or redlatch while it waited for the lock. Redlatch then ends by
+    /// the same signal if it can.
     Signal(u8),
 }
 

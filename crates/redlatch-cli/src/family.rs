@@ -1,5 +1,5 @@
-//! All processes that a command starts. Each of them inherits an end of a pipe, as with `flock` they
-//! inherit the open file, so the other end tells when the last one has ended.
+//! All processes that a command starts. Each of them inherits an end of a pipe, as with `flock`
+//! they inherit the open file, so the other end tells when the last one has ended.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -75,9 +75,9 @@ mod members {
             Self { pipe: fs::read_link(link).ok(), found: Vec::new() }
         }
 
-        /// Looks for members: those who have the pipe or are in `group`, and their children. Children
-        /// that have closed the pipe, as those of Python do, are only found while their parent is
-        /// there, so they are remembered.
+        /// Looks for members: those who have the pipe or are in `group`, and their children.
+        /// Children that have closed the pipe, as those of Python do, are only found while their
+        /// parent is there, so they are remembered.
         pub(crate) fn look(&mut self, group: Option<Pid>) {
             let mut others = running();
             let is_member = |process: &Process| {
@@ -131,7 +131,8 @@ mod members {
             (self.pid, self.started) == (other.pid, other.started)
         }
 
-        /// Reads /proc/PID/stat. None for a zombie: it has ended, and maybe nobody will ever ask how.
+        /// Reads /proc/PID/stat. None for a zombie: it has ended, and maybe nobody will ever ask
+        /// how.
         fn parse(stat: &str) -> Option<Self> {
             // The name may have any characters, parentheses too.
             let (before, after) = stat.rsplit_once(") ")?;

@@ -19,7 +19,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::{self, Log, human};
 use crate::signals::{self, Signals};
 
-/// How long to wait for slow nodes after success: long for a healthy node, and too short to notice. Keys on the others expire.
+/// How long to wait for slow nodes after success: long for a healthy node, and too short to notice.
+/// Keys on the others expire.
 pub(crate) const AFTER_SUCCESS: Duration = Duration::from_millis(50);
 /// How long to wait for releases after a failure: the default maximum for a node to answer.
 pub(crate) const AFTER_FAILURE: Duration = Duration::from_millis(500);
@@ -44,7 +45,8 @@ pub(crate) async fn acquire(args: AcquireArgs) -> Result<Exit, Failure> {
         signal = signals.next() => Err(Interrupted::By(signal)),
         result = take(&redlatch, &args, &settings, log) => result.map_err(Interrupted::Not),
     };
-    // From here on signals are ignored: a lease that was not printed would keep the lock for its ttl.
+    // From here on signals are ignored: a lease that was not printed would keep the lock for its
+    // ttl.
     let result = match result {
         Ok(lease) => match document::write(&lease, form).and_then(|text| sink.write(&text)) {
             Ok(()) => {
@@ -187,7 +189,8 @@ fn read(file: Option<&Path>) -> Result<String, Failure> {
     }
 }
 
-/// Fails unless `path` leads to a regular file of this user. In a shared folder, another user could plant a link or a pipe.
+/// Fails unless `path` leads to a regular file of this user. In a shared folder, another user could
+/// plant a link or a pipe.
 fn check_own_file(path: &Path) -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let (entry, file) = (fs::symlink_metadata(path)?, fs::metadata(path)?);
@@ -210,8 +213,8 @@ impl Sink {
     }
 }
 
-/// Writes a lease to a file: first to a draft beside it, and then renames that. So readers always find a complete lease, and only
-/// the owner can read it.
+/// Writes a lease to a file: first to a draft beside it, and then renames that. So readers always
+/// find a complete lease, and only the owner can read it.
 struct LeaseFile {
     path: PathBuf,
     /// Has mode 0600.

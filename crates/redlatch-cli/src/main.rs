@@ -1,5 +1,6 @@
 #![forbid(unsafe_code)]
-//! The command `redlatch`: runs commands and scripts while holding a distributed lock. See `redlatch --help`.
+//! The command `redlatch`: runs commands and scripts while holding a distributed lock. See
+//! `redlatch --help`.
 
 #[cfg(not(unix))]
 compile_error!(
@@ -72,7 +73,8 @@ fn execute(command: Command) -> Result<Exit, Failure> {
     }
 }
 
-/// Runs `task` on this thread. If another thread started the command, Linux would kill it when that thread ends.
+/// Runs `task` on this thread. If another thread started the command, Linux would kill it when that
+/// thread ends.
 fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {

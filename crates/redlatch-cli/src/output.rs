@@ -39,7 +39,8 @@ impl Log {
         self.write(Level::Verbose, message);
     }
 
-    /// Writes an error, and with --verbose what each node answered. --quiet does not hide bad usage.
+    /// Writes an error, and with --verbose what each node answered. --quiet does not hide bad
+    /// usage.
     pub(crate) fn fail(self, failure: &Failure) {
         let is_usage = failure.exit == Exit::Usage;
         self.write(if is_usage { Level::Quiet } else { Level::Warnings }, failure);

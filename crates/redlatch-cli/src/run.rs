@@ -22,7 +22,8 @@ use crate::signals::{self, STOPS, Signals, Terminal};
 
 /// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same.
 const GRACE: Duration = Duration::from_secs(10);
-/// How long to wait for a majority to confirm the release, so that slow nodes do not delay the result of the command.
+/// How long to wait for a majority to confirm the release, so that slow nodes do not delay the
+/// result of the command.
 const MAX_RELEASE: Duration = Duration::from_secs(1);
 /// How long `lead` waits before it joins the queues of the nodes again.
 const CAMPAIGN: Duration = Duration::from_secs(3_600);
@@ -39,8 +40,9 @@ struct Limits {
     max_hold: Duration,
     /// From SIGTERM to SIGKILL.
     grace: Duration,
-    /// From SIGTERM to the end of the lock, if it cannot be renewed. The lock is renewed when a third of it is used up, so with
-    /// at most a third, a lock that can be renewed never stops the command.
+    /// From SIGTERM to the end of the lock, if it cannot be renewed. The lock is renewed when a
+    /// third of it is used up, so with at most a third, a lock that can be renewed never stops the
+    /// command.
     lead: Duration,
 }
 
@@ -159,13 +161,15 @@ impl Runner {
             // The lock has to be valid for long enough to be renewed.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
             terminal,
-            // Before the lock is taken, so that a signal cannot end redlatch while it holds the lock.
+            // Before the lock is taken, so that a signal cannot end redlatch while it holds the
+            // lock.
             signals: Signals::for_command(terminal)?,
             log,
         })
     }
 
-    /// Acquires the lock, or one of so many permits. Returns an exit code if a signal ends the wait.
+    /// Acquires the lock, or one of so many permits. Returns an exit code if a signal ends the
+    /// wait.
     async fn acquire(&mut self, permits: Option<usize>) -> Result<Result<Guard, Exit>, Failure> {
         let begun = Instant::now();
         let options = self.options.clone();
@@ -268,8 +272,8 @@ enum Why {
 }
 
 impl Supervisor<'_> {
-    /// Waits until the command has ended, and all that it has started, and stops them if the lock is
-    /// being lost.
+    /// Waits until the command has ended, and all that it has started, and stops them if the lock
+    /// is being lost.
     async fn supervise(mut self, signals: &mut Signals) -> Result<Exit, Failure> {
         let mut stage = Stage::Running;
         let mut latest = None;
@@ -312,7 +316,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Keeps the lock until all that the command has started has ended. Then the next holder can begin.
+    /// Keeps the lock until all that the command has started has ended. Then the next holder can
+    /// begin.
     async fn wait_for_rest(&mut self, mut stage: Stage, signals: &mut Signals) -> Stage {
         let mut explain = pin!(sleep(EXPLAIN_AFTER));
         let mut is_explained = false;
@@ -410,7 +415,8 @@ impl Stage {
 
 /// Whether the command has ended because of the latest signal that it got.
 fn has_ended_it(signal: Signal, status: ExitStatus) -> bool {
-    // A command that handles these may exit with any code. HUP often means that it reads its settings.
+    // A command that handles these may exit with any code. HUP often means that it reads its
+    // settings.
     [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
         || status.signal() == Some(signal.as_raw())
 }

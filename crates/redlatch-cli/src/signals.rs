@@ -30,7 +30,8 @@ impl Terminal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relay {
     Always,
-    /// With a terminal, the command gets the signal from there. Redlatch ignores it, because it has to release the lock.
+    /// With a terminal, the command gets the signal from there. Redlatch ignores it, because it has
+    /// to release the lock.
     UnlessTerminal,
     /// With a terminal, redlatch does not handle the signal: Ctrl-Z suspends both.
     OnlyWithoutTerminal,
@@ -119,8 +120,9 @@ pub(crate) fn exit(signal: Signal) -> Exit {
     Exit::Signal(u8::try_from(signal.as_raw()).unwrap_or(u8::MAX))
 }
 
-/// Ends redlatch by the signal that has ended the command, or the wait for a lock, because bash ends its script after Ctrl-C only if the
-/// program died of it. Returns for signals that nobody sends to end a program. The caller then exits with a code.
+/// Ends redlatch by the signal that has ended the command, or the wait for a lock, because bash
+/// ends its script after Ctrl-C only if the program died of it. Returns for signals that nobody
+/// sends to end a program. The caller then exits with a code.
 pub(crate) fn end_by(number: u8) {
     let number = i32::from(number);
     // Not QUIT, which would leave a core file.
@@ -131,8 +133,8 @@ pub(crate) fn end_by(number: u8) {
     }
 }
 
-/// The signals that this process was started to ignore, for example by nohup. Handling them would also make the command receive
-/// them. Without unsafe code, only Linux tells.
+/// The signals that this process was started to ignore, for example by nohup. Handling them would
+/// also make the command receive them. Without unsafe code, only Linux tells.
 fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -7,10 +7,12 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::args::Arguments;
 
-/// Describes wrong arguments in the style of our own errors, and without the passwords of misplaced URLs.
+/// Describes wrong arguments in the style of our own errors, and without the passwords of misplaced
+/// URLs.
 pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     if let Some(tip) = tip(&error, args) {
-        // Clap suggests the flag that looks most like it, such as --node-timeout for --timeout, and shows the usage with it.
+        // Clap suggests the flag that looks most like it, such as --node-timeout for --timeout, and
+        // shows the usage with it.
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

@@ -1,9 +1,9 @@
 //! Nanoseconds of the protocol alone: what it adds to a lock whose round trips take microseconds at
 //! best.
 //!
-//! A *cycle* acquires and releases with every node saying yes: 2n commands encoded, 2n values decoded,
-//! 2n replies handled. A *reply* is one `handle_reply` and the polls after it, without bytes. The goal
-//! is a cycle of five nodes in less than a microsecond.
+//! A *cycle* acquires and releases with every node saying yes: 2n commands encoded, 2n values
+//! decoded, 2n replies handled. A *reply* is one `handle_reply` and the polls after it, without
+//! bytes. The goal is a cycle of five nodes in less than a microsecond.
 
 use std::hint::black_box;
 
@@ -92,8 +92,8 @@ fn cycle(criterion: &mut Criterion) {
     }
 }
 
-/// A round of n replies to an acquire, and a poll after each, from a copy of the lock that waits for
-/// them. Divide by n, which the report calls elements.
+/// A round of n replies to an acquire, and a poll after each, from a copy of the lock that waits
+/// for them. Divide by n, which the report calls elements.
 fn reply(criterion: &mut Criterion) {
     for (name, fenced) in [("reply", false), ("reply_with_fence", true)] {
         let mut group = criterion.benchmark_group(name);

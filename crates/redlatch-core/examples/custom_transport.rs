@@ -1,4 +1,5 @@
-//! A driver for a transport of your own, with renewal, loss and cancellation. Copy it and replace [`ask`].
+//! A driver for a transport of your own, with renewal, loss and cancellation. Copy it and replace
+//! [`ask`].
 //!
 //! `cargo run -p redlatch-core --example custom_transport IP:PORT …`
 #![cfg_attr(not(test), expect(clippy::disallowed_types, reason = "drivers read clocks"))]
@@ -63,7 +64,8 @@ pub(crate) async fn acquire(nodes: &[SocketAddr], resource: &str) -> Result<Guar
     Ok(Guard { lease, held })
 }
 
-/// Drives one lock. It reports the outcome at once, and goes on until nothing of the lock is left on any node.
+/// Drives one lock. It reports the outcome at once, and goes on until nothing of the lock is left
+/// on any node.
 async fn drive(
     mut session: Session<Error>,
     nodes: Arc<[SocketAddr]>,
@@ -143,7 +145,8 @@ async fn ask(node: SocketAddr, resource: Arc<str>, command: Command) -> Result<R
     }
 }
 
-/// On Linux, use `rustix::time::clock_gettime(ClockId::Boottime)` instead: this clock stops while the machine sleeps.
+/// On Linux, use `rustix::time::clock_gettime(ClockId::Boottime)` instead: this clock stops while
+/// the machine sleeps.
 fn now() -> Instant {
     static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     Instant::from_duration(START.elapsed())

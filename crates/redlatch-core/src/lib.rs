@@ -40,11 +40,13 @@
 //! let lease = loop {
 //!     while let Some(Command { id, op, .. }) = session.poll_command() {
 //!         let mut buffer = [0; 256];
-//!         let value = send(id.node().index(), wire.encode(&op, Form::Sha1, &mut buffer)?.as_slice());
+//!         let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
+//!         let value = send(id.node().index(), args.as_slice());
 //!         match wire.decode(&op, &value) {
-//!             Answer::Reply(Reply::Unknown) => session.handle_failure(now(), id, "unexpected", false),
+//!             Answer::Reply(Reply::Unknown) => session.handle_failure(now(), id, "nonsense", false),
 //!             Answer::Reply(reply) => session.handle_reply(now(), id, reply),
-//!             Answer::ScriptMissing => session.handle_failure(now(), id, "no script", false), // or `Form::Text`
+//!             // Or send it again, in `Form::Text`.
+//!             Answer::ScriptMissing => session.handle_failure(now(), id, "no script", false),
 //!         }
 //!     }
 //!     match session.poll_event() {

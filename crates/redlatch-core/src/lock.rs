@@ -45,11 +45,11 @@ use crate::time::Instant;
 /// ```text
 ///            acquire                      majority, in time
 ///   Idle ───────────────▶ Acquiring ──────────────────────────▶ Held ──┐ extend, renewal
-///    ▲                     ▲      │ lost (R8): release all (R4)  │  ▲───┘ (a miss changes nothing, R10)
+///    ▲                     ▲      │ lost (R8): release all (R4)  │  ▲───┘ (a miss is no loss, R10)
 ///    │        retry_at, or │      ▼                              │
 ///    │ notified by majority└── Waiting                           │ release: Released follows
 ///    │               (R18)        │                              │
-///    │                            │ no further try: Failed       │ valid_until: Lost, for good (R11)
+///    │                            │ no further try: Failed       │ valid_until: Lost, final (R11)
 ///    │ every node free of         ▼                              │
 ///    └─ the token, or expired ─ Releasing ◀──────────────────────┘
 /// ```

@@ -62,7 +62,8 @@ fn allocations(what: impl FnOnce()) -> usize {
     ALLOCATIONS.get() - before
 }
 
-/// A lock on `nodes` nodes that say yes, each of which reports a fence of its own until it is sealed.
+/// A lock on `nodes` nodes that say yes, each of which reports a fence of its own until it is
+/// sealed.
 struct Rig<'a> {
     nodes: usize,
     wire: Wire<'a>,

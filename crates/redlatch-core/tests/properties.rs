@@ -1,5 +1,5 @@
-//! Arbitrary stories: any inputs, in any order, at any time, against a slow oracle of R1 and of what
-//! follows from it. A failure prints the story, shrunk, and its transcript.
+//! Arbitrary stories: any inputs, in any order, at any time, against a slow oracle of R1 and of
+//! what follows from it. A failure prints the story, shrunk, and its transcript.
 //!
 //! `PROPTEST_CASES` asks for more stories than usual, and most properties tell eight times as many.
 
@@ -66,8 +66,8 @@ proptest! {
         check(&story)?;
     }
 
-    /// R8, R9, R13: silence is decided by deadlines, attempts are bounded, and nobody sleeps after the
-    /// last one.
+    /// R8, R9, R13: silence is decided by deadlines, attempts are bounded, and nobody sleeps after
+    /// the last one.
     #[test]
     fn an_acquire_without_answers_fails_within_its_bounds(
         setup in setups(),

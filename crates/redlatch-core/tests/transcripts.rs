@@ -5,9 +5,9 @@
 //!
 //! # The format
 //!
-//! Line by line. Times are in ms since the origin, with as many decimals as they have; nodes are `n0`,
-//! `n1`…, several of them `n0,n2`; a token is the number of its attempt, `t1`. What has a value is
-//! written `name=value`, in any order.
+//! Line by line. Times are in ms since the origin, with as many decimals as they have; nodes are
+//! `n0`, `n1`…, several of them `n0,n2`; a token is the number of its attempt, `t1`. What has a
+//! value is written `name=value`, in any order.
 //!
 //! | line | |
 //! | --- | --- |

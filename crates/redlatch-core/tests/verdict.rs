@@ -1,4 +1,5 @@
-//! `Quorum::verdict` against a version that is obviously correct because it tries everything (R5, R8).
+//! `Quorum::verdict` against a version that is obviously correct because it tries everything (R5,
+//! R8).
 
 use redlatch_core::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict};
 
@@ -15,8 +16,8 @@ enum Said {
 const SAID: [Said; 5] =
     [Said::Accepted, Said::Rejected, Said::Unknown, Said::Quarantined, Said::Nothing];
 
-/// Won if a majority accepted; lost if the silent nodes cannot change that it did not, whichever of them
-/// apply in the end; otherwise pending.
+/// Won if a majority accepted; lost if the silent nodes cannot change that it did not, whichever of
+/// them apply in the end; otherwise pending.
 fn slow_verdict(said: &[Said]) -> Verdict {
     let is_majority = |accepted: usize| 2 * accepted > said.len();
     let accepted = said.iter().filter(|&&said| said == Said::Accepted).count();

@@ -30,7 +30,8 @@ pub struct Cell<const W: usize = 6> {
 pub struct Key {
     /// The owner, or a [`reservation`].
     pub token: Token,
-    /// The key exists until the wall clock has passed this: Redis expires a key when `now > expires_at`.
+    /// The key exists until the wall clock has passed this: Redis expires a key when `now >
+    /// expires_at`.
     pub expires_at: WallMillis,
 }
 
@@ -46,8 +47,8 @@ impl<const W: usize> Cell<W> {
         apply(std::slice::from_mut(self), now, op, notify)
     }
 
-    /// Forgets the fence number if the clock is more than `retention` milliseconds past it, as Redis does by the expiry of
-    /// its key (R15). [`apply`] leaves this to its callers.
+    /// Forgets the fence number if the clock is more than `retention` milliseconds past it, as
+    /// Redis does by the expiry of its key (R15). [`apply`] leaves this to its callers.
     pub fn expire_fence(&mut self, now: WallMillis, retention: u64) {
         if now > fence_expiry(self.fence, retention) {
             self.fence = 0;
@@ -73,8 +74,9 @@ impl<const W: usize> Cell<W> {
     }
 }
 
-/// The operation as a node runs it whose clock shows `now`: its own time counts instead of a proposal that is not near it
-/// (R15). [`apply`] leaves this to its callers, so that a model checker can try fences without clocks.
+/// The operation as a node runs it whose clock shows `now`: its own time counts instead of a
+/// proposal that is not near it (R15). [`apply`] leaves this to its callers, so that a model
+/// checker can try fences without clocks.
 #[must_use]
 pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     if let Op::Acquire { proposal: Some(proposal), .. } = &mut op {
@@ -86,8 +88,8 @@ pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     op
 }
 
-/// Runs `op` on resources that are locked together, as the scripts do: all of them change, or none. Notifies the
-/// waiters to whom a release hands a key over.
+/// Runs `op` on resources that are locked together, as the scripts do: all of them change, or none.
+/// Notifies the waiters to whom a release hands a key over.
 pub fn apply<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
@@ -198,7 +200,8 @@ fn raise_fences<const W: usize>(cells: &mut [Cell<W>], fence: u64) -> u64 {
     fence
 }
 
-/// The value of a key that is reserved for a waiter. No attempt has the number 0, so nobody owns such a key.
+/// The value of a key that is reserved for a waiter. No attempt has the number 0, so nobody owns
+/// such a key.
 #[must_use]
 pub const fn reservation(nonce: &Nonce) -> Token {
     Token::new(*nonce, 0)

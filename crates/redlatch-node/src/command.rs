@@ -48,7 +48,8 @@ impl Value {
         }
     }
 
-    /// Encodes what a subscribed client gets. Redlatch subscribes in RESP3, in which this is a push.
+    /// Encodes what a subscribed client gets. Redlatch subscribes in RESP3, in which this is a
+    /// push.
     #[must_use]
     pub fn encode_push(kind: &str, channel: &[u8], value: &Self) -> Vec<u8> {
         let [kind, channel] =
@@ -66,7 +67,8 @@ pub enum Command<'a> {
         op: Op,
         /// The lock keys.
         names: Vec<&'a [u8]>,
-        /// The queue keys of a release, or the fence keys of another operation: one for each lock key, or none.
+        /// The queue keys of a release, or the fence keys of another operation: one for each lock
+        /// key, or none.
         own_keys: Vec<&'a [u8]>,
         /// How long fence numbers are kept, in milliseconds.
         retention_ms: u64,
@@ -103,7 +105,8 @@ pub enum Command<'a> {
     Info,
     /// `PING`.
     Ping,
-    /// A command that prepares a connection and changes no data, such as `AUTH` or `CLIENT SETINFO`.
+    /// A command that prepares a connection and changes no data, such as `AUTH` or `CLIENT
+    /// SETINFO`.
     Prepare,
 }
 

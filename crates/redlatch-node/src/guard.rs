@@ -6,8 +6,8 @@ use redlatch_core::Reply;
 
 use crate::WallMillis;
 
-/// Keeps a node that may have forgotten locks from voting until every lock that it could have forgotten has expired
-/// (R16). A crash takes it back to an earlier state together with the data.
+/// Keeps a node that may have forgotten locks from voting until every lock that it could have
+/// forgotten has expired (R16). A crash takes it back to an earlier state together with the data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Guard {
     /// The `run_id` under which the node last voted; 0 if it never did.
@@ -17,8 +17,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Whether the node that now runs as `run_id` may vote; otherwise its reply. The longest ttl of any client is
-    /// `max_ttl` milliseconds.
+    /// Whether the node that now runs as `run_id` may vote; otherwise its reply. The longest ttl of
+    /// any client is `max_ttl` milliseconds.
     ///
     /// # Errors
     /// [`Reply::Quarantined`] while the node must not vote.
@@ -34,8 +34,8 @@ impl Guard {
         Err(Reply::Quarantined { remaining: Duration::from_millis(self.quarantined_until - now) })
     }
 
-    /// Tells a node that has never voted that it is new, so it cannot have forgotten anything. Returns whether it
-    /// was.
+    /// Tells a node that has never voted that it is new, so it cannot have forgotten anything.
+    /// Returns whether it was.
     pub fn declare_fresh(&mut self, run_id: u64) -> bool {
         let is_new = self.marker == 0;
         if is_new {

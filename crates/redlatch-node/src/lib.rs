@@ -1,15 +1,15 @@
 #![forbid(unsafe_code)]
 //! What a Redis node does with Redlatch's commands, as a small model in memory.
 //!
-//! Redlatch's simulator, its model checker, its embedded nodes and the test double of its client all run this
-//! model. The project's tests send the same random commands to it and to real Redis and Valkey servers, and
-//! compare every reply.
+//! Redlatch's simulator, its model checker, its embedded nodes and the test double of its client
+//! all run this model. The project's tests send the same random commands to it and to real Redis
+//! and Valkey servers, and compare every reply.
 //!
-//! - [`Cell`] is what a node stores about one resource. It is small and `Copy + Eq + Hash`, so that a model
-//!   checker can store many of them. [`apply`] runs one [`Op`](redlatch_core::Op) on it.
+//! - [`Cell`] is what a node stores about one resource. It is small and `Copy + Eq + Hash`, so that
+//!   a model checker can store many of them. [`apply`] runs one [`Op`](redlatch_core::Op) on it.
 //! - [`Guard`] keeps a restarted node from voting too early (R16).
-//! - [`Node`] stores any number of resources and runs commands as they are sent to Redis. [`Command`] is a parsed one,
-//!   for test doubles that answer some commands in another way.
+//! - [`Node`] stores any number of resources and runs commands as they are sent to Redis.
+//!   [`Command`] is a parsed one, for test doubles that answer some commands in another way.
 //!
 //! Nothing here reads a clock or does I/O: the time on the node's wall clock is an argument.
 //!
@@ -20,7 +20,8 @@
 //!
 //! let mut node = Node::new(1);
 //! let wire = Wire::new(Keys::new(&[b"report"])?, Dialect::SCRIPTS)?;
-//! let op = Op::Acquire { token: Token::new([7; 16], 1), ttl: Ttl::from_millis(500)?, proposal: None };
+//! let (token, ttl) = (Token::new([7; 16], 1), Ttl::from_millis(500)?);
+//! let op = Op::Acquire { token, ttl, proposal: None };
 //! let mut buffer = [0; 256];
 //! let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
 //!

@@ -67,7 +67,8 @@ impl Node {
         store(&mut self.locks, name, key);
     }
 
-    /// Whether the restart guard of clients without a key prefix would keep the node from voting now.
+    /// Whether the restart guard of clients without a key prefix would keep the node from voting
+    /// now.
     #[must_use]
     pub fn is_quarantined(&self, now: WallMillis) -> bool {
         let guard = self.guards.get(MARKER).copied().unwrap_or_default();
@@ -78,8 +79,8 @@ impl Node {
         self.guards.entry(marker.into()).or_default()
     }
 
-    /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is there, as
-    /// `PUBLISH` does.
+    /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is
+    /// there, as `PUBLISH` does.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
         // Revokes a lock, or notes that its job is done.
         if let [b"SET", name, token, b"XX", b"KEEPTTL"] = args
@@ -192,7 +193,8 @@ impl Node {
         ])
     }
 
-    /// Reads a lock key. As in Redis, this deletes an expired one: it stays away if the clock then jumps back.
+    /// Reads a lock key. As in Redis, this deletes an expired one: it stays away if the clock then
+    /// jumps back.
     fn read_key(&mut self, now: WallMillis, name: &[u8]) -> Option<Key> {
         let key = self.key(now, name);
         self.set_key(name, key);
@@ -218,7 +220,8 @@ fn store<T>(keys: &mut Keys<T>, name: &[u8], value: Option<T>) {
     }
 }
 
-/// Encodes the reply to `op` as its script does. `time` is that of the node, if the script tells it.
+/// Encodes the reply to `op` as its script does. `time` is that of the node, if the script tells
+/// it.
 #[must_use]
 pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
     let number = |fence: &Option<Fence>| signed(fence.map_or(0, Fence::get));

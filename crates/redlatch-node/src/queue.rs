@@ -22,8 +22,8 @@ pub enum Notified {
     Delivered,
     /// The client is gone, so its waiters leave the queue.
     NoListener,
-    /// The waiter stays in the queue and the next one is asked. Redis never does this; a model checker uses it
-    /// to try waiters in any order.
+    /// The waiter stays in the queue and the next one is asked. Redis never does this; a model
+    /// checker uses it to try waiters in any order.
     Skipped,
 }
 
@@ -32,8 +32,8 @@ pub const fn no_listener(_: &Nonce) -> Notified {
     Notified::NoListener
 }
 
-/// Members of the sorted set in Redis, in their order, with room for `W`. A full queue drops new waiters, which then
-/// poll.
+/// Members of the sorted set in Redis, in their order, with room for `W`. A full queue drops new
+/// waiters, which then poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitQueue<const W: usize> {
     /// The members, then empty slots.
@@ -109,8 +109,8 @@ impl<const W: usize> WaitQueue<W> {
         self.remove(|member| *member == Member::Unused(client(nonce)));
     }
 
-    /// Removes and returns the first waiter that can be notified. Removes those before it: their clients are gone, or did not
-    /// use their latest reservation.
+    /// Removes and returns the first waiter that can be notified. Removes those before it: their
+    /// clients are gone, or did not use their latest reservation.
     pub(crate) fn next(&mut self, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {

@@ -1,4 +1,5 @@
-//! What a node does by the rules of the protocol. `tests/tests/node.rs` shows that real servers do the same.
+//! What a node does by the rules of the protocol. `tests/tests/node.rs` shows that real servers do
+//! the same.
 
 use std::time::Duration;
 
@@ -194,7 +195,8 @@ fn several_keys_change_together_or_not_at_all() {
     assert_eq!(cells.map(|cell| cell.owner(NOW)), [None; 2]);
 }
 
-/// The key after a release by its owner, and who was notified. Only clients in `listening` are there.
+/// The key after a release by its owner, and who was notified. Only clients in `listening` are
+/// there.
 fn hand_over(cell: &mut Cell, owner: Token, listening: &[u8]) -> (Option<Token>, Vec<Nonce>) {
     let mut notified = Vec::new();
     cell.apply(NOW, &release(owner), &mut |nonce| {
@@ -255,7 +257,8 @@ fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     assert_eq!(hand_over(&mut cell, token(8, 1), &[1, 2]).1, [other]);
 }
 
-/// R18: a release that is late can put a waiter back that has left. It gets one reservation, whatever else its client does.
+/// R18: a release that is late can put a waiter back that has left. It gets one reservation,
+/// whatever else its client does.
 #[test]
 fn a_waiter_that_has_left_costs_one_reservation() {
     let [left, other] = [nonce(1, 0), nonce(2, 0)];

@@ -1,13 +1,15 @@
 //! What people use locks for. `docs/recipes.md` explains it.
 //!
-//! `REDLATCH_NODES=redis://localhost:7101,redis://localhost:7102 cargo run -p redlatch --example recipes`
+//! `REDLATCH_NODES=redis://localhost:7101,redis://localhost:7102 cargo run -p redlatch --example
+//! recipes`
 
 use std::error::Error;
 use std::time::Duration;
 
 use redlatch::Redlatch;
 
-/// Stands for the work. The real one stores the fence with the data, and rejects writes with a lower one.
+/// Stands for the work. The real one stores the fence with the data, and rejects writes with a
+/// lower one.
 async fn work(what: &str, fence: Option<u64>) {
     println!("{what} with fence {}", fence.unwrap_or_default());
 }

@@ -24,7 +24,8 @@ use crate::{Error, HealthReport, Inspection, LeaseParts, LeaseView, Loss, Option
 pub struct Redlatch(crate::Redlatch);
 
 impl Redlatch {
-    /// Creates a client for the nodes at these URLs with default settings. For other settings, convert a [`crate::Redlatch`].
+    /// Creates a client for the nodes at these URLs with default settings. For other settings,
+    /// convert a [`crate::Redlatch`].
     ///
     /// # Errors
     /// As [`crate::Builder::build`].
@@ -69,14 +70,15 @@ impl Redlatch {
         pollster::block_on(self.0.acquire_by(deadline, resources, options)).map(Guard)
     }
 
-    /// Runs `work` on this thread while holding the lock on `resources`. Renews the lock like [`crate::Redlatch::using`], and releases
-    /// it afterwards.
+    /// Runs `work` on this thread while holding the lock on `resources`. Renews the lock like
+    /// [`crate::Redlatch::using`], and releases it afterwards.
     ///
-    /// A thread cannot be stopped from outside. Long work should check [`LeaseView::is_valid`] between its steps, and return when
-    /// the lock is lost.
+    /// A thread cannot be stopped from outside. Long work should check [`LeaseView::is_valid`]
+    /// between its steps, and return when the lock is lost.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work` was not started.
+    /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work`
+    /// was not started.
     pub fn using<T>(
         &self,
         resources: impl Into<Resources>,
@@ -86,7 +88,8 @@ impl Redlatch {
         pollster::block_on(self.0.using(resources, options, async move |lease| work(lease)))
     }
 
-    /// Runs `work` on this thread unless another client has run `job` for the same `run`, like [`crate::Redlatch::once`].
+    /// Runs `work` on this thread unless another client has run `job` for the same `run`, like
+    /// [`crate::Redlatch::once`].
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`].
@@ -108,11 +111,11 @@ impl Redlatch {
         pollster::block_on(self.0.is_done(job, run))
     }
 
-    /// Runs `work` on this thread whenever this client is elected, until `work` returns while it still is the leader. Otherwise like
-    /// [`crate::Redlatch::lead`].
+    /// Runs `work` on this thread whenever this client is elected, until `work` returns while it
+    /// still is the leader. Otherwise like [`crate::Redlatch::lead`].
     ///
-    /// Long work should check [`LeaseView::is_valid`] between its steps, and return when the lock is lost. Call
-    /// [`shutdown`](Self::shutdown) on another thread to end the candidacy.
+    /// Long work should check [`LeaseView::is_valid`] between its steps, and return when the lock
+    /// is lost. Call [`shutdown`](Self::shutdown) on another thread to end the candidacy.
     ///
     /// # Errors
     /// [`Error::Closed`] after `shutdown`, [`Error::Invalid`], and [`Error::System`].
@@ -143,7 +146,8 @@ impl Redlatch {
         pollster::block_on(self.0.revoke(resources))
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once: see [`crate::Redlatch::revoke_now`].
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once: see
+    /// [`crate::Redlatch::revoke_now`].
     ///
     /// # Errors
     /// [`Error::NoQuorum`], [`Error::Unconfirmed`] and [`Error::Invalid`].
@@ -151,7 +155,8 @@ impl Redlatch {
         pollster::block_on(self.0.revoke_now(resources))
     }
 
-    /// Takes a lock away that another library may have made, like [`crate::Redlatch::revoke_foreign`].
+    /// Takes a lock away that another library may have made, like
+    /// [`crate::Redlatch::revoke_foreign`].
     ///
     /// # Errors
     /// As [`revoke`](Self::revoke) or, if `now` is set, [`revoke_now`](Self::revoke_now).

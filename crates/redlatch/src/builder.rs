@@ -91,9 +91,10 @@ impl Builder {
     /// | `redis+sentinel://HOST:PORT,HOST:PORT/NAME` | the primary that these sentinels call `NAME` |
     /// | `redis+cluster://HOST:PORT,HOST:PORT` | a Redis Cluster, as one node (feature `cluster`) |
     ///
-    /// The last two also exist as `rediss+…` with TLS. A node behind sentinels, or a cluster, may forget locks in a failover.
-    /// `USER:PASSWORD@` before the host is the login of the servers; sentinels may have their own, as
-    /// `?sentinel_username=…&sentinel_password=…`. Errors and logs name the node by host and port.
+    /// The last two also exist as `rediss+…` with TLS. A node behind sentinels, or a cluster, may
+    /// forget locks in a failover. `USER:PASSWORD@` before the host is the login of the servers;
+    /// sentinels may have their own, as `?sentinel_username=…&sentinel_password=…`. Errors and logs
+    /// name the node by host and port.
     pub fn node(self, url: impl AsRef<str>) -> Self {
         self.address(url.as_ref(), None)
     }
@@ -111,8 +112,8 @@ impl Builder {
         self.add(name.into(), Endpoint::Client(Arc::new(client)))
     }
 
-    /// Adds a node with an existing connection. Redlatch does not replace it when it breaks, so use one that reconnects. Errors and
-    /// logs name the node `name`.
+    /// Adds a node with an existing connection. Redlatch does not replace it when it breaks, so use
+    /// one that reconnects. Errors and logs name the node `name`.
     pub fn connection(
         self,
         name: impl Into<Arc<str>>,
@@ -121,8 +122,9 @@ impl Builder {
         self.add(name.into(), Endpoint::Connection(Box::new(connection)))
     }
 
-    /// Adds a node with a function that connects to it. The client calls the function, on its own thread, when it has no
-    /// connection or the last one broke. Errors and logs name the node `name`.
+    /// Adds a node with a function that connects to it. The client calls the function, on its own
+    /// thread, when it has no connection or the last one broke. Errors and logs name the node
+    /// `name`.
     pub fn connector<C, F>(
         self,
         name: impl Into<Arc<str>>,
@@ -135,11 +137,13 @@ impl Builder {
         self.add(name.into(), Endpoint::Function(node::connect_fn(connect)))
     }
 
-    /// Sets a function that returns the credentials for each new connection, for passwords and tokens that change. It gets the name
-    /// of the node, and overrides the login in the node's URL. Existing connections stay open, as they do when a password is
-    /// changed in Redis. It is not called for nodes that were added with a connection or a connector.
+    /// Sets a function that returns the credentials for each new connection, for passwords and
+    /// tokens that change. It gets the name of the node, and overrides the login in the node's URL.
+    /// Existing connections stay open, as they do when a password is changed in Redis. It is not
+    /// called for nodes that were added with a connection or a connector.
     ///
-    /// Its time counts towards the connect timeout. Its error appears in error messages, so it must not contain a secret.
+    /// Its time counts towards the connect timeout. Its error appears in error messages, so it must
+    /// not contain a secret.
     ///
     /// ```
     /// use redlatch::{Credentials, Redlatch};
@@ -162,54 +166,62 @@ impl Builder {
         self
     }
 
-    /// Resolves host names with `resolver` instead of the system. Names are resolved for each new connection.
+    /// Resolves host names with `resolver` instead of the system. Names are resolved for each new
+    /// connection.
     pub fn dns_resolver(mut self, resolver: impl redis::io::AsyncDNSResolver) -> Self {
         self.connector.set_resolver(resolver);
         self
     }
 
-    /// Sets the time for making a connection. Default: 1 s. It delays only locks that have no majority without the node.
+    /// Sets the time for making a connection. Default: 1 s. It delays only locks that have no
+    /// majority without the node.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
     }
 
-    /// Uses `SET NX PX` instead of scripts: for servers that forbid scripts, and the fastest way to lock without a fence. There are
-    /// no fences, no locks on several resources, and no restart guard.
+    /// Uses `SET NX PX` instead of scripts: for servers that forbid scripts, and the fastest way to
+    /// lock without a fence. There are no fences, no locks on several resources, and no restart
+    /// guard.
     pub fn plain(self) -> Self {
         Self { is_plain: true, ..self }
     }
 
-    /// Keeps a node from voting for `max_ttl` after it has restarted, was flushed or restored, because it may have forgotten locks.
-    /// Default: off. Set it to the longest ttl that any client uses; all clients must set the same. A new node is
-    /// kept from voting once, unless you [declare it fresh](Redlatch::declare_fresh).
+    /// Keeps a node from voting for `max_ttl` after it has restarted, was flushed or restored,
+    /// because it may have forgotten locks. Default: off. Set it to the longest ttl that any client
+    /// uses; all clients must set the same. A new node is kept from voting once, unless you
+    /// [declare it fresh](Redlatch::declare_fresh).
     pub fn restart_guard(self, max_ttl: Duration) -> Self {
         Self { restart_guard: Some(max_ttl), ..self }
     }
 
-    /// Sets how long nodes remember the last fence of a lock. Default: 1 h after the grant, by the clock of the node. Fences stay in
-    /// order as long as no clock is set back by more than that.
+    /// Sets how long nodes remember the last fence of a lock. Default: 1 h after the grant, by the
+    /// clock of the node. Fences stay in order as long as no clock is set back by more than that.
     pub fn fence_retention(self, retention: Duration) -> Self {
         Self { fence_retention: Some(retention), ..self }
     }
 
-    /// Puts `prefix` before the name of every resource. Default: none. Other Redlock clients have to use the same names.
+    /// Puts `prefix` before the name of every resource. Default: none. Other Redlock clients have
+    /// to use the same names.
     pub fn key_prefix(self, prefix: impl Into<Vec<u8>>) -> Self {
         Self { key_prefix: prefix.into(), ..self }
     }
 
-    /// Uses `runtime`, with time and I/O enabled, instead of a thread of the client's own. This can double the number of locks per
-    /// second that tasks on this runtime take, because nothing passes from one thread to another.
+    /// Uses `runtime`, with time and I/O enabled, instead of a thread of the client's own. This can
+    /// double the number of locks per second that tasks on this runtime take, because nothing
+    /// passes from one thread to another.
     ///
-    /// In return, the client depends on the runtime. While that is blocked, locks are neither renewed nor released, and losses
-    /// are reported late. Call [`shutdown`](Redlatch::shutdown) before it ends, or locks stay until they expire.
-    /// [`is_valid`](crate::Guard::is_valid) and fences are always right. Use the [`blocking`](crate::blocking) API only on threads
-    /// that do not drive this runtime.
+    /// In return, the client depends on the runtime. While that is blocked, locks are neither
+    /// renewed nor released, and losses are reported late. Call [`shutdown`](Redlatch::shutdown)
+    /// before it ends, or locks stay until they expire. [`is_valid`](crate::Guard::is_valid) and
+    /// fences are always right. Use the [`blocking`](crate::blocking) API only on threads that do
+    /// not drive this runtime.
     pub fn runtime(self, runtime: tokio::runtime::Handle) -> Self {
         Self { runtime: Some(runtime), ..self }
     }
 
-    /// Sets the name of this client. Others see it when it holds a lock or waits for one: in [`Error::Contended`],
-    /// [`Redlatch::inspect`] and `redlatch status`. Default: host name and process id, as in `worker-7 (pid 4211)`.
+    /// Sets the name of this client. Others see it when it holds a lock or waits for one: in
+    /// [`Error::Contended`], [`Redlatch::inspect`] and `redlatch status`. Default: host name and
+    /// process id, as in `worker-7 (pid 4211)`.
     pub fn client_name(self, name: impl Into<String>) -> Self {
         Self { client_name: Some(name.into()), ..self }
     }
@@ -219,9 +231,10 @@ impl Builder {
         Self { client_name: None, ..self }
     }
 
-    /// Sets a function that gets problems with nodes when they are first noticed: a node has replicas, may evict keys, forgets them
-    /// when it restarts, or is listed twice. It runs on its own thread. The feature `tracing` logs the same.
-    /// [`Redlatch::check_health`] checks more, on demand.
+    /// Sets a function that gets problems with nodes when they are first noticed: a node has
+    /// replicas, may evict keys, forgets them when it restarts, or is listed twice. It runs on its
+    /// own thread. The feature `tracing` logs the same. [`Redlatch::check_health`] checks more, on
+    /// demand.
     ///
     /// ```
     /// # fn alert(_: &str) {}
@@ -240,8 +253,9 @@ impl Builder {
     /// Creates the client. It connects to the nodes when it is first used.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there are no nodes or more than 16, an address is invalid, a node is listed twice, or options contradict
-    /// each other. [`Error::System`] if no thread can be started.
+    /// [`Error::Invalid`] if there are no nodes or more than 16, an address is invalid, a node is
+    /// listed twice, or options contradict each other. [`Error::System`] if no thread can be
+    /// started.
     pub fn build(self) -> Result<Redlatch, Error> {
         Ok(Redlatch::from_inner(self.build_inner()?))
     }

@@ -24,9 +24,10 @@ use crate::recorder::{ClientMetrics, LockMetrics};
 
 /// A client that takes locks on a majority of independent Redis nodes.
 ///
-/// It is cheap to clone. All clones and all locks share one connection to each node, and one more while any of them waits for a
-/// lock. They run on a thread of their own, so the futures work with any executor. You can drop a future or a guard at any
-/// point: the client releases whatever may be held.
+/// It is cheap to clone. All clones and all locks share one connection to each node, and one more
+/// while any of them waits for a lock. They run on a thread of their own, so the futures work with
+/// any executor. You can drop a future or a guard at any point: the client releases whatever may be
+/// held.
 #[derive(Clone)]
 pub struct Redlatch {
     pub(crate) inner: Arc<Inner>,
@@ -59,7 +60,8 @@ impl Redlatch {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Acquires the lock on `resources`. If another client holds it, waits for up to [`Options::wait`].
+    /// Acquires the lock on `resources`. If another client holds it, waits for up to
+    /// [`Options::wait`].
     ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
@@ -121,11 +123,12 @@ impl Redlatch {
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
-    /// [`Options::renew_up_to`] says, and releases it afterwards. If the lock is lost, the future of `work` is dropped at its next
-    /// await.
+    /// [`Options::renew_up_to`] says, and releases it afterwards. If the lock is lost, the future
+    /// of `work` is dropped at its next await.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work` was not started.
+    /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work`
+    /// was not started.
     pub async fn using<T, W>(
         &self,
         resources: impl Into<Resources>,
@@ -139,14 +142,16 @@ impl Redlatch {
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
-    /// Takes over a lock that was [taken out of its guard](Guard::into_parts), here or in another process. If that was on another
-    /// machine, the wall clocks of both must agree to within the allowance for drift.
+    /// Takes over a lock that was [taken out of its guard](Guard::into_parts), here or in another
+    /// process. If that was on another machine, the wall clocks of both must agree to within the
+    /// allowance for drift.
     ///
-    /// The time for [`Options::renew_up_to`] starts anew. If you hand a lock over many times, limit the total time yourself.
+    /// The time for [`Options::renew_up_to`] starts anew. If you hand a lock over many times, limit
+    /// the total time yourself.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lock has expired: another client may have held it since. [`Error::Invalid`] if `parts` are not from
-    /// these nodes, or for invalid options.
+    /// [`Error::Lost`] if the lock has expired: another client may have held it since.
+    /// [`Error::Invalid`] if `parts` are not from these nodes, or for invalid options.
     pub fn adopt(&self, parts: &LeaseParts, options: &Options) -> Result<Guard, Error> {
         let adopted = self.adopted(parts, &options.clone().ttl(parts.ttl))?;
         if adopted.session.lease().is_none() {
@@ -155,17 +160,19 @@ impl Redlatch {
         self.drive(adopted)
     }
 
-    /// Releases a lock that was [taken out of its guard](Guard::into_parts), whether or not it has expired.
+    /// Releases a lock that was [taken out of its guard](Guard::into_parts), whether or not it has
+    /// expired.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lock had expired; its keys are released in the background anyway. [`Error::Unconfirmed`] as for
-    /// [`Guard::release`]. [`Error::Invalid`] if `parts` are not from these nodes.
+    /// [`Error::Lost`] if the lock had expired; its keys are released in the background anyway.
+    /// [`Error::Unconfirmed`] as for [`Guard::release`]. [`Error::Invalid`] if `parts` are not from
+    /// these nodes.
     pub async fn release(&self, parts: &LeaseParts) -> Result<(), Error> {
         self.drive(self.adopted(parts, &Options::new(parts.ttl))?)?.release().await
     }
 
-    /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it arrives, so it is for people and
-    /// monitoring.
+    /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it
+    /// arrives, so it is for people and monitoring.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
@@ -177,8 +184,10 @@ impl Redlatch {
         self.spawn(inspection).await
     }
 
-    /// Checks the nodes: whether they can be reached and grant locks, are separate servers without replicas, persist what they
-    /// store, agree on the time, and are fast enough for locks with these options. Takes and releases a lock with a random name on each node, and ends within 10 s.
+    /// Checks the nodes: whether they can be reached and grant locks, are separate servers without
+    /// replicas, persist what they store, agree on the time, and are fast enough for locks with
+    /// these options. Takes and releases a lock with a random name on each node, and ends within 10
+    /// s.
     ///
     /// # Errors
     /// [`Error::Invalid`] for invalid options.
@@ -189,8 +198,8 @@ impl Redlatch {
         self.spawn(health::check(context, self.nonce()?, self.inner.settings.clone(), config)).await
     }
 
-    /// Lets new nodes vote at once, which the [restart guard](crate::Builder::restart_guard) would keep from voting for a while. Returns
-    /// the names of these nodes.
+    /// Lets new nodes vote at once, which the [restart guard](crate::Builder::restart_guard) would
+    /// keep from voting for a while. Returns the names of these nodes.
     ///
     /// Use this only while you set up nodes: a node that has lost its data looks like a new one.
     pub async fn declare_fresh(&self) -> Vec<Arc<str>> {
@@ -198,8 +207,8 @@ impl Redlatch {
         self.inner.engine.spawn(inspect::declare_fresh(nodes, key_prefix)).await.unwrap_or_default()
     }
 
-    /// Loads the scripts of Redlatch into the nodes, for users who may not send scripts themselves. Returns the name of each node, and
-    /// why it does not have them.
+    /// Loads the scripts of Redlatch into the nodes, for users who may not send scripts themselves.
+    /// Returns the name of each node, and why it does not have them.
     ///
     /// A server forgets its scripts when it restarts.
     pub async fn load_scripts(&self) -> Vec<(Arc<str>, Result<(), String>)> {
@@ -209,13 +218,14 @@ impl Redlatch {
         nodes.iter().map(|node| node.name().clone()).zip(results).collect()
     }
 
-    /// Closes the client. Takes no new locks, and waits up to 5 s until all locks are released. Then it releases those that are still
-    /// held, and returns their resources.
+    /// Closes the client. Takes no new locks, and waits up to 5 s until all locks are released.
+    /// Then it releases those that are still held, and returns their resources.
     pub async fn shutdown(&self) -> Vec<Resources> {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
     }
 
-    /// Like [`shutdown`](Self::shutdown), but waits only for `within`, and as long again if locks are still held then.
+    /// Like [`shutdown`](Self::shutdown), but waits only for `within`, and as long again if locks
+    /// are still held then.
     pub async fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
         let Inner { engine, notifications, key_prefix, is_closed, .. } = &*self.inner;
         is_closed.store(true, Ordering::Relaxed);
@@ -228,8 +238,8 @@ impl Redlatch {
         held.iter().map(|resources| resources.without_prefix(key_prefix)).collect()
     }
 
-    /// Starts to acquire a lock. The engine has the lock before anything is awaited, so dropping the future at any point
-    /// releases it.
+    /// Starts to acquire a lock. The engine has the lock before anything is awaited, so dropping
+    /// the future at any point releases it.
     pub(crate) fn start(
         &self,
         resources: Resources,
@@ -271,7 +281,8 @@ impl Redlatch {
             acquirer: Some((caller, waiter)),
         })?;
         Ok(async move {
-            // The guard is part of this future from the start, so dropping the future drops the guard.
+            // The guard is part of this future from the start, so dropping the future drops the
+            // guard.
             let lease = granted.await.unwrap_or(Err(Error::Closed))?;
             Ok(guard.with_fence(lease.fence))
         })
@@ -343,7 +354,8 @@ impl Redlatch {
         Ok(Guard::new(resources, ttl, lock, view, engine.clone()))
     }
 
-    /// Writes the name and the settings of this client to the nodes, once an hour. No lock waits for this.
+    /// Writes the name and the settings of this client to the nodes, once an hour. No lock waits
+    /// for this.
     fn introduce(&self, now: Instant, nonce: [u8; 16]) {
         let Inner { settings, names, .. } = &*self.inner;
         if settings.must_write(now) {

@@ -21,7 +21,8 @@ pub(crate) fn now() -> Instant {
     machine()
 }
 
-/// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a laptop wakes up.
+/// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a
+/// laptop wakes up.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(crate) fn machine() -> Instant {
     since_origin(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
@@ -79,8 +80,8 @@ fn on_timers(at: Instant) -> Duration {
     until(at)
 }
 
-/// A reusable timer for a loop that checks the clock whenever it wakes up. It may ring too early: that is cheaper than resetting it
-/// each time.
+/// A reusable timer for a loop that checks the clock whenever it wakes up. It may ring too early:
+/// that is cheaper than resetting it each time.
 #[derive(Default)]
 pub(crate) struct Alarm {
     timer: Option<Pin<Box<Sleep>>>,

@@ -1,4 +1,5 @@
-//! Makes the clock of all clients in this process wrong, for tests: it can run fast or slow, or jump.
+//! Makes the clock of all clients in this process wrong, for tests: it can run fast or slow, or
+//! jump.
 //!
 //! Needs the feature `clock-faults`. Do not enable that in production.
 //!
@@ -36,8 +37,8 @@ struct Course {
 static COURSE: Mutex<Course> =
     Mutex::new(Course { since: Instant::ZERO, read: Instant::ZERO, ppm: 0 });
 
-/// Lets the clock run faster by `ppm` parts per million from now on, or slower if that is negative. 0 is the normal rate; at
-/// -1,000,000 or less the clock stands still.
+/// Lets the clock run faster by `ppm` parts per million from now on, or slower if that is negative.
+/// 0 is the normal rate; at -1,000,000 or less the clock stands still.
 pub fn run_at(ppm: i32) {
     let mut course = course();
     let since = clock::machine();
@@ -52,8 +53,9 @@ pub fn jump(by: Duration) {
 
 static FOLLOWS_TOKIO: AtomicBool = AtomicBool::new(false);
 
-/// Uses the clock of tokio's timers, which a runtime can pause and advance. With [`Builder::runtime`] and
-/// [`Builder::connection`], a client then runs in simulated time. Call this on that runtime, before you create a client.
+/// Uses the clock of tokio's timers, which a runtime can pause and advance. With
+/// [`Builder::runtime`] and [`Builder::connection`], a client then runs in simulated time. Call
+/// this on that runtime, before you create a client.
 ///
 /// [`Builder::runtime`]: crate::Builder::runtime
 /// [`Builder::connection`]: crate::Builder::connection

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A problem with a node, or with all nodes together. `Display` names the node and says what is wrong, without credentials.
+/// A problem with a node, or with all nodes together. `Display` names the node and says what is
+/// wrong, without credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The name of the node; `None` if the problem is about all of them.
@@ -55,10 +56,11 @@ pub enum Problem {
         /// Its `maxmemory-policy`.
         policy: String,
     },
-    /// The node has no append-only file, and there is no restart guard: after a crash it has forgotten locks.
+    /// The node has no append-only file, and there is no restart guard: after a crash it has
+    /// forgotten locks.
     NotPersistent,
-    /// The node answers before it has synced its append-only file, and there is no restart guard: after a crash it has
-    /// forgotten the latest locks.
+    /// The node answers before it has synced its append-only file, and there is no restart guard:
+    /// after a crash it has forgotten the latest locks.
     SyncsLater {
         /// Its `appendfsync`.
         appendfsync: String,
@@ -82,8 +84,8 @@ pub enum Problem {
         /// The allowance.
         allowance: Duration,
     },
-    /// Another client of the node has other nodes, so that two majorities need not share a node. While both run, two clients can hold
-    /// one lock.
+    /// Another client of the node has other nodes, so that two majorities need not share a node.
+    /// While both run, two clients can hold one lock.
     OtherNodes {
         /// How many nodes this client has.
         ours: usize,

@@ -1,8 +1,9 @@
 //! Drives all locks of a client.
 //!
-//! A call changes the [`State`] and then takes a [turn](State::turn), in which each node gets all commands in one write. Answers wake
-//! the [loop](run), which handles everything that has arrived and takes a turn as well. While many requests are pending, callers leave
-//! the turn to the loop, so that it sends larger batches.
+//! A call changes the [`State`] and then takes a [turn](State::turn), in which each node gets all
+//! commands in one write. Answers wake the [loop](run), which handles everything that has arrived
+//! and takes a turn as well. While many requests are pending, callers leave the turn to the loop,
+//! so that it sends larger batches.
 
 mod lock;
 mod renewal;
@@ -26,19 +27,19 @@ use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message};
 use crate::sync;
 
-/// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond that, the keys on silent nodes
-/// expire.
+/// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond
+/// that, the keys on silent nodes expire.
 const MAX_LINGERING: usize = 4_096;
 /// How long the thread continues after the client was dropped, to release its locks.
 const MAX_DRAIN: Duration = Duration::from_secs(10);
-/// How often to compare the clock while there are locks. Timers stop while the machine is suspended, so this is how late a loss
-/// can be reported after that. (`is_valid` is right at once.)
+/// How often to compare the clock while there are locks. Timers stop while the machine is
+/// suspended, so this is how late a loss can be reported after that. (`is_valid` is right at once.)
 const CLOCK_CHECK: Duration = Duration::from_millis(250);
 /// With fewer pending requests, callers send their own commands: waking the loop would take longer.
 const FEW_REQUESTS: usize = 10;
 
-/// The engine runs on its own thread, or on a runtime of the application. On its own thread, it releases and renews locks even if
-/// the application's runtime is busy or gone.
+/// The engine runs on its own thread, or on a runtime of the application. On its own thread, it
+/// releases and renews locks even if the application's runtime is busy or gone.
 pub(crate) struct Engine {
     shared: Arc<Shared>,
     /// Dropping this ends the thread, after all locks are released.
@@ -241,7 +242,8 @@ impl Engine {
         self.shared.change_lock(id, ManagedLock::hand_over)?
     }
 
-    /// Runs `task` on the runtime of the engine, also if the result is dropped. Returns `None` if the runtime has ended.
+    /// Runs `task` on the runtime of the engine, also if the result is dropped. Returns `None` if
+    /// the runtime has ended.
     pub(crate) fn spawn<T, F>(&self, task: F) -> impl Future<Output = Option<T>> + Send + use<T, F>
     where
         T: Send + 'static,
@@ -251,7 +253,8 @@ impl Engine {
         async { task?.await.ok() }
     }
 
-    /// Waits until all locks are released and all nodes have answered or missed their deadlines, but not longer than `within`.
+    /// Waits until all locks are released and all nodes have answered or missed their deadlines,
+    /// but not longer than `within`.
     pub(crate) async fn drain(&self, within: Duration) {
         let shared = self.shared.clone();
         self.spawn(async move { shared.drain(within).await }).await;
@@ -279,13 +282,14 @@ impl Shared {
         })?
     }
 
-    /// Whether this is the child of the process that has made the client. No thread works here, and the locks and connections are those
-    /// of the parent.
+    /// Whether this is the child of the process that has made the client. No thread works here, and
+    /// the locks and connections are those of the parent.
     fn is_forked(&self) -> bool {
         self.process != std::process::id()
     }
 
-    /// Changes the state, and takes the next turn or leaves it to the loop. Returns `None` if the runtime has ended.
+    /// Changes the state, and takes the next turn or leaves it to the loop. Returns `None` if the
+    /// runtime has ended.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> Option<T> {
         if self.is_forked() {
             return None;
@@ -330,8 +334,8 @@ impl Shared {
         drop(clock::timeout(within, until_idle).await);
     }
 
-    /// Lets the holders of `resource` lose their locks, as if the machine had been suspended. Calls `prepare` with the resources of
-    /// each lock before. Returns the number of locks.
+    /// Lets the holders of `resource` lose their locks, as if the machine had been suspended. Calls
+    /// `prepare` with the resources of each lock before. Returns the number of locks.
     #[cfg(feature = "test-util")]
     pub(crate) fn lose(&self, resource: &[u8], mut prepare: impl FnMut(&Resources)) -> usize {
         let lost = self.change(|state| {
@@ -389,7 +393,8 @@ impl State {
         }
     }
 
-    /// Settles all locks that have changed, removes those that are over, and writes the commands to the sockets.
+    /// Settles all locks that have changed, removes those that are over, and writes the commands to
+    /// the sockets.
     fn turn(&mut self, shared: &Shared) {
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort_unstable();
@@ -431,8 +436,8 @@ impl State {
         }
     }
 
-    /// When the loop has to wake up. It keeps running for a while after the last lock, because that is cheaper than waking it for
-    /// the next one.
+    /// When the loop has to wake up. It keeps running for a while after the last lock, because that
+    /// is cheaper than waking it for the next one.
     fn next_wake(&mut self) -> Option<Instant> {
         let was_used = std::mem::replace(&mut self.is_used, !self.locks.is_empty());
         let check = clock::now().saturating_add(CLOCK_CHECK);

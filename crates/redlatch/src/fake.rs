@@ -1,8 +1,9 @@
 //! A client with nodes in memory, for the unit tests of applications.
 //!
-//! [`Redlatch::fake`] returns a normal client, and a [`Fake`] that controls its nodes. Everything but the nodes is real: votes,
-//! fences, renewal, losses, and dropped futures. Tests need no server, do not affect each other, and never wait without need. Enable
-//! the feature `test-util` in your `dev-dependencies`.
+//! [`Redlatch::fake`] returns a normal client, and a [`Fake`] that controls its nodes. Everything
+//! but the nodes is real: votes, fences, renewal, losses, and dropped futures. Tests need no
+//! server, do not affect each other, and never wait without need. Enable the feature `test-util` in
+//! your `dev-dependencies`.
 //!
 //! ```
 //! use redlatch::fake::Cause;
@@ -74,7 +75,8 @@ use crate::sync::lock;
 const NODES: usize = 3;
 
 impl Redlatch {
-    /// Creates a client with nodes in memory, for unit tests: see the module [`fake`](mod@crate::fake).
+    /// Creates a client with nodes in memory, for unit tests: see the module
+    /// [`fake`](mod@crate::fake).
     ///
     /// # Errors
     /// [`Error::System`] if no thread can be started.
@@ -107,8 +109,8 @@ impl Redlatch {
 
 /// Controls the nodes of a client that [`Redlatch::fake`] created. Cheap to clone.
 ///
-/// Each call changes what happens from then on. To make a client really wait for a lock, hold that lock in the test with the same
-/// client, and release it.
+/// Each call changes what happens from then on. To make a client really wait for a lock, hold that
+/// lock in the test with the same client, and release it.
 #[derive(Clone)]
 pub struct Fake {
     cluster: Arc<Cluster>,
@@ -120,7 +122,8 @@ pub struct Fake {
 pub enum Cause {
     /// [`Error::Contended`]: all nodes say no.
     Contended,
-    /// [`Error::NoQuorum`]: all nodes answer with an error, also to extensions and releases. Locks that are held become at risk,
+    /// [`Error::NoQuorum`]: all nodes answer with an error, also to extensions and releases.
+    /// Locks that are held become at risk,
     /// and are lost at the end of their validity.
     NoQuorum,
     /// [`Error::Quarantined`]: all nodes have restarted, and vote again after a minute.
@@ -138,8 +141,8 @@ impl Fake {
         lock(&self.cluster.behavior).taken.remove(resource.as_ref());
     }
 
-    /// Makes the holder of the lock on `resource` lose it, as if its machine had been suspended for too long. The holder knows it
-    /// when this returns. Returns `false` if there was no holder.
+    /// Makes the holder of the lock on `resource` lose it, as if its machine had been suspended for
+    /// too long. The holder knows it when this returns. Returns `false` if there was no holder.
     pub fn lose(&self, resource: impl AsRef<[u8]>) -> bool {
         self.cluster.lose(resource.as_ref())
     }
@@ -149,7 +152,8 @@ impl Fake {
         lock(&self.cluster.behavior).mode = Mode::Fail(cause);
     }
 
-    /// Grants, extends and releases every lock, even if another client holds it: for tests that are not about locks.
+    /// Grants, extends and releases every lock, even if another client holds it: for tests that are
+    /// not about locks.
     pub fn bypass(&self) {
         lock(&self.cluster.behavior).mode = Mode::Bypass;
     }

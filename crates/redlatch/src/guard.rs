@@ -18,9 +18,10 @@ use crate::node::inbox::LockId;
 
 /// A lock that is held until it is released, dropped, or lost.
 ///
-/// Dropping the guard releases the lock in the background; [`release`](Self::release) also reports errors. Unless the lock is
-/// [renewed](crate::Options::renew_up_to), it is lost when its validity ends: check [`is_valid`](Self::is_valid), or wait for
-/// [`lost`](Self::lost). Pass the [`fence`](Self::fence) to whatever the lock protects: that is the only protection that does not
+/// Dropping the guard releases the lock in the background; [`release`](Self::release) also reports
+/// errors. Unless the lock is [renewed](crate::Options::renew_up_to), it is lost when its validity
+/// ends: check [`is_valid`](Self::is_valid), or wait for [`lost`](Self::lost). Pass the
+/// [`fence`](Self::fence) to whatever the lock protects: that is the only protection that does not
 /// depend on clocks.
 #[must_use = "dropping a guard releases its lock"]
 pub struct Guard {
@@ -55,16 +56,16 @@ impl Guard {
         &self.resources
     }
 
-    /// The fencing token: a number that is higher than that of every earlier holder. It stays the same when the lock is lost, so
-    /// that late writes are rejected. `None` with [`Options::without_fence`](crate::Options::without_fence) and in the plain
-    /// dialect.
+    /// The fencing token: a number that is higher than that of every earlier holder. It stays the
+    /// same when the lock is lost, so that late writes are rejected. `None` with
+    /// [`Options::without_fence`](crate::Options::without_fence) and in the plain dialect.
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.view.fence()
     }
 
-    /// Whether the lock is held. This compares the clock, so it is right even if a timer is late. After it has returned
-    /// `false`, it never returns `true` again.
+    /// Whether the lock is held. This compares the clock, so it is right even if a timer is late.
+    /// After it has returned `false`, it never returns `true` again.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.view.is_valid()
@@ -78,14 +79,15 @@ impl Guard {
 
     /// When the lock ends if it is not extended; now or earlier if it is not held.
     ///
-    /// On Linux, the clock of `std` stops while the machine is suspended. After that, [`is_valid`](Self::is_valid) is right, and
-    /// this is too late.
+    /// On Linux, the clock of `std` stops while the machine is suspended. After that,
+    /// [`is_valid`](Self::is_valid) is right, and this is too late.
     #[must_use]
     pub fn valid_until(&self) -> std::time::Instant {
         std::time::Instant::now() + self.remaining()
     }
 
-    /// Whether too few nodes accepted the last extension, so that the lock will be lost unless the next one succeeds.
+    /// Whether too few nodes accepted the last extension, so that the lock will be lost unless the
+    /// next one succeeds.
     #[must_use]
     pub fn is_at_risk(&self) -> bool {
         matches!(*self.view.status.borrow(), Status::Held { is_at_risk: true, .. })
@@ -97,8 +99,8 @@ impl Guard {
         self.view.clone()
     }
 
-    /// Completes when the lock is lost, at the latest when its validity ends. Never completes after a release. Timers are up to
-    /// 2 ms late, which the validity allows for.
+    /// Completes when the lock is lost, at the latest when its validity ends. Never completes after
+    /// a release. Timers are up to 2 ms late, which the validity allows for.
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         self.view().into_lost()
     }
@@ -106,8 +108,8 @@ impl Guard {
     /// Extends the lock, so that it is held for its full ttl again.
     ///
     /// # Errors
-    /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is tried again. [`Error::Lost`] if the
-    /// lock is not held any more.
+    /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
+    /// tried again. [`Error::Lost`] if the lock is not held any more.
     pub async fn extend(&self) -> Result<(), Error> {
         match self.lock {
             Some(lock) => self.engine.extend(lock).await.unwrap_or_else(|_| Err(self.lost_error())),
@@ -115,12 +117,12 @@ impl Guard {
         }
     }
 
-    /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be reached. The client keeps asking
-    /// silent nodes in the background.
+    /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
+    /// reached. The client keeps asking silent nodes in the background.
     ///
     /// # Errors
-    /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost before. In both cases it is not held
-    /// any more.
+    /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
+    /// before. In both cases it is not held any more.
     pub async fn release(mut self) -> Result<(), Error> {
         match self.lock.take() {
             Some(lock) => {
@@ -130,8 +132,8 @@ impl Guard {
         }
     }
 
-    /// Takes the lease out of the guard, to [adopt](crate::Redlatch::adopt) it in another process. Until then it is neither renewed
-    /// nor released.
+    /// Takes the lease out of the guard, to [adopt](crate::Redlatch::adopt) it in another process.
+    /// Until then it is neither renewed nor released.
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
@@ -254,8 +256,8 @@ impl LeaseView {
                 return loss;
             }
             if self.status.changed().await.is_err() {
-                // The engine reports a loss before it drops a lock. So this was a release; or the runtime has ended, and the
-                // lock will not be renewed.
+                // The engine reports a loss before it drops a lock. So this was a release; or the
+                // runtime has ended, and the lock will not be renewed.
                 let status = *self.status.borrow();
                 return match status {
                     Status::Lost(loss) => loss,

@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
-/// The share of the node timeout that the median answer may take. The slowest answers take twice the median and more.
+/// The share of the node timeout that the median answer may take. The slowest answers take twice
+/// the median and more.
 const MAX_LATENCY_SHARE: u32 = 2;
 
 /// The result of [`Redlatch::check_health`](crate::Redlatch::check_health).
@@ -208,8 +209,8 @@ impl Prober<'_> {
         }
     }
 
-    /// Returns the median latency, and the clock by the fastest answer. A node takes as long to say that the user may not ask for
-    /// its clock.
+    /// Returns the median latency, and the clock by the fastest answer. A node takes as long to say
+    /// that the user may not ask for its clock.
     async fn read_clock(&self) -> Result<(Duration, Result<ClockReading, NodeError>), NodeError> {
         let (begin, wall) = (clock::now(), clock::wall());
         let mut latencies = Vec::with_capacity(READINGS);
@@ -315,7 +316,8 @@ impl Prober<'_> {
     }
 }
 
-/// Compares the clock of a node with ours, which showed `wall` at `begin`, half-way between question and answer.
+/// Compares the clock of a node with ours, which showed `wall` at `begin`, half-way between
+/// question and answer.
 fn reading(
     value: &redis::Value,
     wall: Duration,

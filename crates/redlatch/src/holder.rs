@@ -1,7 +1,7 @@
 //! Who holds a lock, for people.
 //!
-//! Every token begins with the id of its client, and each client writes its name under this id to the nodes: once an hour, not for
-//! each lock.
+//! Every token begins with the id of its client, and each client writes its name under this id to
+//! the nodes: once an hour, not for each lock.
 
 use std::sync::Arc;
 

@@ -14,17 +14,20 @@ use crate::guard::{Guard, LeaseView};
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Redlatch {
-    /// Takes part in the election for `role`, and runs `work` whenever this client is the leader, until `work` returns or `stop`
-    /// completes. Returns the output of `work`, or `None` after `stop`.
+    /// Takes part in the election for `role`, and runs `work` whenever this client is the leader,
+    /// until `work` returns or `stop` completes. Returns the output of `work`, or `None` after
+    /// `stop`.
     ///
-    /// The [fence](LeaseView::fence) is the term: it grows with each election. A leader that loses the lock stops before another is
-    /// elected: the future of `work` is dropped at its next await, and the client is a candidate again. After `stop`, and when `work`
-    /// returns, the next candidate leads at once.
+    /// The [fence](LeaseView::fence) is the term: it grows with each election. A leader that loses
+    /// the lock stops before another is elected: the future of `work` is dropped at its next await,
+    /// and the client is a candidate again. After `stop`, and when `work` returns, the next
+    /// candidate leads at once.
     ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # async fn schedule(_term: Option<u64>) {}
-    /// # async fn example(redlatch: redlatch::Redlatch, stop: tokio::sync::oneshot::Receiver<()>) -> Result<(), redlatch::Error> {
+    /// # use {redlatch::{Error, Redlatch}, tokio::sync::oneshot::Receiver};
+    /// # async fn example(redlatch: Redlatch, stop: Receiver<()>) -> Result<(), Error> {
     /// let stop = async { drop(stop.await) };
     /// redlatch
     ///     .lead("scheduler", Duration::from_secs(10), stop, async |lock| {
@@ -38,8 +41,9 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`], [`Error::System`], and [`Error::Closed`] after [`shutdown`](Self::shutdown). Everything else, such as an outage
-    /// of the nodes, ends the leadership but not the candidacy.
+    /// [`Error::Invalid`], [`Error::System`], and [`Error::Closed`] after
+    /// [`shutdown`](Self::shutdown). Everything else, such as an outage of the nodes, ends the
+    /// leadership but not the candidacy.
     pub async fn lead<T, F: Future<Output = T>>(
         &self,
         role: impl Into<Resources>,

@@ -5,16 +5,18 @@ use std::time::{Duration, SystemTime};
 use redlatch_core::Token;
 use redlatch_types::Resources;
 
-/// A lock that was taken out of its [`Guard`](crate::Guard), to be [adopted](crate::Redlatch::adopt) elsewhere.
+/// A lock that was taken out of its [`Guard`](crate::Guard), to be
+/// [adopted](crate::Redlatch::adopt) elsewhere.
 ///
-/// Anyone who has it can release the lock: keep it secret. `Debug` does not show the token. With the feature `serde` it can be
-/// serialized, if the names of the resources are UTF-8: as an object with `resources`, `token`, `fence`, `ttl_ms` and
-/// `valid_until_ms`.
+/// Anyone who has it can release the lock: keep it secret. `Debug` does not show the token. With
+/// the feature `serde` it can be serialized, if the names of the resources are UTF-8: as an object
+/// with `resources`, `token`, `fence`, `ttl_ms` and `valid_until_ms`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseParts {
     /// The locked resources, without the client's key prefix.
     pub resources: Resources,
-    /// The token on the nodes. [`Token::to_hex`] and [`Token::from_hex`] convert it to and from text.
+    /// The token on the nodes. [`Token::to_hex`] and [`Token::from_hex`] convert it to and from
+    /// text.
     pub token: Token,
     /// The fencing token, if there is one.
     pub fence: Option<u64>,

@@ -33,21 +33,23 @@
 //!
 //! # Fencing tokens
 //!
-//! A lock that expires cannot stop a client that was paused, and wakes up believing that it still holds the lock. So every lock
-//! comes with a [fence](Guard::fence): a number that is higher each time the lock changes hands. Store it with your data, and
-//! reject writes with a lower one. This also protects you when the clock of a node jumps, or when a node forgets its data and has
-//! no [restart guard](Builder::restart_guard).
+//! A lock that expires cannot stop a client that was paused, and wakes up believing that it still
+//! holds the lock. So every lock comes with a [fence](Guard::fence): a number that is higher each
+//! time the lock changes hands. Store it with your data, and reject writes with a lower one. This
+//! also protects you when the clock of a node jumps, or when a node forgets its data and has no
+//! [restart guard](Builder::restart_guard).
 //!
 //! # Concepts
 //!
-//! - A **node** is a Redis server that fails independently of the others. A lock needs a majority: of five nodes, two may be down
-//!   or hung, and locks are as fast as before.
-//! - The **ttl** is how long nodes keep a lock whose holder is gone. The **validity** is how long the holder may rely on it: the
-//!   ttl less 1 % and 2 ms for clocks, counted from before the request was sent.
-//! - A [`Guard`] is a lock that is held. You can drop it, or any future of this crate, at any point: the lock is released in the
-//!   background. [`Redlatch::shutdown`] waits for that.
-//! - [`Redlatch::check_health`] finds problems with the nodes, and [`Builder::on_diagnostic`] reports those that are noticed during
-//!   normal work.
+//! - A **node** is a Redis server that fails independently of the others. A lock needs a majority:
+//!   of five nodes, two may be down or hung, and locks are as fast as before.
+//! - The **ttl** is how long nodes keep a lock whose holder is gone. The **validity** is how long
+//!   the holder may rely on it: the ttl less 1 % and 2 ms for clocks, counted from before the
+//!   request was sent.
+//! - A [`Guard`] is a lock that is held. You can drop it, or any future of this crate, at any
+//!   point: the lock is released in the background. [`Redlatch::shutdown`] waits for that.
+//! - [`Redlatch::check_health`] finds problems with the nodes, and [`Builder::on_diagnostic`]
+//!   reports those that are noticed during normal work.
 //!
 //! # Features
 //!
@@ -57,7 +59,8 @@
 //! - `metrics`: counters, gauges and histograms for the `metrics` crate.
 //! - `serde`: serializes [`LeaseParts`].
 //! - `test-util`: `Redlatch::fake`, a client with nodes in memory for your unit tests.
-//! - `clock-faults`: wrong clocks and simulated machines, for tests of the protocol. Not for production.
+//! - `clock-faults`: wrong clocks and simulated machines, for tests of the protocol. Not for
+//!   production.
 //!
 //! # Types of other crates
 //!

@@ -3,11 +3,12 @@
 //! The recorder must be for `metrics` 0.24, as that of `metrics-exporter-prometheus` 0.18 is. One
 //! for another version compiles, and stays empty.
 //!
-//! A client uses the recorder that is installed when it is created, so install yours first. To give a client its own recorder,
-//! create it within `metrics::with_local_recorder`.
+//! A client uses the recorder that is installed when it is created, so install yours first. To give
+//! a client its own recorder, create it within `metrics::with_local_recorder`.
 //!
-//! The number of labels is limited: they are the names of nodes and the values in [`ALL`]. Resources are not among them, because an
-//! application may have any number; use the spans of the feature `tracing` for those.
+//! The number of labels is limited: they are the names of nodes and the values in [`ALL`].
+//! Resources are not among them, because an application may have any number; use the spans of the
+//! feature `tracing` for those.
 //!
 //! For histograms, recorders like that for Prometheus need bucket bounds:
 //!
@@ -56,7 +57,8 @@ pub struct Label {
     pub values: &'static [&'static str],
 }
 
-/// Bucket bounds that fit all durations here: from a round trip within a machine to a lock that is held for an hour.
+/// Bucket bounds that fit all durations here: from a round trip within a machine to a lock that is
+/// held for an hour.
 pub const BUCKETS: [f64; 20] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0, 60.0, 600.0, 3_600.0,
@@ -79,8 +81,8 @@ pub const ALL: [Metric; 13] = [
     CONNECTIONS,
 ];
 
-/// Describes all metrics to the recorder. Clients do this when they are created; call it only for a recorder that is installed
-/// later.
+/// Describes all metrics to the recorder. Clients do this when they are created; call it only for a
+/// recorder that is installed later.
 pub fn describe() {
     for Metric { name, kind, help, .. } in ALL {
         match kind {

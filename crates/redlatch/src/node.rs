@@ -1,5 +1,5 @@
-//! One Redis node, and the connection to it that all locks share. The connection is made when it is first needed, and replaced
-//! when it breaks.
+//! One Redis node, and the connection to it that all locks share. The connection is made when it is
+//! first needed, and replaced when it breaks.
 
 mod connect;
 mod endpoint;
@@ -55,8 +55,8 @@ use crate::recorder::NodeMetrics;
 use crate::sync::lock;
 use crate::trace;
 
-/// How long to wait before connecting again after a failure, at least and at most. The first failure costs nothing: the
-/// server may have restarted in the meantime.
+/// How long to wait before connecting again after a failure, at least and at most. The first
+/// failure costs nothing: the server may have restarted in the meantime.
 const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 /// How often a sentinel is asked whether the primary has moved. A failover takes seconds.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -203,16 +203,16 @@ impl Node {
         self.connection_if_up().map(|connection| connection.generation)
     }
 
-    /// Whether the client can subscribe to notifications of the node. In a Redis Cluster, a server does not count the
-    /// subscribers of the others.
+    /// Whether the client can subscribe to notifications of the node. In a Redis Cluster, a server
+    /// does not count the subscribers of the others.
     pub(crate) const fn can_notify(&self) -> bool {
         matches!(self.endpoint, Endpoint::Client(_) | Endpoint::Sentinels(_))
     }
 
     /// Subscribes to `channel` on one more connection to the server of `connection`.
     ///
-    /// It has to be the same server, because that one has the locks and notifies their waiters. For some seconds after a
-    /// failover, a sentinel may still name the old primary.
+    /// It has to be the same server, because that one has the locks and notifies their waiters. For
+    /// some seconds after a failover, a sentinel may still name the old primary.
     pub(crate) async fn subscribe(
         &self,
         connection: &Connection,
@@ -236,7 +236,8 @@ impl Node {
         .await
     }
 
-    /// Returns the connection. Waits while it is being made, for a limited time; fails at once for a while after a failure.
+    /// Returns the connection. Waits while it is being made, for a limited time; fails at once for
+    /// a while after a failure.
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, NodeError> {
         let result = {
             let mut state = self.state();
@@ -248,8 +249,8 @@ impl Node {
                 }
                 State::Down { failures, .. } => {
                     let failures = *failures;
-                    // A task, so that it continues when the first caller gives up. The state keeps only its result: a node
-                    // that owned its own task would never be dropped.
+                    // A task, so that it continues when the first caller gives up. The state keeps
+                    // only its result: a node that owned its own task would never be dropped.
                     let task = tokio::spawn(self.clone().connect());
                     let result = async {
                         task.await.unwrap_or_else(|_| Err(NodeError::new("the client was closed")))
@@ -271,7 +272,8 @@ impl Node {
         }
     }
 
-    /// Asks the node, and once more on a new connection if the first one breaks. All our commands can be repeated.
+    /// Asks the node, and once more on a new connection if the first one breaks. All our commands
+    /// can be repeated.
     pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         deadline: Instant,
@@ -322,7 +324,8 @@ impl Node {
         let result = result.and_then(redis::Value::extract_error);
         match &result {
             Err(error) if error.is_unrecoverable_error() => self.disconnect(connection, None),
-            // The server has become a replica, so the node is probably another server now. If it is not, do not try too often.
+            // The server has become a replica, so the node is probably another server now. If it is
+            // not, do not try too often.
             Err(error)
                 if error::is_read_only(error)
                     && !matches!(self.endpoint, Endpoint::Connection(_)) =>
@@ -337,8 +340,8 @@ impl Node {
         result
     }
 
-    /// Drops `connection` if it is the current one, so that the next command connects again: after a delay if there is an
-    /// `error`.
+    /// Drops `connection` if it is the current one, so that the next command connects again: after
+    /// a delay if there is an `error`.
     fn disconnect(&self, connection: &Connection, error: Option<NodeError>) {
         let mut state = self.state();
         let generation = connection.generation;
@@ -350,8 +353,9 @@ impl Node {
         }
     }
 
-    /// Drops the connection after a failover. Ends with the connection or the sentinel; without the sentinel, a failover is
-    /// noticed a little later, when the connection breaks or the server rejects a write.
+    /// Drops the connection after a failover. Ends with the connection or the sentinel; without the
+    /// sentinel, a failover is noticed a little later, when the connection breaks or the server
+    /// rejects a write.
     async fn watch_failover(node: Weak<Self>, connection: Connection, mut watch: FailoverWatch) {
         loop {
             clock::sleep(WATCH_INTERVAL).await;
@@ -373,8 +377,9 @@ impl Node {
         self.silent_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
     }
 
-    /// Notes that the node did not answer in time. A hung server answers when it wakes up, but a broken network may go
-    /// unnoticed for minutes. So this opens a second connection, which replaces the first if that stays silent.
+    /// Notes that the node did not answer in time. A hung server answers when it wakes up, but a
+    /// broken network may go unnoticed for minutes. So this opens a second connection, which
+    /// replaces the first if that stays silent.
     pub(crate) fn note_silence(self: &Arc<Self>) {
         if !self.is_silent() {
             trace::silent(&self.name);
@@ -473,7 +478,8 @@ impl Node {
         }
     }
 
-    /// Asks the server for its `run_id` and for problems. If the user may not ask, the server counts as a separate one.
+    /// Asks the server for its `run_id` and for problems. If the user may not ask, the server
+    /// counts as a separate one.
     async fn identify(
         &self,
         channel: Arc<dyn Channel>,

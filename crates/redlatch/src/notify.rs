@@ -1,7 +1,9 @@
-//! Notifications: a node keeps the key of a lock for one of this client's waiters, and says so (R18).
+//! Notifications: a node keeps the key of a lock for one of this client's waiters, and says so
+//! (R18).
 //!
-//! They arrive on one more connection to each node. The client opens these when one of its locks is first contended, and closes
-//! them when no lock has waited for a while. A notification is a hint: without it, the waiter asks from time to time.
+//! They arrive on one more connection to each node. The client opens these when one of its locks is
+//! first contended, and closes them when no lock has waited for a while. A notification is a hint:
+//! without it, the waiter asks from time to time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +24,8 @@ use crate::sync::lock;
 const MAX_UNUSED: Duration = Duration::from_secs(30);
 /// How often to check whether they are still used.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait before subscribing again after a failure, at least and at most. Some users may not subscribe at all.
+/// How long to wait before subscribing again after a failure, at least and at most. Some users may
+/// not subscribe at all.
 const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
 
 /// The waiters of a client, and its subscriptions.
@@ -52,9 +55,11 @@ struct WaitingLock {
 /// The subscription to one node.
 #[derive(Default)]
 struct Subscription {
-    /// The generation of the node's connection when the subscription began, plus 1; or [`Subscription::CLOSED`].
+    /// The generation of the node's connection when the subscription began, plus 1; or
+    /// [`Subscription::CLOSED`].
     generation: AtomicU64,
-    /// Ends the current subscription. Each one has its own, so that a late signal does not end the next.
+    /// Ends the current subscription. Each one has its own, so that a late signal does not end the
+    /// next.
     end: Mutex<Arc<Notify>>,
     /// The task that keeps the subscription open while locks wait.
     task: Mutex<Option<AbortHandle>>,
@@ -70,8 +75,9 @@ impl Subscription {
         self.generation.load(Ordering::Relaxed) != Self::CLOSED
     }
 
-    /// Whether the subscription is open and leads to the server that the node is now. If the node's other connection was
-    /// replaced, the subscription may be broken as well, or lead to a former primary: then this ends it.
+    /// Whether the subscription is open and leads to the server that the node is now. If the node's
+    /// other connection was replaced, the subscription may be broken as well, or lead to a former
+    /// primary: then this ends it.
     fn is_current(&self, node: &Node) -> bool {
         match self.generation.load(Ordering::Relaxed) {
             Self::CLOSED => false,
@@ -110,9 +116,9 @@ impl Notifications {
         }
     }
 
-    /// Returns 16 bytes that are never used again (R3). The first half names this client to the nodes. The second half is a
-    /// counter, so that consecutive nonces differ, and 40 random bits, so that the copies of a running virtual machine do
-    /// not continue with the same nonces.
+    /// Returns 16 bytes that are never used again (R3). The first half names this client to the
+    /// nodes. The second half is a counter, so that consecutive nonces differ, and 40 random bits,
+    /// so that the copies of a running virtual machine do not continue with the same nonces.
     pub(crate) fn nonce(&self) -> Result<[u8; 16], getrandom::Error> {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
@@ -213,7 +219,8 @@ impl Drop for Notifications {
     }
 }
 
-/// A lock that may wait. Notifications for it are received from its first [`wait`](Self::wait) until this is dropped.
+/// A lock that may wait. Notifications for it are received from its first [`wait`](Self::wait)
+/// until this is dropped.
 pub(crate) struct Waiter {
     notifications: Arc<Notifications>,
     nonce: u64,
@@ -222,7 +229,8 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// Receives notifications from now on. Returns the nodes that can send them; [`Message::Subscribed`] follows for the others.
+    /// Receives notifications from now on. Returns the nodes that can send them;
+    /// [`Message::Subscribed`] follows for the others.
     pub(crate) fn wait(&mut self, id: LockId) -> NodeSet {
         if !self.is_waiting {
             self.is_waiting = true;

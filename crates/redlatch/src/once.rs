@@ -14,19 +14,19 @@ use crate::{clock, revoke};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 impl Redlatch {
-    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then returns `None`, at once unless
-    /// [`Options::wait`] is set.
+    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
+    /// returns `None`, at once unless [`Options::wait`] is set.
     ///
-    /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long the nodes remember it: longer than
-    /// replicas can be late, clocks that differ and [`Options::wait`] included, and at most the
-    /// [restart guard](crate::Builder::restart_guard).
+    /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
+    /// the nodes remember it: longer than replicas can be late, clocks that differ and
+    /// [`Options::wait`] included, and at most the [restart guard](crate::Builder::restart_guard).
     ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # async fn write_report() -> std::io::Result<()> { Ok(()) }
     /// # async fn example(redlatch: redlatch::Redlatch) -> Result<(), Box<dyn std::error::Error>> {
     /// let today = "2026-12-24"; // the time for which the job is scheduled, not the current one
-    /// let result = redlatch.once("nightly-report", today, Duration::from_secs(600), async |_lock| {
+    /// let result = redlatch.once("report", today, Duration::from_secs(600), async |_lock| {
     ///     write_report().await?;
     ///     Ok::<_, Box<dyn std::error::Error>>("written")
     /// });
@@ -38,13 +38,14 @@ impl Redlatch {
     /// # }
     /// ```
     ///
-    /// If `work` returns an error, or its future is dropped, another replica that waits or asks later runs the job. If the process
-    /// crashes, or most nodes crash just as `work` starts, no replica runs the job until `keep` is over. The lock is renewed while
-    /// `work` runs. If it is lost, the future of `work` is dropped at its next await.
+    /// If `work` returns an error, or its future is dropped, another replica that waits or asks
+    /// later runs the job. If the process crashes, or most nodes crash just as `work` starts, no
+    /// replica runs the job until `keep` is over. The lock is renewed while `work` runs. If it is
+    /// lost, the future of `work` is dropped at its next await.
     ///
     /// # Errors
-    /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was done; with any other, `work` was not
-    /// started.
+    /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
+    /// done; with any other, `work` was not started.
     pub async fn once<T, E, W>(
         &self,
         job: &str,

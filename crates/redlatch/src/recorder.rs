@@ -1,5 +1,5 @@
-//! Records the [`metrics`](crate::metrics), with the feature of that name. All handles are created with the client, so that
-//! recording neither looks up names nor allocates.
+//! Records the [`metrics`](crate::metrics), with the feature of that name. All handles are created
+//! with the client, so that recording neither looks up names nor allocates.
 
 #[cfg(feature = "metrics")]
 mod on {
@@ -18,7 +18,8 @@ mod on {
     /// `acquire`, `seal`, `extend`, `release`.
     const COMMANDS: usize = 4;
 
-    /// The handles of one client. Where a metric has a label, its handles are in the order of the label's values.
+    /// The handles of one client. Where a metric has a label, its handles are in the order of the
+    /// label's values.
     pub(crate) struct ClientMetrics {
         nodes: Vec<Arc<NodeMetrics>>,
         acquires: Vec<Counter>,

@@ -21,8 +21,9 @@ const RELEASE_TTL: Duration = Duration::from_secs(60);
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
     ///
-    /// The holder cannot renew the lock any more, and learns of the loss when it tries to. Other clients get the lock when the current
-    /// lease ends, so there are never two holders. A holder that does not renew keeps the lock until then.
+    /// The holder cannot renew the lock any more, and learns of the loss when it tries to. Other
+    /// clients get the lock when the current lease ends, so there are never two holders. A holder
+    /// that does not renew keeps the lock until then.
     ///
     /// # Errors
     /// [`Error::NotALock`] if there is something else, such as a record of an application.
@@ -32,8 +33,9 @@ impl Redlatch {
         self.take_away(resources.into(), false, false).await
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous holder may not know yet that it has lost
-    /// the lock, so **only the fence protects your data** until its lease ends.
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous
+    /// holder may not know yet that it has lost the lock, so **only the fence protects your data**
+    /// until its lease ends.
     ///
     /// # Errors
     /// As [`revoke`](Self::revoke), and [`Error::Unconfirmed`] if too few nodes deleted the lock.
@@ -41,8 +43,9 @@ impl Redlatch {
         self.take_away(resources.into(), false, true).await
     }
 
-    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set, also for the lock of another library.
-    /// Its form cannot be checked: any text that expires is taken for one.
+    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set,
+    /// also for the lock of another library. Its form cannot be checked: any text that expires is
+    /// taken for one.
     ///
     /// # Errors
     /// As these.

@@ -19,9 +19,11 @@ const TURN_TTL: Duration = Duration::from_secs(10);
 /// How long the nodes remember the number of permits.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 
-/// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to clone.
+/// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
+/// clone.
 ///
-/// Each permit is a lock, such as `exports#1`. Clients that wait get the next permit in the order in which they came.
+/// Each permit is a lock, such as `exports#1`. Clients that wait get the next permit in the order
+/// in which they came.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     redlatch: Redlatch,
@@ -31,8 +33,9 @@ pub struct Semaphore {
 }
 
 impl Redlatch {
-    /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the same number: others are reported
-    /// to [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
+    /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the
+    /// same number: others are reported to
+    /// [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
     ///
     /// ```no_run
     /// # use std::time::Duration;

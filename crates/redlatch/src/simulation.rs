@@ -1,8 +1,9 @@
-//! Simulated machines for clients: for Redlatch's own harness, which runs this crate in simulated time. Anything here may change in
-//! any release.
+//! Simulated machines for clients: for Redlatch's own harness, which runs this crate in simulated
+//! time. Anything here may change in any release.
 //!
-//! A client on a simulated [`Machine`] is the normal client: its engine, tasks, sockets and parsers. Only what the system provides is
-//! simulated: clocks, timers, random numbers, and connections.
+//! A client on a simulated [`Machine`] is the normal client: its engine, tasks, sockets and
+//! parsers. Only what the system provides is simulated: clocks, timers, random numbers, and
+//! connections.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! A shop that runs in several replicas, which share their work with locks. The README says how to run it, and what to try.
+//! A shop that runs in several replicas, which share their work with locks. The README says how to
+//! run it, and what to try.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
@@ -81,7 +82,8 @@ async fn create_tables(db: &Pool) -> Result<(), Error> {
 
 // One replica at a time works on an order.
 
-/// Stores the fence before it reads, so that replicas that had the lock earlier cannot change the order any more.
+/// Stores the fence before it reads, so that replicas that had the lock earlier cannot change the
+/// order any more.
 const READ_ORDER: &str = "
     INSERT INTO orders (id, fence) VALUES ($1, $2)
     ON CONFLICT (id) DO UPDATE SET fence = $2 WHERE orders.fence <= $2
@@ -89,12 +91,14 @@ const READ_ORDER: &str = "
 /// Changes nothing if another replica has had the lock since.
 const WRITE_ORDER: &str = "UPDATE orders SET items = $3, price = $4 WHERE id = $1 AND fence <= $2";
 
-/// Adds an item to an order, and returns the new price. A client that gets no answer can repeat the request.
+/// Adds an item to an order, and returns the new price. A client that gets no answer can repeat the
+/// request.
 async fn add_item(
     State(shop): State<Shop>,
     Path((id, item)): Path<(i64, String)>,
 ) -> Result<String, Error> {
-    // The lock is not renewed. If this takes longer and another replica gets the lock, the fence keeps us from writing.
+    // The lock is not renewed. If this takes longer and another replica gets the lock, the fence
+    // keeps us from writing.
     let lock = shop.redlatch.acquire(format!("order:{id}"), TTL).await?;
     let fence = lock.fence().map(u64::cast_signed); // PostgreSQL has no unsigned numbers
 
@@ -144,7 +148,8 @@ async fn write_invoices(shop: &Shop, stop: &CancellationToken) {
     }
 }
 
-/// Changes nothing if another leader has been elected since. Otherwise it locks the row, so that the next leader waits for the commit.
+/// Changes nothing if another leader has been elected since. Otherwise it locks the row, so that
+/// the next leader waits for the commit.
 const BEGIN_TERM: &str = "
     INSERT INTO leaders (role, fence) VALUES ('invoices', $1)
     ON CONFLICT (role) DO UPDATE SET fence = $1 WHERE leaders.fence <= $1";

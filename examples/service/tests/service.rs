@@ -1,5 +1,5 @@
-//! Three replicas of the shop on real servers. They are paused and killed while customers add items, and then the database shows
-//! whether anything was lost or happened twice.
+//! Three replicas of the shop on real servers. They are paused and killed while customers add
+//! items, and then the database shows whether anything was lost or happened twice.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -97,8 +97,8 @@ impl Replica {
         self.process.lock().expect("no panic")
     }
 
-    /// Sends a request such as `GET /export`, again and again while the replica cannot get the lock. Returns the status, or `None` if the
-    /// replica ends before it answers.
+    /// Sends a request such as `GET /export`, again and again while the replica cannot get the
+    /// lock. Returns the status, or `None` if the replica ends before it answers.
     async fn send(&self, request: &str) -> Option<u16> {
         let request = format!("{request} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
         loop {
@@ -185,8 +185,9 @@ impl Shop {
         self.query(&format!("SELECT count(*) {others} AND query LIKE '%{text}%' AND {doing}")).await
     }
 
-    /// Two replicas add an item to an order. The first is paused after it has read the order, until the second is done. Returns the
-    /// status of the first, and the items that the order has in the end.
+    /// Two replicas add an item to an order. The first is paused after it has read the order, until
+    /// the second is done. Returns the status of the first, and the items that the order has in the
+    /// end.
     async fn pause_between_read_and_write(&self, order: i64) -> (Option<u16>, Vec<String>) {
         let [first, second, _] = &self.replicas[..] else { panic!("there are three") };
         let add = |item| format!("PUT /orders/{order}/items/{item}");
@@ -226,7 +227,8 @@ impl Shop {
         orders
     }
 
-    /// Waits until customers have begun ten further orders, and the leader has written invoices for them.
+    /// Waits until customers have begun ten further orders, and the leader has written invoices for
+    /// them.
     async fn goes_on(&self) {
         let newest: i64 = self.query("SELECT coalesce(max(id), 0) FROM orders").await;
         let sql = format!("SELECT count(*) FROM invoices WHERE order_id > {newest}");

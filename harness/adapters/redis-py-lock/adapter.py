@@ -1,4 +1,5 @@
 """The lock of redis-py, as its documentation uses it: on one server, which is the first node."""
+
 import time
 
 from redis import Redis

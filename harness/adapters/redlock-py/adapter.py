@@ -1,4 +1,5 @@
 """redlock-py, as its README uses it. It has no extension."""
+
 from redlock import MultipleRedlockException, Redlock
 from serve import Failure, serve
 

@@ -61,7 +61,8 @@ pub(crate) enum Bug {
     NoRetryOnNoscript,
     /// Claims `cleanup`, but does not remove the keys of a failed attempt.
     NoCleanup,
-    /// Claims `cleanup`, but removes the keys of a failed attempt only once, however late its commands arrive.
+    /// Claims `cleanup`, but removes the keys of a failed attempt only once, however late its
+    /// commands arrive.
     DropLateReplies,
     /// Claims `guard`, but counts the votes of nodes that have lost their data.
     NoGuard,

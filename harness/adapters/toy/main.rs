@@ -1,4 +1,5 @@
-//! A lock that is broken on purpose: each argument plants a [`Bug`]. The harness has to find them all.
+//! A lock that is broken on purpose: each argument plants a [`Bug`]. The harness has to find them
+//! all.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The demo finds nothing where nothing is wrong, and two holders where nodes are broken. Its exit code says so.
+//! The demo finds nothing where nothing is wrong, and two holders where nodes are broken. Its exit
+//! code says so.
 
 use std::fs;
 use std::process::Command;

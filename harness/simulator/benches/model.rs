@@ -1,7 +1,8 @@
 //! How fast the exhaustive model is: transitions per second and core.
 //!
-//! `cargo bench -p redlatch-simulator --bench model [-- THREADS]`. A transition is a step from one state to another, whether
-//! that is new or not. Rates are per second of processor time, so that they say the same on a busy machine.
+//! `cargo bench -p redlatch-simulator --bench model [-- THREADS]`. A transition is a step from one
+//! state to another, whether that is new or not. Rates are per second of processor time, so that
+//! they say the same on a busy machine.
 
 use std::num::NonZeroUsize;
 

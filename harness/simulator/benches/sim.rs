@@ -1,8 +1,8 @@
 //! How fast the simulator is: events and seeds per second, of each profile.
 //!
-//! `cargo bench -p redlatch-simulator --bench sim [-- SEEDS [JOBS]]`. An event is a message that arrives, a timer
-//! that fires, or a fault that begins or ends. Rates are per second of processor time, so that they are
-//! the same on a busy machine.
+//! `cargo bench -p redlatch-simulator --bench sim [-- SEEDS [JOBS]]`. An event is a message that
+//! arrives, a timer that fires, or a fault that begins or ends. Rates are per second of processor
+//! time, so that they are the same on a busy machine.
 
 use redlatch_simulator::plan::Profile;
 use redlatch_simulator::sim::{Campaign, Sessions};

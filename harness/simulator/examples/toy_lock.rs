@@ -1,7 +1,8 @@
-//! A lock with a bug, and a plan that shows it: its release deletes the key without checking the owner.
+//! A lock with a bug, and a plan that shows it: its release deletes the key without checking the
+//! owner.
 //!
-//! Apart from that it does what Redlock asks for: one token for each attempt, a majority of nodes that accept, and a
-//! deadline that counts from before the first request was sent.
+//! Apart from that it does what Redlock asks for: one token for each attempt, a majority of nodes
+//! that accept, and a deadline that counts from before the first request was sent.
 
 use proptest::test_runner::{TestCaseError, TestRunner};
 use redlatch_core::{Cause, Config, Event, Instant, Lease, Loss, NodeSet, Released};
@@ -154,8 +155,8 @@ impl<const COMPARES: bool> Client for ToyLock<COMPARES> {
     }
 }
 
-/// Draws hostile plans until one shows two believers, or a believer without a majority, and makes that
-/// plan simple. In a test of your own: the body of a `proptest!`.
+/// Draws hostile plans until one shows two believers, or a believer without a majority, and makes
+/// that plan simple. In a test of your own: the body of a `proptest!`.
 pub(crate) fn find_a_flaw<const COMPARES: bool>() -> Option<String> {
     // A toy need not have fences, nor be tidy.
     let exclusion = Invariants::NONE.with(Invariant::Witness).with(Invariant::Mutex);
@@ -173,7 +174,7 @@ pub(crate) fn find_a_flaw<const COMPARES: bool>() -> Option<String> {
 pub(crate) fn main() {
     assert_eq!(find_a_flaw::<true>(), None);
     let flaw = find_a_flaw::<false>();
-    // I1 witness at 4.010 ms: c1 believes until 98.500 ms that it holds c1.1/1, but only 1 of 3 nodes
-    // back it, n0 has none, …
+    // I1 witness at 4.010 ms: c1 believes until 98.500 ms that it holds c1.1/1, but only 1 of 3
+    // nodes back it, n0 has none, …
     println!("{}", flaw.unwrap_or_else(|| "nothing was found".into()));
 }

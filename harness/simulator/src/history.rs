@@ -1,8 +1,8 @@
 //! What happened, as a list of events: for the timeline, for people, and for other checkers.
 //!
 //! Written as JSON lines in the shape of Jepsen's histories: `index`, `time_ns`, `process`, `type`
-//! (`invoke`, `ok`, `fail`, `info`), `f`, and the fields of the event. The hash of a history is stable:
-//! equal plans give equal hashes on every machine and with any number of jobs.
+//! (`invoke`, `ok`, `fail`, `info`), `f`, and the fields of the event. The hash of a history is
+//! stable: equal plans give equal hashes on every machine and with any number of jobs.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -352,7 +352,8 @@ impl What {
         }
     }
 
-    /// The event in two words, for the hash. Its first byte says which event it is, and never changes.
+    /// The event in two words, for the hash. Its first byte says which event it is, and never
+    /// changes.
     // Where an event is noted, its kind is known, and so is what is left of this match.
     #[inline(always)]
     const fn words(&self) -> (u64, u64) {
@@ -456,8 +457,8 @@ impl History {
         }
     }
 
-    /// Takes what is no event, but how things are at the beginning, such as a clock: it is kept where
-    /// events are, and does not count in the hash.
+    /// Takes what is no event, but how things are at the beginning, such as a clock: it is kept
+    /// where events are, and does not count in the hash.
     pub fn note_state(&mut self, time: TrueTime, process: Process, what: What) {
         if self.recording {
             self.events.push(Event { time, process, what });

@@ -1,13 +1,13 @@
 //! Fault plans: everything that is put to a lock under test, as data.
 //!
-//! A [`Plan`] is a seed, a [`Shape`] (how many nodes and clients, what the lock is configured with, what
-//! the network and the clocks are like, what the workers do) and a list of [`Fault`]s. It is drawn from a
-//! seed ([`Plan::draw`]) or by proptest (`plans`, feature `proptest`), printed by `Display`, and stored as JSON with a
-//! version. Equal plans give equal runs.
+//! A [`Plan`] is a seed, a [`Shape`] (how many nodes and clients, what the lock is configured with,
+//! what the network and the clocks are like, what the workers do) and a list of [`Fault`]s. It is
+//! drawn from a seed ([`Plan::draw`]) or by proptest (`plans`, feature `proptest`), printed by
+//! `Display`, and stored as JSON with a version. Equal plans give equal runs.
 //!
-//! What the plan does not say is a hash of the seed and of the identity of what happens: the fate of the
-//! second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan can be
-//! shrunk by deleting what does not matter, and a replay survives changes elsewhere.
+//! What the plan does not say is a hash of the seed and of the identity of what happens: the fate
+//! of the second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan
+//! can be shrunk by deleting what does not matter, and a replay survives changes elsewhere.
 
 mod assume;
 mod draw;
@@ -39,14 +39,14 @@ pub const VERSION: u32 = 1;
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
-    /// Faults stay within the protocol's assumptions: clocks drift within the allowance, and a node that
-    /// forgets has its restart guard. Everything holds.
+    /// Faults stay within the protocol's assumptions: clocks drift within the allowance, and a node
+    /// that forgets has its restart guard. Everything holds.
     #[default]
     Synchronous,
     /// Nodes forget locks without a guard. Fences of grants that are far apart are still in order.
     Lossy,
-    /// Clocks jump, stand still and race, and nodes forget as well. Fences and the resource hold where nodes keep their
-    /// fence numbers.
+    /// Clocks jump, stand still and race, and nodes forget as well. Fences and the resource hold
+    /// where nodes keep their fence numbers.
     Asynchronous,
 }
 
@@ -107,8 +107,8 @@ impl Plan {
         Self { version: VERSION, seed, profile, shape: Shape::calm(), faults: Vec::new() }
     }
 
-    /// The plan of `seed`. Which kinds of fault, how many nodes and clients, how bad the weather: each
-    /// seed has its own selection (swarm testing), so that rare combinations are not rare.
+    /// The plan of `seed`. Which kinds of fault, how many nodes and clients, how bad the weather:
+    /// each seed has its own selection (swarm testing), so that rare combinations are not rare.
     #[must_use]
     pub fn draw(seed: u64, profile: Profile) -> Self {
         Self::draw_sized(seed, profile, Sizes::DRAWN)

@@ -1,4 +1,5 @@
-//! What the model checker and the simulator run: a lock on each client, and the nodes that it talks to.
+//! What the model checker and the simulator run: a lock on each client, and the nodes that it talks
+//! to.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -18,8 +19,8 @@ pub use crate::session::{SessionClient, Sessions};
 
 /// A lock under test. Implement it for a lock of your own, and [`check`](crate::sim::check) it.
 ///
-/// Redlatch's lock is [`Shipped`]; [`plain`](crate::sim::plain) has requests and nodes for locks that use
-/// `SET NX PX`, compare-and-delete, and the like.
+/// Redlatch's lock is [`Shipped`]; [`plain`](crate::sim::plain) has requests and nodes for locks
+/// that use `SET NX PX`, compare-and-delete, and the like.
 pub trait System {
     /// What a client asks of a node.
     type Request: Request;
@@ -55,12 +56,13 @@ pub trait System {
 pub struct Environment {
     /// Whether a resource that checks fences rejects those below the largest that it has seen.
     pub rejects_old_fences: bool,
-    /// For how long a node that may have forgotten locks does not vote, in percent of the longest ttl.
+    /// For how long a node that may have forgotten locks does not vote, in percent of the longest
+    /// ttl.
     pub quarantine_percent: u64,
     /// Whether a node's own time counts instead of a client's that is not near it.
     pub corrects_times: bool,
-    /// Whether messages travel on connections: in order, and late instead of lost. Clients have to connect, and nodes may
-    /// close connections.
+    /// Whether messages travel on connections: in order, and late instead of lost. Clients have to
+    /// connect, and nodes may close connections.
     pub has_connections: bool,
 }
 
@@ -74,8 +76,8 @@ impl Environment {
     };
 }
 
-/// What a client asks of a node. It is handed back with the reply, so it may carry whatever the client
-/// wants to know then.
+/// What a client asks of a node. It is handed back with the reply, so it may carry whatever the
+/// client wants to know then.
 pub trait Request: Copy + Debug {
     /// What kind of thing is asked.
     fn asked(&self) -> Asked;
@@ -85,7 +87,8 @@ pub trait Request: Copy + Debug {
     fn connection(&self) -> u32 {
         0
     }
-    /// The request as a node runs it whose wall clock shows `now`, if the request has times of the client's clock.
+    /// The request as a node runs it whose wall clock shows `now`, if the request has times of the
+    /// client's clock.
     #[must_use]
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         let _ = now;
@@ -101,8 +104,9 @@ pub trait Client: Debug {
     /// Takes one input, at `now` on the client's clock, and puts what follows from it into `out`.
     ///
     /// The checker expects the life of [`redlatch_core::Lock`]: an acquire ends with `Granted` or
-    /// `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a release, and a release
-    /// with `Released`. A release while the lock is being acquired ends with `Failed` at once.
+    /// `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a release, and a
+    /// release with `Released`. A release while the lock is being acquired ends with `Failed` at
+    /// once.
     fn input(&mut self, now: Instant, input: Input<Self::Request>, out: &mut Outbox<Self::Request>);
     /// Takes the answer of a node that denies access. Returns whether the client tells it from
     /// other errors: then it has to give up an acquire for which no majority is left.
@@ -222,8 +226,8 @@ pub trait Node: Copy + Debug + PartialEq {
     /// What it is asked.
     type Request;
 
-    /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A node that
-    /// keeps a queue notifies the waiter for whom it reserves the key.
+    /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A
+    /// node that keeps a queue notifies the waiter for whom it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
     /// Forgets the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}

@@ -33,7 +33,8 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// Three clients want one lock all the time, for a millisecond on average. Whenever it is released, the nodes notify the next one.
+/// Three clients want one lock all the time, for a millisecond on average. Whenever it is released,
+/// the nodes notify the next one.
 #[test]
 fn a_released_lock_is_granted_at_once() {
     let restart = |node| Fault {

@@ -182,7 +182,8 @@ impl Nodes {
         }
     }
 
-    /// Returns how many runs may go on at a time. On your own servers, they would share keys and faults.
+    /// Returns how many runs may go on at a time. On your own servers, they would share keys and
+    /// faults.
     pub(crate) fn jobs(&self, jobs: u8) -> usize {
         if self.backend == Source::External { 1 } else { jobs.into() }
     }
@@ -352,7 +353,8 @@ struct Runs<'a> {
     place: &'a Place,
     suite: Suite,
     passed: usize,
-    /// Runs in which something went wrong that the client does not promise to prevent, and nothing else.
+    /// Runs in which something went wrong that the client does not promise to prevent, and nothing
+    /// else.
     skipped: usize,
     failed: usize,
     unknown: usize,
@@ -469,7 +471,8 @@ pub(crate) fn name(run: &Run) -> String {
     format!("live-{}-{client}-{:#x}", run.plan.scenario, run.plan.seed)
 }
 
-/// What went wrong, one line for each problem and invariant: a lock that is wrong is so again and again.
+/// What went wrong, one line for each problem and invariant: a lock that is wrong is so again and
+/// again.
 fn lines(run: &Run) -> Vec<String> {
     let line = |findings: &[Finding], aside: &str| {
         let mut lines: Vec<(&Finding, usize)> = Vec::new();

@@ -1,6 +1,7 @@
 //! Arguments and exit codes. Each subcommand is a file: its arguments, and `run`.
 
-/// As `println!`, but does not fail when the reader has gone: the result of a run does not depend on it.
+/// As `println!`, but does not fail when the reader has gone: the result of a run does not depend
+/// on it.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -61,7 +62,8 @@ enum Command {
     Scripted(scripted::Scenario),
     /// Runs hundreds of Redlatch clients for minutes on real servers that fail
     Stress(stress::Args),
-    /// Runs all checks again and again with new seeds, and writes a page that says what they covered
+    /// Runs all checks again and again with new seeds, and writes a page that says what they
+    /// covered
     Soak(soak::Args),
     /// Runs every scenario with every client that comes with the harness, and writes a table
     Scorecard(scorecard::Args),
@@ -144,7 +146,8 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
 /// What ends a subcommand early.
 pub(crate) type Error = Box<dyn std::error::Error>;
 
-/// The commit of the tree in which the command runs, if it is one; with `-dirty` if files have changed since.
+/// The commit of the tree in which the command runs, if it is one; with `-dirty` if files have
+/// changed since.
 pub(crate) fn commit() -> Option<String> {
     let arguments = ["describe", "--always", "--dirty", "--exclude", "*"];
     let output = std::process::Command::new("git").args(arguments).output().ok()?;

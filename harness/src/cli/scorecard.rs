@@ -58,7 +58,8 @@ pub(crate) struct Args {
     clients: u8,
     #[command(flatten)]
     nodes: Nodes,
-    /// More programs or images to run as a server: the runs of a cell take turns. Their clocks cannot be wrong
+    /// More programs or images to run as a server: the runs of a cell take turns. Their clocks
+    /// cannot be wrong
     #[arg(long, value_name = "PROGRAM|IMAGE", num_args = 1..)]
     more_servers: Vec<String>,
 }

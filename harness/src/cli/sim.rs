@@ -23,7 +23,8 @@ pub(crate) struct Args {
     /// Stops after this many seconds of each profile; how many seeds that is depends on the machine
     #[arg(long)]
     seconds: Option<u64>,
-    /// What may be broken: synchronous, lossy or asynchronous; may be given several times [default: each]
+    /// What may be broken: synchronous, lossy or asynchronous; may be given several times [default:
+    /// each]
     #[arg(long)]
     profile: Vec<Profile>,
     /// Runs the client for Rust with its tasks and connections, instead of the state machine alone

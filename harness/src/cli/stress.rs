@@ -25,7 +25,8 @@ pub(crate) struct Args {
     /// Seed for workloads and faults, such as 17 or 0x11 [default: random]
     #[arg(long, value_parser = parse_seed)]
     seed: Option<u64>,
-    /// Something that is wrong on purpose, which has to be found: exclusion, memory, task, client, key
+    /// Something that is wrong on purpose, which has to be found: exclusion, memory, task, client,
+    /// key
     #[arg(long, hide = true, value_parser = plant)]
     plant: Option<StressBug>,
     /// The process of the clients, which the command starts for itself

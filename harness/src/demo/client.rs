@@ -39,7 +39,8 @@ pub(crate) async fn compete(
         let read = world.read(number, &lease);
         grants += 1;
         if grants % PAUSE_EVERY == 2 + 4 * u32::from(number) {
-            // The process stands still, as in a long garbage collection, and does not notice that its lock expires.
+            // The process stands still, as in a long garbage collection, and does not notice that
+            // its lock expires.
             let pause = world.begin_fault(Target::Client(number), FaultKind::Pause);
             sleep(TTL + Duration::from_millis(rng.u64(50..150))).await;
             world.end_fault(pause);

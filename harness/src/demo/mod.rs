@@ -1,4 +1,5 @@
-//! Redlatch's client on five in-memory nodes that fail, and a check that the lock never has two holders.
+//! Redlatch's client on five in-memory nodes that fail, and a check that the lock never has two
+//! holders.
 
 /// As `println!`, but a closed pipe is no error.
 macro_rules! say {
@@ -167,9 +168,10 @@ fn client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
     cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url)).build()
 }
 
-/// Makes one node fail after another. A node takes a while to recover: after a restart it does not vote until all locks that it may
-/// have forgotten have expired, and after an outage it may still have the key of a released lock. So at times two of five nodes are
-/// missing, which is the most that Redlatch tolerates.
+/// Makes one node fail after another. A node takes a while to recover: after a restart it does not
+/// vote until all locks that it may have forgotten have expired, and after an outage it may still
+/// have the key of a released lock. So at times two of five nodes are missing, which is the most
+/// that Redlatch tolerates.
 async fn fail_nodes(
     rng: &mut Rng,
     cluster: &Cluster,

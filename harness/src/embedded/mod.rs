@@ -1,8 +1,9 @@
-//! Nodes without Redis, for tests on a machine that has nothing installed, and with faults that a real server cannot
-//! simulate.
+//! Nodes without Redis, for tests on a machine that has nothing installed, and with faults that a
+//! real server cannot simulate.
 //!
-//! Each node has its own port, wall clock and `run_id`. It runs [`redlatch_node::Node`], so it understands the commands
-//! of Redlatch's clients and no others: use `redis-server` for other lock clients. Dropping the cluster stops all nodes.
+//! Each node has its own port, wall clock and `run_id`. It runs [`redlatch_node::Node`], so it
+//! understands the commands of Redlatch's clients and no others: use `redis-server` for other lock
+//! clients. Dropping the cluster stops all nodes.
 //!
 //! ```
 //! use redlatch_harness::embedded::Cluster;

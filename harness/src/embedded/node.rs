@@ -28,7 +28,8 @@ use crate::sim::clock::Clock;
 pub enum State {
     /// It runs them and replies.
     Serving,
-    /// It does nothing, like a stopped process. Commands wait, and run on [`Node::resume`], however late.
+    /// It does nothing, like a stopped process. Commands wait, and run on [`Node::resume`], however
+    /// late.
     Hung,
     /// It drops them, as if the network lost every request.
     Deaf,
@@ -43,8 +44,8 @@ pub type Behaviour = fn(&mut redlatch_node::Node, WallMillis, &Command<'_>, Noti
 
 /// One embedded node.
 ///
-/// All calls take `&self`, take effect before they return, and block for less than a millisecond on an
-/// idle machine.
+/// All calls take `&self`, take effect before they return, and block for less than a millisecond on
+/// an idle machine.
 pub struct Node {
     port: Port,
     shared: Arc<Shared>,
@@ -198,7 +199,8 @@ impl Shared {
         self.world().delay
     }
 
-    /// Runs a command and returns the reply, if there is one; `Err` if the node hangs and the command has to wait.
+    /// Runs a command and returns the reply, if there is one; `Err` if the node hangs and the
+    /// command has to wait.
     pub(super) fn execute(
         &self,
         args: &[&[u8]],
@@ -258,7 +260,8 @@ impl Node {
         self.change(State::Mute);
     }
 
-    /// Ends [`hang`](Self::hang), [`deafen`](Self::deafen) and [`mute`](Self::mute). Does nothing if the node is down.
+    /// Ends [`hang`](Self::hang), [`deafen`](Self::deafen) and [`mute`](Self::mute). Does nothing
+    /// if the node is down.
     pub fn resume(&self) {
         self.change(State::Serving);
     }
@@ -277,8 +280,8 @@ impl Node {
         *self.server() = None;
     }
 
-    /// Starts the node again, on the same port, with another `run_id` and with the data that it kept. Kills it first
-    /// if it runs.
+    /// Starts the node again, on the same port, with another `run_id` and with the data that it
+    /// kept. Kills it first if it runs.
     ///
     /// # Errors
     /// If the port was taken, which can happen on other systems than Linux.
@@ -301,7 +304,8 @@ impl Node {
         Ok(())
     }
 
-    /// Makes the node's wall clock run `rate_ppm` parts per million faster than true time from now on.
+    /// Makes the node's wall clock run `rate_ppm` parts per million faster than true time from now
+    /// on.
     pub fn drift(&self, rate_ppm: i32) {
         let mut world = self.world();
         let elapsed = world.elapsed();
@@ -337,7 +341,8 @@ impl Node {
         world.data.flush();
     }
 
-    /// Deletes the lock key of a resource, as a server that is short of memory does. Returns whether it was there.
+    /// Deletes the lock key of a resource, as a server that is short of memory does. Returns
+    /// whether it was there.
     pub fn evict(&self, resource: impl AsRef<[u8]>) -> bool {
         let mut world = self.world();
         world.sync();

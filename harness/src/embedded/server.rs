@@ -71,7 +71,8 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-/// Serves one connection. Commands are read at once, also while the node hangs, so that each runs when it is due.
+/// Serves one connection. Commands are read at once, also while the node hangs, so that each runs
+/// when it is due.
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     // It only makes replies faster.
     drop(stream.set_nodelay(true));
@@ -104,7 +105,8 @@ async fn run(
         }
         let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         let reply = loop {
-            // Made first, so that it does not miss a node that resumes right after the command was refused.
+            // Made first, so that it does not miss a node that resumes right after the command was
+            // refused.
             let resumed = shared.resumed.notified();
             match shared.execute(&args, &replies.downgrade()) {
                 Ok(reply) => break reply,

@@ -17,8 +17,8 @@ pub struct Job {
     pub plan: Plan,
 }
 
-/// Makes all runs, up to `jobs` at the same time, and tells of each as it ends; those that would begin after `until`
-/// are not made. Returns how many were not.
+/// Makes all runs, up to `jobs` at the same time, and tells of each as it ends; those that would
+/// begin after `until` are not made. Returns how many were not.
 pub fn campaign(
     todo: Vec<Job>,
     jobs: usize,
@@ -49,7 +49,8 @@ pub fn campaign(
     queue.into_inner().unwrap_or_else(PoisonError::into_inner).len()
 }
 
-/// Runs it, and once more if its fault met nobody: real machines do not come to the same point at the same time twice.
+/// Runs it, and once more if its fault met nobody: real machines do not come to the same point at
+/// the same time twice.
 fn run_until_it_tells(job: &Job) -> Result<Run, RunError> {
     let came = run(&job.setup, &job.plan);
     let is_in_vain = matches!(&came, Ok(run) if run.unknown.is_some() && run.violations.is_empty());

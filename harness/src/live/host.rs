@@ -1,4 +1,5 @@
-//! A thread with a runtime, so that what is on it works on while a test or its runtime stands still.
+//! A thread with a runtime, so that what is on it works on while a test or its runtime stands
+//! still.
 
 use std::io;
 use std::sync::Arc;

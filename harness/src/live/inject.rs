@@ -51,7 +51,8 @@ pub(super) struct Field {
 }
 
 impl Field {
-    /// For clients that go on whatever happens: no fault waits for them, and none strikes their process.
+    /// For clients that go on whatever happens: no fault waits for them, and none strikes their
+    /// process.
     pub(super) fn without_clients(
         faults: Vec<Fault>,
         nodes: &[Arc<dyn Node>],
@@ -87,7 +88,8 @@ impl Field {
     }
 }
 
-/// Injects all faults of the plan, each in its time. Returns what became of each, in their order; all are over then.
+/// Injects all faults of the plan, each in its time. Returns what became of each, in their order;
+/// all are over then.
 pub(super) async fn inject_all(field: &Arc<Field>) -> Vec<FaultRecord> {
     let faults = (0..).zip(&field.faults);
     let inject = |(number, fault): (u16, &Fault)| {
@@ -147,7 +149,8 @@ fn note(recorder: &Recorder, fault: u16, of: &Fault, (began, ended): (Duration, 
     }
 }
 
-/// What shows at once that a fault struck. Where commands have to show it, the log is looked at later.
+/// What shows at once that a fault struck. Where commands have to show it, the log is looked at
+/// later.
 type Struck = Result<Vec<String>, NodeError>;
 
 /// A fault, and what it strikes.
@@ -347,15 +350,16 @@ impl<'a> Injection<'a> {
             let ahead = self.on_node(*node, ahead).await?;
             struck.push(format!("n{node}'s clock was {ahead:+} ms off"));
         }
-        // The clock of a client has run at this rate since its start. Without orders there are no processes of clients.
+        // The clock of a client has run at this rate since its start. Without orders there are no
+        // processes of clients.
         for client in self.clients.iter().filter(|_| !self.field.orders.is_empty()) {
             struck.push(format!("c{client}'s clock ran at {:+} %", f64::from(ppm) / 1e4));
         }
         Ok(struck)
     }
 
-    /// The last node follows the first from the beginning. It stops to when client 0 is about to ask, and takes the address over
-    /// when that was granted.
+    /// The last node follows the first from the beginning. It stops to when client 0 is about to
+    /// ask, and takes the address over when that was granted.
     async fn fail_over(&self) -> Struck {
         let replica = self.field.nodes.len() - 1;
         self.on_node(replica, |replica| replica.command(&["REPLICAOF", "NO", "ONE"])).await?;

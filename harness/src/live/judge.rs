@@ -1,8 +1,9 @@
 //! What is wrong in a [`Record`], if anything is.
 //!
-//! It is conservative: whatever a busy machine may have delayed speaks for the client. A grant counts from when its line was
-//! read, and until [`PIPE`] before the client said that it ends; of what nodes were seen to keep, only what they surely kept
-//! counts; and nothing shorter than [`SHORTEST`] does.
+//! It is conservative: whatever a busy machine may have delayed speaks for the client. A grant
+//! counts from when its line was read, and until [`PIPE`] before the client said that it ends; of
+//! what nodes were seen to keep, only what they surely kept counts; and nothing shorter than
+//! [`SHORTEST`] does.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,7 +22,8 @@ use crate::judge::{Access, Broken, Lease, Lock, Tolerance, judge_backing};
 pub const PIPE: Duration = Duration::from_millis(20);
 /// Two things that are true together for less than this are not said to be.
 pub const SHORTEST: Duration = Duration::from_millis(3);
-/// How late a client may be to report a loss: it takes a thread that is woken, a line, and a reader.
+/// How late a client may be to report a loss: it takes a thread that is woken, a line, and a
+/// reader.
 pub const LOSS_LATE: Duration = Duration::from_millis(250);
 /// How long a client may take to clean up behind it.
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
@@ -29,7 +31,8 @@ pub const CLEAN_UP: Duration = Duration::from_millis(200);
 const BEYOND: Duration = Duration::from_millis(150);
 /// For how long a node of ours keeps a key for a waiter (R18).
 const RESERVATION: Duration = Duration::from_millis(RESERVATION_MS);
-/// If the harness stood still for more than this part of a time, little is known of it: a twentieth.
+/// If the harness stood still for more than this part of a time, little is known of it: a
+/// twentieth.
 const MAX_STALLED: u32 = 20;
 /// A key that was set now is seen within this.
 const OLD: Duration = Duration::from_millis(50);
@@ -222,9 +225,9 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
     let mut claims = Vec::new();
     for acquire in &record.acquires {
         let End::Granted(hold) = &acquire.end else { continue };
-        // Of what the client said at `at`, in answer to what was asked at `asked`. It counts from when the client said it, which is
-        // after a majority had answered. Where that time is not known, the process may have had to wait for the processor, and the
-        // line in the pipe.
+        // Of what the client said at `at`, in answer to what was asked at `asked`. It counts from
+        // when the client said it, which is after a majority had answered. Where that time is not
+        // known, the process may have had to wait for the processor, and the line in the pipe.
         let surely =
             |until: Duration, asked: Duration, at: Duration, knew: Option<Duration>| match knew {
                 Some(_) => told_until(until, at, knew),
@@ -412,7 +415,8 @@ fn backs(record: &Record, kept: &Kept, client: usize) -> bool {
     match kept.content {
         Content::Free | Content::Reserved { .. } | Content::Foreign => false,
         Content::Withheld => true,
-        // Whichever acquire it is of: a key of its own keeps others out. So does one that came back with its node, from before.
+        // Whichever acquire it is of: a key of its own keeps others out. So does one that came back
+        // with its node, from before.
         Content::Key { client: owner, last, .. } => {
             let is_old = record.restored.contains(&kept.node) && last + OLD < kept.during.start;
             owner == client || is_old
@@ -420,7 +424,8 @@ fn backs(record: &Record, kept: &Kept, client: usize) -> bool {
     }
 }
 
-/// I9: keys that are there when nobody should have them. One finding for each problem and client is enough.
+/// I9: keys that are there when nobody should have them. One finding for each problem and client is
+/// enough.
 fn judge_keys(record: &Record, findings: &mut Vec<Finding>) {
     // Until the last fault was over, one may have kept a release from its node.
     let disturbed = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();

@@ -40,10 +40,11 @@ pub mod workspace;
 
 use std::time::Duration;
 
-/// The longest that anything here waits for a server or a thread before it says that it waited in vain.
+/// The longest that anything here waits for a server or a thread before it says that it waited in
+/// vain.
 ///
-/// A server starts in some 20 ms, a container in 400, and both answer in less than one; the rest is room for a machine
-/// that does other things at the same time.
+/// A server starts in some 20 ms, a container in 400, and both answer in less than one; the rest is
+/// room for a machine that does other things at the same time.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Returns a number with its noun: `1 lock`, `2 locks`.

@@ -8,7 +8,8 @@ use super::host::Host;
 use super::node::Node;
 use super::proxy::{Link, Log, Place, Recorder};
 
-/// One [`Link`] for each client and node, all on one thread of their own, and the log of all that was told.
+/// One [`Link`] for each client and node, all on one thread of their own, and the log of all that
+/// was told.
 #[derive(Debug)]
 pub struct Network {
     /// By client, then by node.
@@ -17,7 +18,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Puts a link between each of `clients` clients and each node; the times of the log are counted from `origin`.
+    /// Puts a link between each of `clients` clients and each node; the times of the log are
+    /// counted from `origin`.
     ///
     /// # Errors
     ///
@@ -64,7 +66,8 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// If a link cannot listen, or the network's thread does not answer; all links are asked all the same.
+    /// If a link cannot listen, or the network's thread does not answer; all links are asked all
+    /// the same.
     pub fn heal(&self) -> io::Result<()> {
         self.links().map(Link::heal).fold(Ok(()), Result::and)
     }

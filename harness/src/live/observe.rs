@@ -17,7 +17,8 @@ use super::host::Host;
 use super::node::Node;
 use super::proxy::{Answer, Frames, resp};
 
-/// Time between two looks at a node: less than a command takes over any network, and some percent of a server.
+/// Time between two looks at a node: less than a command takes over any network, and some percent
+/// of a server.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// A node that answers nothing for this long counts as unreachable; the question stays asked.
@@ -26,8 +27,8 @@ const SILENCE: Duration = Duration::from_millis(20);
 /// How far two looks at the same expiry may differ: Redis counts whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
-/// One look: value and time left of each key, whether the guard's marker is that of this life, and whether there is a
-/// quarantine. It changes nothing.
+/// One look: value and time left of each key, whether the guard's marker is that of this life, and
+/// whether there is a quarantine. It changes nothing.
 const LOOK: &str = "
     local seen = {}
     for i = 3, #KEYS do
@@ -39,7 +40,8 @@ const LOOK: &str = "
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
     return {seen, is_known and 1 or 0, redis.call('EXISTS', KEYS[2])}";
 
-/// Whether the clients of a run use redlatch's restart guard, so that a node can be there and not be lockable.
+/// Whether the clients of a run use redlatch's restart guard, so that a node can be there and not
+/// be lockable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
     /// They do: a node that has forgotten, or is in quarantine, gives no lock.
@@ -50,8 +52,9 @@ pub enum Guard {
 
 /// Looks at some keys on all nodes, over direct connections, about every millisecond.
 ///
-/// It lives on a thread of its own; a node that hangs keeps nobody from looking at the others. Between two sightings
-/// the log of the [`Network`](super::network::Network) is exact: who said what when, and what was answered.
+/// It lives on a thread of its own; a node that hangs keeps nobody from looking at the others.
+/// Between two sightings the log of the [`Network`](super::network::Network) is exact: who said
+/// what when, and what was answered.
 #[derive(Debug)]
 pub struct Watch {
     sightings: Arc<Mutex<Vec<Sighting>>>,
@@ -102,8 +105,8 @@ impl Watch {
         sightings
     }
 
-    /// For each node, when a question was sent that it answered. What happens between two of them may be seen in no
-    /// sighting.
+    /// For each node, when a question was sent that it answered. What happens between two of them
+    /// may be seen in no sighting.
     #[must_use]
     pub fn looks(&self) -> Vec<Vec<Duration>> {
         self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -271,7 +274,8 @@ impl NodeObserver {
         for (key, seen) in seen.into_iter().enumerate() {
             let Answer::Array(seen) = seen else { return Err(unexpected()) };
             let seen = match <[Answer; 2]>::try_from(seen) {
-                // Whatever it has, it grants no lock. A replica may still have the key of an earlier owner.
+                // Whatever it has, it grants no lock. A replica may still have the key of an
+                // earlier owner.
                 Ok([_, Answer::Integer(_)]) if !votes => Seen::Withheld,
                 Ok([Answer::Text(value), Answer::Integer(left_ms)]) => {
                     let remaining = u64::try_from(left_ms).ok().map(Duration::from_millis);

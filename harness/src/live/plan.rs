@@ -1,7 +1,7 @@
 //! What is put to a lock client on real servers, as data.
 //!
-//! A [`Plan`] names its scenario and its seed, how many of everything there are, what the workers do, and
-//! its faults and their targets. It is stored as JSON with a version.
+//! A [`Plan`] names its scenario and its seed, how many of everything there are, what the workers
+//! do, and its faults and their targets. It is stored as JSON with a version.
 
 use std::fmt;
 use std::time::Duration;
@@ -103,8 +103,8 @@ pub struct Fault {
     pub kind: FaultKind,
 }
 
-/// What a fault waits for. Clients on a real machine do not come to the same point at the same time twice; a
-/// fault that has to meet them at one is told by them.
+/// What a fault waits for. Clients on a real machine do not come to the same point at the same time
+/// twice; a fault that has to meet them at one is told by them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cue {
@@ -166,8 +166,8 @@ impl Plan {
         )
     }
 
-    /// Returns the nodes that may have a key again which was removed: they come back with old data, or get a command late whose client
-    /// will never know the reply.
+    /// Returns the nodes that may have a key again which was removed: they come back with old data,
+    /// or get a command late whose client will never know the reply.
     pub(super) fn restored(&self) -> Vec<usize> {
         let is_restored = |node: &usize| {
             self.faults.iter().any(|fault| match (fault.kind, fault.target) {

@@ -4,7 +4,8 @@
 //! of ours runs any more, so on Linux the kernel does it: every child asks for SIGKILL at its
 //! parent's death (`PR_SET_PDEATHSIG`). That "parent" is the *thread* that forked, and threads of
 //! tests and runtimes end early; therefore all children are forked by one thread that lives as long
-//! as the process. Elsewhere there is no such call, and [`workspace`](super::workspace) ends the servers.
+//! as the process. Elsewhere there is no such call, and [`workspace`](super::workspace) ends the
+//! servers.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -189,7 +190,8 @@ impl Process {
         Ok(())
     }
 
-    /// Ends it at once (SIGKILL), paused or not, and waits until it is gone. A second call does nothing.
+    /// Ends it at once (SIGKILL), paused or not, and waits until it is gone. A second call does
+    /// nothing.
     ///
     /// SIGKILL needs no SIGCONT first, which would let a paused process act on what it has waiting.
     pub fn kill(&mut self) -> Option<ExitStatus> {

@@ -30,7 +30,8 @@ pub struct Record {
     pub acquires: Vec<Acquire>,
     /// What the nodes surely kept. Where nothing is said nothing is known.
     pub kept: Vec<Kept>,
-    /// Nodes on which a key may be there again that was removed, because they were restored or got a command late.
+    /// Nodes on which a key may be there again that was removed, because they were restored or got
+    /// a command late.
     pub restored: Vec<usize>,
     /// What happened to clients and resources, in order of time.
     pub events: Vec<Event>,

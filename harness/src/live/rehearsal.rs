@@ -33,7 +33,8 @@ use super::run::{RunError, keep_on_disk};
 use super::scenario::{Pace, Scenario, Sizes};
 use crate::plan::FaultKind;
 
-/// Real servers, each behind a proxy, and a client's way to them. Everything ends when it is dropped.
+/// Real servers, each behind a proxy, and a client's way to them. Everything ends when it is
+/// dropped.
 #[derive(Debug)]
 pub struct Rehearsal {
     nodes: Vec<Arc<dyn Node>>,
@@ -94,8 +95,9 @@ impl Rehearsal {
         self.network.log()
     }
 
-    /// Carries the faults of a scenario out, from now on and in the background. They wait for nobody: what a scenario
-    /// does to a client's process is left out, and what would wait for a grant begins at once.
+    /// Carries the faults of a scenario out, from now on and in the background. They wait for
+    /// nobody: what a scenario does to a client's process is left out, and what would wait for a
+    /// grant begins at once.
     ///
     /// # Errors
     /// If there is no such scenario, or it takes more nodes.

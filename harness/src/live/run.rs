@@ -31,9 +31,11 @@ use crate::report::{Case, Fault, Shape};
 
 /// How long a run may take in all: most take two seconds.
 const MAX_RUN: Duration = Duration::from_secs(180);
-/// How long a client's process may take to start and connect: interpreters take a second, on a busy machine more.
+/// How long a client's process may take to start and connect: interpreters take a second, on a busy
+/// machine more.
 const MAX_START: Duration = Duration::from_secs(30);
-/// How long the first locks may take on nodes that are well: a ttl if there is a guard, and connections.
+/// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
+/// connections.
 const MAX_WARM: Duration = Duration::from_secs(10);
 /// Between two looks at whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -41,7 +43,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const MAX_PROGRESS: Duration = Duration::from_secs(2);
 /// How long a replica may take to have everything.
 const MAX_FOLLOW: Duration = Duration::from_secs(5);
-/// A thread that wants to run every few milliseconds and does not for so long: so does nothing else.
+/// A thread that wants to run every few milliseconds and does not for so long: so does nothing
+/// else.
 const MIN_STALL: Duration = Duration::from_millis(12);
 /// In a run with fewer grants there was nothing to see.
 const MIN_GRANTS: usize = 6;
@@ -116,7 +119,8 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     Ok(finish(scenario, plan, outcome.map_err(too_long)??, origin.elapsed()))
 }
 
-/// Starts the nodes, as the plan's faults want them; behind them one that follows the first if there is a failover.
+/// Starts the nodes, as the plan's faults want them; behind them one that follows the first if
+/// there is a failover.
 fn start_nodes(setup: &Setup, plan: &Plan) -> Result<Vec<Arc<dyn Node>>, RunError> {
     let is_failover = plan.has(FaultKind::Failover);
     let nodes = setup.backend.start(usize::from(plan.shape.nodes) + usize::from(is_failover))?;
@@ -311,7 +315,8 @@ impl Stage<'_> {
         Ok((adapters, hello))
     }
 
-    /// Everything has healed and no client works: each one has to get the lock, one after the other.
+    /// Everything has healed and no client works: each one has to get the lock, one after the
+    /// other.
     async fn demand(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
         let bound = Duration::from_millis(self.plan.shape.ttl_ms.into()) * 2 + MAX_PROGRESS;
         let mut demands = Vec::new();
@@ -423,7 +428,8 @@ fn finish(scenario: &Scenario, plan: &Plan, outcome: Outcome, elapsed: Duration)
         }),
         None => unknown(plan, &record, &judgement, &workers, log.missed),
     };
-    // Where two clients held a lock, the picture shows them, and not the keys that were lost before.
+    // Where two clients held a lock, the picture shows them, and not the keys that were lost
+    // before.
     let wrong = if violations.is_empty() { &warnings } else { &violations };
     let is_mutex = |finding: &&Finding| finding.invariant == Invariant::Mutex;
     let shown = wrong.iter().find(is_mutex).or(wrong.first());

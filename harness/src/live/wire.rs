@@ -1,4 +1,5 @@
-//! What the proxies and the observer saw of a run: whose keys the nodes kept, and which commands went to them.
+//! What the proxies and the observer saw of a run: whose keys the nodes kept, and which commands
+//! went to them.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -73,7 +74,8 @@ impl<'a> Wire<'a> {
         wire
     }
 
-    /// A token belongs to the client whose connection it came by first, and to the acquire that this client had asked for last.
+    /// A token belongs to the client whose connection it came by first, and to the acquire that
+    /// this client had asked for last.
     fn note_token(&mut self, logged: &'a LoggedCommand, acquires: &[Acquire]) {
         let Some(resource) = self.resource_of(&logged.command) else { return };
         let Some(value) = self.token_of(&logged.command) else { return };
@@ -121,14 +123,16 @@ impl<'a> Wire<'a> {
         seen.or_else(|| arguments.iter().skip(skip).find(could_be)).map(Vec::as_slice)
     }
 
-    /// Returns how many nodes the clients used: they are judged by those, however many they were given.
+    /// Returns how many nodes the clients used: they are judged by those, however many they were
+    /// given.
     pub(super) fn nodes(&self) -> usize {
         let given = usize::from(self.plan.shape.nodes);
         let of_locks = self.log.iter().filter(|logged| self.resource_of(&logged.command).is_some());
         of_locks.map(|logged| logged.node + 1).max().unwrap_or(given).min(given)
     }
 
-    /// Notes before when the client cannot have claimed what it did, because a majority of its nodes had not answered yet.
+    /// Notes before when the client cannot have claimed what it did, because a majority of its
+    /// nodes had not answered yet.
     pub(super) fn note_knowledge(&self, acquire: &mut Acquire) {
         let (client, resource) = (acquire.client, acquire.resource);
         let majority = self.nodes() / 2 + 1;
@@ -138,8 +142,8 @@ impl<'a> Wire<'a> {
                     && (asked..=at).contains(&logged.seen)
                     && self.resource_of(&logged.command) == Some(resource)
             });
-            // Each attempt usually has a token of its own. Of the last one counts the first answer of each node, and of these the one that
-            // made a majority.
+            // Each attempt usually has a token of its own. Of the last one counts the first answer
+            // of each node, and of these the one that made a majority.
             let mut attempts: Vec<(&[u8], HashMap<usize, Duration>)> = Vec::new();
             for logged in own {
                 let Some(token) = self.token_of(&logged.command) else { continue };
@@ -164,7 +168,8 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Returns each sighting with its node, and the time for which it was so unless something came and went between two looks.
+    /// Returns each sighting with its node, and the time for which it was so unless something came
+    /// and went between two looks.
     fn seen(&self) -> Vec<(usize, Range<Duration>, &'a Sighting)> {
         let nodes = usize::from(self.plan.shape.nodes);
         let mut seen = Vec::new();
@@ -234,8 +239,8 @@ impl<'a> Wire<'a> {
         kept
     }
 
-    /// Returns when something may have come and gone between two looks, by node and resource: from when a command that names
-    /// the key went to the node to the first look after it had answered.
+    /// Returns when something may have come and gone between two looks, by node and resource: from
+    /// when a command that names the key went to the node to the first look after it had answered.
     fn gaps(&self) -> HashMap<(usize, usize), Vec<Range<Duration>>> {
         let mut gaps: HashMap<_, Vec<_>> = HashMap::new();
         for logged in self.log {

@@ -17,8 +17,8 @@ use crate::history::{Process, TokenName, What};
 use crate::judge::{Access, Resource};
 use crate::plan::FaultKind;
 
-/// How much longer than it has to an operation may take before it is said to hang: clients retry, and some
-/// bound that by a number of tries.
+/// How much longer than it has to an operation may take before it is said to hang: clients retry,
+/// and some bound that by a number of tries.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// How long the slow client waits for faults that are to meet it.
 const MAX_CUE: Duration = Duration::from_secs(3);
@@ -114,7 +114,8 @@ impl Cues {
         self.is_armed.load(Ordering::Relaxed) && !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Client 0 is about to ask: it lets the faults begin first that wait for that. Whether they meet it this time.
+    /// Client 0 is about to ask: it lets the faults begin first that wait for that. Whether they
+    /// meet it this time.
     async fn about_to_ask(&self) -> bool {
         if !self.is_reserved() {
             return false;
@@ -405,7 +406,8 @@ impl Worker {
             }
             self.extend(handle, hold).await?;
         }
-        // A careful program looks at its lease before it writes; one that was paused in between does not know that it was.
+        // A careful program looks at its lease before it writes; one that was paused in between
+        // does not know that it was.
         if let Some(read) = read
             && (was_paused || hold.lost.is_none() && self.now() < hold.max_until())
         {

@@ -1,10 +1,11 @@
 //! What this process has on the machine while it lives, and who sees to it that it goes.
 //!
-//! All folders lie in one, and all containers carry its name. When the last node is dropped it goes, also while a
-//! panic unwinds. Against every other end (SIGKILL, Ctrl-C, an abort) there is a *cleaner*: a shell that waits for the
-//! end of a pipe which only this process holds, in a process group of its own so that Ctrl-C does not reach it. It
-//! ends servers, removes the containers and the folder. Should the cleaner have been killed as well, the next process
-//! that opens a workspace finds the folder without a living owner and clears it away. Who lives is told by a lock on a
+//! All folders lie in one, and all containers carry its name. When the last node is dropped it
+//! goes, also while a panic unwinds. Against every other end (SIGKILL, Ctrl-C, an abort) there is a
+//! *cleaner*: a shell that waits for the end of a pipe which only this process holds, in a process
+//! group of its own so that Ctrl-C does not reach it. It ends servers, removes the containers and
+//! the folder. Should the cleaner have been killed as well, the next process that opens a workspace
+//! finds the folder without a living owner and clears it away. Who lives is told by a lock on a
 //! file, which the kernel lifts with the process: no process id can be mistaken for another.
 
 use std::fs::{self, File, TryLockError};
@@ -87,7 +88,8 @@ impl Workspace {
 
     fn found() -> io::Result<Self> {
         let folder = TempDir::with_prefix(PREFIX)?;
-        // The file has its name only once it is locked: a workspace whose file is free was abandoned.
+        // The file has its name only once it is locked: a workspace whose file is free was
+        // abandoned.
         let unlocked = folder.path().join("unlocked");
         let owner = File::create(&unlocked)?;
         owner.try_lock()?;
@@ -118,7 +120,8 @@ impl Workspace {
         TempDir::with_prefix_in(format!("{name}-"), &self.folder)
     }
 
-    /// What containers of this workspace carry as the value of [`LABEL`]; the cleaner is told to look for them.
+    /// What containers of this workspace carry as the value of [`LABEL`]; the cleaner is told to
+    /// look for them.
     ///
     /// # Errors
     ///
@@ -138,7 +141,8 @@ impl Drop for Workspace {
     }
 }
 
-/// Whether the workspace of this name has no owner any more. Those of other machines are not ours to judge.
+/// Whether the workspace of this name has no owner any more. Those of other machines are not ours
+/// to judge.
 #[must_use]
 pub fn is_abandoned(name: &str) -> bool {
     let Some((machine, folder)) = name.split_once(':') else { return false };
@@ -167,7 +171,8 @@ fn abandoned(place: &Path) -> Vec<PathBuf> {
 
 fn is_free(folder: &Path) -> bool {
     let path = folder.join(OWNER);
-    // Without the file it is just being made, or just going. To open a pipe that another user left there would take for ever.
+    // Without the file it is just being made, or just going. To open a pipe that another user left
+    // there would take for ever.
     if !fs::symlink_metadata(&path).is_ok_and(|file| file.is_file()) {
         return false;
     }
@@ -203,7 +208,8 @@ mod tests {
         assert!(is_abandoned(&owner_of(&place.path().join("gone"))));
         assert!(!is_abandoned(&format!("another-{}", owner_of(&left))));
         drop(owner);
-        // A process that another test is starting right now has the file, too, until it runs its own program.
+        // A process that another test is starting right now has the file, too, until it runs its
+        // own program.
         while !is_abandoned(&owner_of(&held)) {
             std::thread::yield_now();
         }

@@ -1,5 +1,5 @@
-//! The judge of live runs, on records written by hand: for each finding one that shows it, and one that is just
-//! not it.
+//! The judge of live runs, on records written by hand: for each finding one that shows it, and one
+//! that is just not it.
 
 use std::ops::Range;
 use std::time::Duration;

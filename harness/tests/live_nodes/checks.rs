@@ -382,7 +382,8 @@ async fn ask(link: &Link, line: &str) -> redis::RedisResult<String> {
     command.arg(words.collect::<Vec<_>>()).query_async(&mut connection).await
 }
 
-/// One command is held while a later one passes; a cut holds all, in one direction; a reset is seen.
+/// One command is held while a later one passes; a cut holds all, in one direction; a reset is
+/// seen.
 async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     let (held, free) = (network.link(0, 0), network.link(1, 0));
     let owner = || nodes[0].query::<Option<String>>(&["GET", "lock"]).expect("GET");

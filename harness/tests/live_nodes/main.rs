@@ -1,5 +1,5 @@
-//! One conformance test that every backend passes: what a node says it can do it does, and what it cannot do it
-//! refuses with a reason.
+//! One conformance test that every backend passes: what a node says it can do it does, and what it
+//! cannot do it refuses with a reason.
 
 mod checks;
 mod left_behind;
@@ -68,7 +68,8 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Nothing is left out for want of something on the machine: that is a failure, and says what to do.
+/// Nothing is left out for want of something on the machine: that is a failure, and says what to
+/// do.
 fn can_do_everything(nodes: &[Arc<dyn Node>]) {
     for ability in Ability::ALL {
         let can = nodes.iter().all(|node| node.can(ability));
@@ -129,7 +130,8 @@ fn external_servers_conform_as_far_as_they_can() {
     }
 }
 
-/// A node that redlatch's restart guard keeps from voting can be locked by nobody, so it supports whoever believes.
+/// A node that redlatch's restart guard keeps from voting can be locked by nobody, so it supports
+/// whoever believes.
 #[test]
 fn a_node_in_quarantine_is_seen_to_give_no_lock() {
     let nodes = Processes::new().without_clocks().start(1).expect("a node");

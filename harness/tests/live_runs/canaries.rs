@@ -1,4 +1,5 @@
-//! A check that never failed proves nothing: each scenario has to convict a client with a planted bug.
+//! A check that never failed proves nothing: each scenario has to convict a client with a planted
+//! bug.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use redlatch_harness::live::scripted::{mixed_answers, orphans};
 
 use crate::alone;
 
-/// Faults wait for clients, but processes wait for processors: a run in which the fault met nobody is made again.
+/// Faults wait for clients, but processes wait for processors: a run in which the fault met nobody
+/// is made again.
 const MAX_RUNS: u64 = 4;
 /// How many scenarios run at the same time: they mostly wait.
 const JOBS: usize = 4;
@@ -30,7 +32,8 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
     adapter
 }
 
-/// Each scenario, a bug of the toy that it has to find, and as what. The bugs are described in `adapters/toy/lock.rs`.
+/// Each scenario, a bug of the toy that it has to find, and as what. The bugs are described in
+/// `adapters/toy/lock.rs`.
 const PLANTED: [(&str, &str, Problem); 27] = [
     ("calm", "overwrite", Problem::Violated),
     ("node-down", "all-nodes", Problem::Stuck),

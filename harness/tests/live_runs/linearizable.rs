@@ -1,8 +1,9 @@
 //! The second opinion: a checker of histories that others wrote, stateright's, agrees with ours.
 //!
-//! To it, a fenced lock is an object with two operations. `Acquire` returns a fence that is higher than all before, if nobody holds
-//! the lock. `Release` frees it, and so does time. A history is right if its operations can be put in an order that this object
-//! allows, each between its start and its end.
+//! To it, a fenced lock is an object with two operations. `Acquire` returns a fence that is higher
+//! than all before, if nobody holds the lock. `Release` frees it, and so does time. A history is
+//! right if its operations can be put in an order that this object allows, each between its start
+//! and its end.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -112,7 +113,8 @@ fn grants(events: &[Event]) -> Vec<Grant> {
     grants
 }
 
-/// Asks the other checker. `delay` is how much later than it happened the end of a lock may have been noted.
+/// Asks the other checker. `delay` is how much later than it happened the end of a lock may have
+/// been noted.
 fn is_linearizable(history: &History, delay: u64) -> bool {
     let grants = grants(history.events());
     assert!(grants.len() > 5, "there is something to look at");

@@ -1,5 +1,5 @@
-//! Runs with time limits on real servers. They are a program of their own, and take turns, because a busy machine would make
-//! healthy nodes miss these limits.
+//! Runs with time limits on real servers. They are a program of their own, and take turns, because
+//! a busy machine would make healthy nodes miss these limits.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,7 +1,8 @@
 //! The simulator in the reader's browser: the playground on the start page of the website.
 //!
-//! `Playground.vue` hands in faults and gets the history of five nodes and three clients, which the harness's timeline draws. Each
-//! call simulates everything from the beginning, which takes a few milliseconds. Equal faults give equal histories.
+//! `Playground.vue` hands in faults and gets the history of five nodes and three clients, which the
+//! harness's timeline draws. Each call simulates everything from the beginning, which takes a few
+//! milliseconds. Equal faults give equal histories.
 
 mod naive;
 
@@ -29,7 +30,8 @@ extern "C" fn text(len: usize) -> *mut u8 {
     })
 }
 
-/// Replaces the text, a list of faults in JSON, by the history in JSON, or by what is wrong with the faults. Returns its length.
+/// Replaces the text, a list of faults in JSON, by the history in JSON, or by what is wrong with
+/// the faults. Returns its length.
 #[unsafe(export_name = "simulate")]
 extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
     TEXT.with_borrow_mut(|text| {
@@ -80,7 +82,8 @@ fn plan(seed: u64, faults: Vec<Fault>) -> Plan {
     Plan { shape, faults, ..calm }
 }
 
-/// What happens until the horizon. Messages and reads are left out: there is no room for them in the picture.
+/// What happens until the horizon. Messages and reads are left out: there is no room for them in
+/// the picture.
 fn history<S: System>(system: &S, plan: &Plan) -> Result<String, PlanError> {
     let mut world = World::new(system, plan, Invariants::NONE)?;
     let end = u64::from(plan.shape.horizon_ms) * 1_000_000;

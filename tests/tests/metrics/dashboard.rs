@@ -1,5 +1,5 @@
-//! The dashboard's file: what it asks for is told, all that is told is asked for, and Grafana's schema
-//! knows its shape.
+//! The dashboard's file: what it asks for is told, all that is told is asked for, and Grafana's
+//! schema knows its shape.
 
 use std::collections::BTreeSet;
 use std::fs;

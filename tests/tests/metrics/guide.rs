@@ -29,7 +29,8 @@ fn the_guide_lists_what_there_is_and_nothing_else() {
     assert_eq!(rows, expected, "the table should be:\n{}", expected.join("\n"));
 }
 
-/// By the conventions of Prometheus: the unit at the end of the name, `_total` behind what only grows.
+/// By the conventions of Prometheus: the unit at the end of the name, `_total` behind what only
+/// grows.
 #[test]
 fn names_tell_what_they_are() {
     for metric in ALL {

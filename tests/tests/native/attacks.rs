@@ -23,7 +23,8 @@ use super::support::{CHILD, run_in_child};
 const FOREVER: Duration = Duration::from_secs(600);
 const PASSWORD: &str = "correct-horse-battery-staple";
 
-/// What the guide grants to an application with the key prefix `a:`, whose scripts an operator loads.
+/// What the guide grants to an application with the key prefix `a:`, whose scripts an operator
+/// loads.
 const RIGHTS: &str = "~a:* ~redlatch:fence:{a:*} ~redlatch:queue:{a:*} +evalsha +get +set +pttl +pexpire +del +time +zrem \
                       +zrange &redlatch:notify:* +subscribe +publish +pubsub|numsub +zadd ~redlatch:run_id:a: \
                       ~redlatch:quarantine:a: ~redlatch:settings:a: ~redlatch:client:a:* +info";
@@ -184,7 +185,8 @@ async fn one_release_removes_only_some_of_the_waiters_that_are_gone() {
     assert!((WAITERS - 100..WAITERS).contains(&left), "{left}");
 }
 
-/// A server that accepts everything until it is sent `last`, and then answers without end. Counts the bytes that it gets rid of.
+/// A server that accepts everything until it is sent `last`, and then answers without end. Counts
+/// the bytes that it gets rid of.
 fn endless_server(
     last: &'static [u8],
     tls: Option<Arc<ServerConfig>>,

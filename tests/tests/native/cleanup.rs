@@ -23,9 +23,9 @@ use super::support::{
     run_in_child, runs, settled, take,
 };
 
-/// Patience with nodes that are known to be silent, and the first interval after which they are asked
-/// again: tests wait for it, so it is short; nodes that are well must answer within it, so it is not
-/// shorter.
+/// Patience with nodes that are known to be silent, and the first interval after which they are
+/// asked again: tests wait for it, so it is short; nodes that are well must answer within it, so it
+/// is not shorter.
 const IMPATIENT: Duration = Duration::from_millis(800);
 
 /// A lock whose nodes are asked again soon.
@@ -150,8 +150,8 @@ async fn a_late_acquire_of_an_earlier_attempt_is_released() {
     nodes.freed(&resource).await;
 }
 
-/// R3. redsync, RedLock.net and others use one token for all attempts: there the release of the first,
-/// still on its way, deletes the key that the second was granted with.
+/// R3. redsync, RedLock.net and others use one token for all attempts: there the release of the
+/// first, still on its way, deletes the key that the second was granted with.
 #[tokio::test]
 async fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     let nodes = Nodes::start(3);
@@ -160,7 +160,8 @@ async fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     take(&nodes.servers[0], &resource);
     take(&nodes.servers[1], &resource);
     let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-    // What comes behind it waits as well, so the next attempts reach the node by another connection.
+    // What comes behind it waits as well, so the next attempts reach the node by another
+    // connection.
     let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
     let waiting = tokio::spawn({
         let (redlatch, resource) = (redlatch.clone(), resource.clone());
@@ -190,8 +191,8 @@ async fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     nodes.freed(&resource).await;
 }
 
-/// A client that is cut off cannot undo what arrives later: that node has the key until its ttl, the
-/// others give the lock.
+/// A client that is cut off cannot undo what arrives later: that node has the key until its ttl,
+/// the others give the lock.
 #[tokio::test]
 async fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
     let nodes = Nodes::start(3);
@@ -320,8 +321,8 @@ async fn stalled_nodes_keep_nothing_when_they_go_on() {
 
 // Futures that are dropped.
 
-/// An acquire that is dropped leaves no key, whenever that happens. rslock, pottery and redsync leave
-/// them until the ttl.
+/// An acquire that is dropped leaves no key, whenever that happens. rslock, pottery and redsync
+/// leave them until the ttl.
 #[tokio::test]
 async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
     let nodes = Nodes::start(3);
@@ -440,7 +441,8 @@ fn places(server: &RedisServer, resource: &str) -> usize {
     server.query(&["ZCARD", &format!("redlatch:queue:{{{resource}}}")])
 }
 
-/// Waits for `resource`, which is taken, until each of these has been asked to queue that; then gives up.
+/// Waits for `resource`, which is taken, until each of these has been asked to queue that; then
+/// gives up.
 async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     let options = endless().retry_delay(ms(1), ms(20)).wait(FOREVER);
     let queued = eventually("it is queued", async || {
@@ -729,7 +731,8 @@ async fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
     nodes.freed(&resource).await;
 }
 
-/// R5: a release that too few nodes answered is not called one; the rest is done when they are back.
+/// R5: a release that too few nodes answered is not called one; the rest is done when they are
+/// back.
 #[tokio::test]
 async fn an_unconfirmed_release_is_told_and_finished() {
     let nodes = Nodes::start(3);
@@ -915,8 +918,8 @@ async fn two_thousand_locks_use_one_connection_per_node() {
     }
 }
 
-/// Whether this process runs the test `name` and no other. If it does not, a process that does is started, and must succeed: threads
-/// of a process can be counted only if nobody else has any.
+/// Whether this process runs the test `name` and no other. If it does not, a process that does is
+/// started, and must succeed: threads of a process can be counted only if nobody else has any.
 fn is_alone(name: &str) -> bool {
     let is_alone = std::env::var_os(CHILD).is_some();
     if !is_alone {
@@ -971,8 +974,8 @@ fn no_thread_outlives_its_client() {
     drop(runtime);
 }
 
-/// A driver that waits for a silent node sleeps. It looks at its deadlines, and not at the clock all
-/// the time.
+/// A driver that waits for a silent node sleeps. It looks at its deadlines, and not at the clock
+/// all the time.
 #[cfg(target_os = "linux")]
 #[test]
 fn waiting_for_a_silent_node_costs_nothing() {

@@ -1,7 +1,7 @@
 //! Waiters queue in the nodes and are called (R18). On real servers.
 //!
-//! Time is never what gets a lock here where a call is to be shown: those who are to be called ask once an
-//! hour.
+//! Time is never what gets a lock here where a call is to be shown: those who are to be called ask
+//! once an hour.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,8 +46,8 @@ fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
     tokio::spawn(async move { redlatch.acquire(resource, options).await })
 }
 
-/// Takes the lock, on every node: a majority is enough for it, and where others came first it may have no
-/// key. Who waits then takes no place there, because there the key is kept for it.
+/// Takes the lock, on every node: a majority is enough for it, and where others came first it may
+/// have no key. Who waits then takes no place there, because there the key is kept for it.
 async fn hold<'a>(
     redlatch: &Redlatch,
     nodes: impl IntoIterator<Item = &'a RedisServer>,
@@ -79,8 +79,8 @@ fn channels(node: &RedisServer) -> Vec<String> {
     node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
 
-/// Has `redlatch` listen to every node: whoever waits for the first time polls until it does, and takes a
-/// place only where it does.
+/// Has `redlatch` listen to every node: whoever waits for the first time polls until it does, and
+/// takes a place only where it does.
 async fn listening<'a>(redlatch: &Redlatch, nodes: impl IntoIterator<Item = &'a RedisServer>) {
     let nodes: Vec<_> = nodes.into_iter().collect();
     for node in &nodes {

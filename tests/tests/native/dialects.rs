@@ -1,5 +1,5 @@
-//! Both dialects on every kind of server: Redis 7.0 and whatever `redis-server` is here, a Redis that
-//! has `DELEX`, and a Valkey that has `DELIFEQ`.
+//! Both dialects on every kind of server: Redis 7.0 and whatever `redis-server` is here, a Redis
+//! that has `DELEX`, and a Valkey that has `DELIFEQ`.
 
 use std::path::Path;
 use std::time::Duration;

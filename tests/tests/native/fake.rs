@@ -119,7 +119,8 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
         let builder = cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url));
         let (fake, _commands) = Redlatch::fake().expect("a fake");
         let mut real = Teller::new(builder.build().expect("a client"));
-        // A node that is not connected yet, or that has to ask for a script, takes part in a step after the step is over.
+        // A node that is not connected yet, or that has to ask for a script, takes part in a step
+        // after the step is over.
         for (node, loaded) in real.redlatch.load_scripts().await {
             loaded.unwrap_or_else(|error| panic!("{node}: {error}"));
         }

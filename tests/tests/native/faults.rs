@@ -188,8 +188,8 @@ async fn a_node_that_forgot_does_not_vote() {
 
 // Nodes that hang.
 
-/// R8, R9. rslock waits for ever here (experiment R3), pottery until its own timeout, and redlock-rb
-/// for each such node in turn.
+/// R8, R9. rslock waits for ever here (experiment R3), pottery until its own timeout, and
+/// redlock-rb for each such node in turn.
 #[tokio::test]
 async fn a_hung_minority_is_not_waited_for() {
     for (count, hung) in [(3, 1), (5, 2)] {
@@ -500,8 +500,8 @@ async fn the_last_cause_is_reported() {
 
 // Validity.
 
-/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms (experiments E2, R2), and
-/// Redisson does not ask; rslock notices, and leaves its keys.
+/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms (experiments E2, R2),
+/// and Redisson does not ask; rslock notices, and leaves its keys.
 #[tokio::test]
 async fn replies_after_the_ttl_are_no_success() {
     for (ttl, fault) in [
@@ -754,8 +754,8 @@ impl Ailing {
         Self::new(build(RedisServer::builder()).start(), says)
     }
 
-    /// R4, R5: with one more node that is well there is no quorum, the error names the node and tells
-    /// what it says, and shows neither token nor password; the well node keeps no key.
+    /// R4, R5: with one more node that is well there is no quorum, the error names the node and
+    /// tells what it says, and shows neither token nor password; the well node keeps no key.
     async fn assert_unknown(&self) {
         self.beside_a_well_one().await;
     }
@@ -772,8 +772,8 @@ impl Ailing {
         load_scripts(&well);
         let proxy = FaultProxy::start(&well);
         let redlatch = Redlatch::new([&proxy.url(), &self.url]).expect("a client");
-        // Both servers are the test's own, so the name may be short: an error that repeats arguments
-        // has room for the token then.
+        // Both servers are the test's own, so the name may be short: an error that repeats
+        // arguments has room for the token then.
         let resource = "r".to_owned();
         // What the well node saw is what the other was sent.
         let asked = proxy.inject(runs(ACQUIRE).nth(1), Fault::HoldReply);

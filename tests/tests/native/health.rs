@@ -125,7 +125,8 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
     heard.wait_for("same_server").await;
 }
 
-/// Two of the nodes 0, 1, 2 and two of the nodes 0, 1, 3 can be different ones. One node more or less is fine.
+/// Two of the nodes 0, 1, 2 and two of the nodes 0, 1, 3 can be different ones. One node more or
+/// less is fine.
 #[tokio::test]
 async fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
     let cluster = safe_cluster(5);

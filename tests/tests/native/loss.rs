@@ -81,8 +81,8 @@ async fn an_extension_never_shortens_a_key() {
     ends(guard.release()).await.expect("three nodes");
 }
 
-/// R10. redlock-rb, rslock and aioredlock delete the lock that they could not extend (experiments R4,
-/// B1); DistributedLock calls it lost.
+/// R10. redlock-rb, rslock and aioredlock delete the lock that they could not extend (experiments
+/// R4, B1); DistributedLock calls it lost.
 #[tokio::test]
 async fn a_failed_extension_leaves_the_lock_as_it_was() {
     let nodes = Nodes::start(3);
@@ -197,8 +197,8 @@ async fn an_extension_that_comes_too_late_revives_nothing() {
     }
 }
 
-/// R11: `is_valid` and `lost` tell one story. Once a guard has said that it is not held, it never says
-/// that it is.
+/// R11: `is_valid` and `lost` tell one story. Once a guard has said that it is not held, it never
+/// says that it is.
 #[tokio::test]
 async fn a_guard_that_was_over_is_not_valid_again() {
     let nodes = Nodes::start(3);
@@ -206,8 +206,8 @@ async fn a_guard_that_was_over_is_not_valid_again() {
     let resource = unique_resource("again");
     let options = Options::new(Duration::from_secs(4)).node_timeout(ms(300));
     let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
-    // Late in its life the lock is extended. The nodes do so, but their answers come after the round
-    // was given up; and what is asked then hangs.
+    // Late in its life the lock is extended. The nodes do so, but their answers come after the
+    // round was given up; and what is asked then hangs.
     let late = nodes.inject(|| runs(EXTEND).nth(1), Fault::HoldReply);
     let next = nodes.inject(|| runs(EXTEND), Fault::HoldRequest);
     eventually("its life is nearly over", async || guard.remaining() < ms(450)).await;
@@ -239,8 +239,8 @@ async fn a_guard_that_was_over_is_not_valid_again() {
 
 /// The longest time for which this machine let nothing of ours run, from now on.
 ///
-/// A lock of a tenth of a second cannot be held by a process that does not run for so long: its loss
-/// is right then, and proves nothing.
+/// A lock of a tenth of a second cannot be held by a process that does not run for so long: its
+/// loss is right then, and proves nothing.
 struct Hiccups {
     worst: Arc<Mutex<Duration>>,
     stop: Arc<AtomicBool>,
@@ -318,7 +318,8 @@ async fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
     }
 }
 
-/// R14: neither before nor after it was asked for. Redisson renews locks that were released (#7272).
+/// R14: neither before nor after it was asked for. Redisson renews locks that were released
+/// (#7272).
 #[tokio::test]
 async fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
     let nodes = Nodes::start(3);
@@ -479,8 +480,8 @@ impl Trouble {
     }
 }
 
-/// R11: work is stopped when its lock is lost, whatever it is that happened. node-redlock tells it a
-/// lifetime too late, or never, and does not come back (experiments E6, E7).
+/// R11: work is stopped when its lock is lost, whatever it is that happened. node-redlock tells it
+/// a lifetime too late, or never, and does not come back (experiments E6, E7).
 #[tokio::test]
 async fn work_is_stopped_when_a_majority_is_lost() {
     for trouble in Trouble::ALL {
@@ -593,8 +594,9 @@ async fn a_release_after_the_loss_touches_no_rival() {
     ends(theirs.release()).await.expect("three nodes");
 }
 
-/// R10, R11: a lock that another client has taken by force is lost with the next renewal, long before its lease ends.
-/// The nodes do not get it back, and the other client's keys are not touched.
+/// R10, R11: a lock that another client has taken by force is lost with the next renewal, long
+/// before its lease ends. The nodes do not get it back, and the other client's keys are not
+/// touched.
 #[tokio::test]
 async fn a_stolen_lock_is_lost_with_the_next_renewal() {
     let nodes = Nodes::start(3);

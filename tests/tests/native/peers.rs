@@ -1,5 +1,5 @@
-//! Other Redlock clients on the same servers: theirs and ours exclude each other, in both directions
-//! and both dialects, so that a fleet can migrate one client at a time.
+//! Other Redlock clients on the same servers: theirs and ours exclude each other, in both
+//! directions and both dialects, so that a fleet can migrate one client at a time.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Nodes that are more than one server with one address: masters that sentinels name, Redis Clusters,
-//! names and passwords that change; and both versions of the protocol that servers speak.
+//! Nodes that are more than one server with one address: masters that sentinels name, Redis
+//! Clusters, names and passwords that change; and both versions of the protocol that servers speak.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -139,8 +139,8 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     held.release().await.expect("a majority");
 }
 
-/// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter, which would
-/// otherwise try again only after an hour.
+/// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter,
+/// which would otherwise try again only after an hour.
 async fn assert_waiter_is_notified(redlatch: &Redlatch, server: &RedisServer, guard: Guard) {
     const HOUR: Duration = Duration::from_secs(3600);
     let waiting = tokio::spawn({
@@ -175,8 +175,8 @@ async fn the_master_that_sentinels_name_notifies_waiters() {
     assert_waiter_is_notified(&redlatch, &watched.servers[1], guard.expect("a guard")).await;
 }
 
-/// R18: for some seconds after a failover, sentinels name different masters. A client listens to the one that has
-/// its locks.
+/// R18: for some seconds after a failover, sentinels name different masters. A client listens to
+/// the one that has its locks.
 #[tokio::test]
 async fn waiters_are_notified_while_sentinels_disagree() {
     let servers = Cluster::start_with(2, |_, builder| builder.password(PASSWORD));
@@ -418,8 +418,8 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     assert!(guard.fence() > first);
 }
 
-/// What the guide warns of: nothing keeps a second client from the lock. Its fence is larger all the same, because
-/// it comes from a clock, so that what asks for fences is still safe.
+/// What the guide warns of: nothing keeps a second client from the lock. Its fence is larger all
+/// the same, because it comes from a clock, so that what asks for fences is still safe.
 #[tokio::test]
 async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     let cluster = Replicated::start().await;

@@ -1,4 +1,5 @@
-//! TLS to nodes that are more than one server: sentinels and the master that they name, a Redis Cluster.
+//! TLS to nodes that are more than one server: sentinels and the master that they name, a Redis
+//! Cluster.
 
 use std::env;
 use std::time::Duration;
@@ -36,8 +37,8 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
     guard.release().await.expect("a release");
 }
 
-/// The system's certificates are read from a variable, so a process of its own reads them. Whether this is that
-/// process; it does `work` with the node.
+/// The system's certificates are read from a variable, so a process of its own reads them. Whether
+/// this is that process; it does `work` with the node.
 fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     let Ok(url) = env::var(CHILD) else { return false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -174,8 +174,8 @@ fn is_on_every_node(cluster: &Cluster) -> bool {
     cluster.owner_of("job").iter().all(|owner| *owner != Owner::Nobody)
 }
 
-/// Waits until the client has reached every node for the lock that it was granted. One that it still
-/// connects to when it is killed may be left alone by the client for a while.
+/// Waits until the client has reached every node for the lock that it was granted. One that it
+/// still connects to when it is killed may be left alone by the client for a while.
 async fn on_every_node(cluster: &Cluster) {
     eventually("all nodes have the token", async || is_on_every_node(cluster)).await;
 }

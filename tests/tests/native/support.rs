@@ -120,8 +120,8 @@ pub(crate) async fn ends<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(LIMIT, future).await.expect("it ends")
 }
 
-/// Waits until `redlatch` has had every answer that nodes owe it, and has seen to what it learnt from
-/// them. It takes no new locks then. No guard may be alive, and no node silent.
+/// Waits until `redlatch` has had every answer that nodes owe it, and has seen to what it learnt
+/// from them. It takes no new locks then. No guard may be alive, and no node silent.
 pub(crate) async fn settled(redlatch: &Redlatch) {
     ends(redlatch.shutdown_within(FOREVER)).await;
 }

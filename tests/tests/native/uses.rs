@@ -1,4 +1,5 @@
-//! What people use locks for: run a job once, elect a leader, limit how many work at a time, see who holds a lock, and break it.
+//! What people use locks for: run a job once, elect a leader, limit how many work at a time, see
+//! who holds a lock, and break it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

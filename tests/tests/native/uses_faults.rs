@@ -1,4 +1,5 @@
-//! Runs once, leaders and semaphores while two of five nodes stand still or restart. Each scenario has a planted bug that it finds.
+//! Runs once, leaders and semaphores while two of five nodes stand still or restart. Each scenario
+//! has a planted bug that it finds.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,8 @@ use super::support::{FOREVER, endless, ends};
 
 const REPLICAS: usize = 4;
 
-/// Lets replicas work while nodes fail. Locks last longer than the test, so nothing excuses a violation.
+/// Lets replicas work while nodes fail. Locks last longer than the test, so nothing excuses a
+/// violation.
 async fn while_nodes_fail<T>(work: impl AsyncFn(Vec<Redlatch>) -> T) -> Vec<T> {
     let mut outputs = Vec::new();
     for scenario in ["two-hung", "restart-with-data"] {

@@ -5,8 +5,8 @@ use rustix::process::Signal;
 
 use crate::support::{Running, eventually, is_free, program, redlatch, run, start};
 
-/// Says what it gets, and ends at TERM with 3. The shell says more on standard error, of its `sleep`s
-/// that get the same; none of them is to leave a core file.
+/// Says what it gets, and ends at TERM with 3. The shell says more on standard error, of its
+/// `sleep`s that get the same; none of them is to leave a core file.
 const TALKATIVE: &str = "
     ulimit -c 0
     for name in HUP INT QUIT USR1 USR2 CONT WINCH; do trap \"echo $name\" $name; done

@@ -13,8 +13,8 @@ use serde_json::Value;
 /// The command under test.
 pub(crate) const REDLATCH: &str = env!("CARGO_BIN_EXE_redlatch");
 
-/// `redlatch` with these nodes in its environment, and nothing else of the tester's settings. It has a
-/// session of its own, and so no terminal, whoever runs the tests.
+/// `redlatch` with these nodes in its environment, and nothing else of the tester's settings. It
+/// has a session of its own, and so no terminal, whoever runs the tests.
 pub(crate) fn redlatch<S: AsRef<OsStr>>(
     nodes: &[String],
     args: impl IntoIterator<Item = S>,
@@ -30,7 +30,8 @@ pub(crate) fn program<S: AsRef<OsStr>>(
 ) -> Command {
     let mut command = bare(program);
     command.args(args);
-    // SAFETY: between fork and exec only `setsid` is called, a plain system call that is safe there.
+    // SAFETY: between fork and exec only `setsid` is called, a plain system call that is safe
+    // there.
     unsafe {
         command.pre_exec(|| rustix::process::setsid().map(drop).map_err(Into::into));
     }
@@ -52,8 +53,8 @@ pub(crate) fn bare(program: &str) -> Command {
     command
 }
 
-/// A program that ignores no signal, although the tests may have been started to do so, as by nohup or
-/// in a script's background.
+/// A program that ignores no signal, although the tests may have been started to do so, as by nohup
+/// or in a script's background.
 fn heeding_signals(program: &str) -> Command {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

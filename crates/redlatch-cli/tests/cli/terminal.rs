@@ -27,8 +27,8 @@ fn start_program(cluster: &Cluster, program: &str, args: &[&str]) -> (Running, F
     command.args(args);
     command.env("REDLATCH_NODES", cluster.urls().join(","));
     command.stdin(Stdio::from(terminal));
-    // SAFETY: between fork and exec only `setsid` and `ioctl` are called, plain system calls that are
-    // safe there.
+    // SAFETY: between fork and exec only `setsid` and `ioctl` are called, plain system calls that
+    // are safe there.
     unsafe {
         command.pre_exec(|| {
             rustix::process::setsid()?;

@@ -1,7 +1,9 @@
--- KEYS: the lock; its fence number, or any key if no fence is wanted; marker, quarantine, if guarded.
--- ARGV: token, ttl, 1, proposal in µs (0: no fence), when to forget that number, max_ttl (0: no guard).
--- Times are in ms, `now` is this node's. Returns {1, fence}, {0, ms until free (-1: never), fence, now} or
--- {2, ms of quarantine}; and {1, fence, now} if `now` counts instead of the proposal (R15).
+-- KEYS: the lock; its fence number, or any key if no fence is wanted; marker, quarantine, if
+-- guarded.
+-- ARGV: token, ttl, 1, proposal in µs (0: no fence), when to forget that number, max_ttl (0: no
+-- guard). Times are in ms, `now` is this node's. Returns {1, fence}, {0, ms until free (-1: never),
+-- fence, now} or {2, ms of quarantine}; and {1, fence, now} if `now` counts instead of the proposal
+-- (R15).
 local token, proposal = ARGV[1], tonumber(ARGV[4])
 if ARGV[6] ~= '0' then
   local max_ttl = tonumber(ARGV[6])
@@ -28,7 +30,8 @@ local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 if held and held ~= token then
   local left, is_reserved = redis.call('PTTL', KEYS[1]), string.sub(held, 33) == '00000000'
-  -- A reservation is for one waiter, and lasts for 500 ms even if this node's clock was set back since (R18).
+  -- A reservation is for one waiter, and lasts for 500 ms even if this node's clock was set back
+  -- since (R18).
   if not is_reserved or (left <= 500 and string.sub(held, 1, 32) ~= string.sub(token, 1, 32)) then
     return {0, left, top, now}
   end

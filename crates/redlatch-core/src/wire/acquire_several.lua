@@ -1,5 +1,6 @@
 -- KEYS: n lock keys; their n fence numbers, if a fence is wanted; marker, quarantine, if guarded.
--- ARGV: token, ttl, n, proposal, when to forget it, max_ttl. As acquire.lua, for several keys: all or none.
+-- ARGV: token, ttl, n, proposal, when to forget it, max_ttl. As acquire.lua, for several keys: all
+-- or none.
 local token, n, proposal = ARGV[1], tonumber(ARGV[3]), tonumber(ARGV[4])
 if ARGV[6] ~= '0' then
   local max_ttl = tonumber(ARGV[6])

@@ -1,5 +1,5 @@
--- KEYS: n lock keys, and their n fence numbers if they can have any. ARGV: n.
--- Returns {value of the first key that is there or false, ms until all are free (-1: never), fence}.
+-- KEYS: n lock keys, and their n fence numbers if they can have any. ARGV: n. Returns {value of the
+-- first key that is there or false, ms until all are free (-1: never), fence}.
 local n, held, left, top = tonumber(ARGV[1]), false, 0, 0
 for i = 1, n do
   local value = redis.call('GET', KEYS[i])

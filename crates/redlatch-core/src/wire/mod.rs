@@ -10,7 +10,8 @@
 //! use redlatch_core::{Op, Reply, Token, Ttl};
 //!
 //! let wire = Wire::new(Keys::new(&[b"report"])?, Dialect::SCRIPTS)?;
-//! let op = Op::Acquire { token: Token::new([7; 16], 1), ttl: Ttl::from_millis(30_000)?, proposal: None };
+//! let (token, ttl) = (Token::new([7; 16], 1), Ttl::from_millis(30_000)?);
+//! let op = Op::Acquire { token, ttl, proposal: None };
 //! let mut buffer = [0; 256];
 //! let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
 //! assert_eq!(args.as_slice()[0], b"EVALSHA");

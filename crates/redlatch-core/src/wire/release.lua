@@ -1,8 +1,9 @@
 -- KEYS: the lock, and its queue if it can have one.
--- ARGV: token, which is 32 digits of nonce and 8 of attempt; 1; and, from a waiter that goes on waiting,
--- since when, in ms. Deletes what this attempt left, and what earlier ones with its nonce did. Then a
--- waiter joins the queue, and any other client leaves it. A free key is reserved for the first waiter
--- whose client listens, and this waiter is notified (R18). Returns {1}: deleted, or queued if that was asked; or {0}.
+-- ARGV: token, which is 32 digits of nonce and 8 of attempt; 1; and, from a waiter that goes on
+-- waiting, since when, in ms. Deletes what this attempt left, and what earlier ones with its nonce
+-- did. Then a waiter joins the queue, and any other client leaves it. A free key is reserved for
+-- the first waiter whose client listens, and this waiter is notified (R18). Returns {1}: deleted,
+-- or queued if that was asked; or {0}.
 local token, held = ARGV[1], redis.call('GET', KEYS[1])
 -- The usual case: nobody waits.
 if held == token and not ARGV[3] and not (KEYS[2] and redis.call('ZRANGE', KEYS[2], 0, 0)[1]) then
@@ -12,7 +13,8 @@ local since, nonce, done = ARGV[3], string.sub(token, 1, 32), 0
 if held and #held == 40 and string.sub(held, 1, 32) == nonce and held <= token then
   done, held = redis.call('DEL', KEYS[1]), false
 end
--- In a queue, behind all waiters, '!' and a client stand for a reservation that this client has not used yet.
+-- In a queue, behind all waiters, '!' and a client stand for a reservation that this client has not
+-- used yet.
 local unused = '!' .. string.sub(token, 1, 16)
 if since then
   redis.call('ZREM', KEYS[2], unused)

@@ -1,5 +1,5 @@
--- KEYS: n lock keys, and their n queues if they can have any. ARGV: token, n.
--- As release.lua, for several keys. Their waiters are in no queue, but each key has those of other locks.
+-- KEYS: n lock keys, and their n queues if they can have any. ARGV: token, n. As release.lua, for
+-- several keys. Their waiters are in no queue, but each key has those of other locks.
 local token, n = ARGV[1], tonumber(ARGV[2])
 local nonce, done = string.sub(token, 1, 32), 0
 for i = 1, n do

@@ -1,9 +1,9 @@
 //! The Redis documentation's page "Distributed Locks with Redis", sentence by sentence, in our own
 //! words. Each number is the sentence's; several that say one thing share a test.
 //!
-//! The nodes here are a model of one key each. What only a real server can show is left to the tests
-//! with real ones: 55 and 57 (what an append-only file survives), 56 (a key's time runs on while its
-//! server is down). Where randomness and time come from (10, 71) is the drivers' part.
+//! The nodes here are a model of one key each. What only a real server can show is left to the
+//! tests with real ones: 55 and 57 (what an append-only file survives), 56 (a key's time runs on
+//! while its server is down). Where randomness and time come from (10, 71) is the drivers' part.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,8 @@ fn a_lock_of_a_crashed_client_becomes_free_by_itself() {
     assert!(client(3, 3).acquire(&mut world));
 }
 
-/// (3, 53) The same if the holder is cut off; that costs the others a ttl, and the holder is told first.
+/// (3, 53) The same if the holder is cut off; that costs the others a ttl, and the holder is told
+/// first.
 #[test]
 fn a_lock_of_a_partitioned_client_becomes_free_by_itself() {
     let mut world = World::of(3);
@@ -111,8 +112,8 @@ fn acquiring_sets_the_key_only_if_absent_and_with_an_expiry() {
     assert_eq!(args[3..], [b"NX".to_vec(), b"PX".to_vec(), b"1000".to_vec()]);
 }
 
-/// (8) There is no moment at which the key exists without an expiry: whatever sets a lock key, sets it
-/// with one.
+/// (8) There is no moment at which the key exists without an expiry: whatever sets a lock key, sets
+/// it with one.
 #[test]
 fn a_lock_key_never_exists_without_an_expiry() {
     let acquire = redlatch_core::wire::ACQUIRE.text;
@@ -149,8 +150,8 @@ fn a_lock_value_has_twenty_bytes() {
     assert_eq!(token(1).to_hex().len(), 2 * 20);
 }
 
-/// (11, 12, 13) Release deletes the key only if it holds our value, in one step on the server; a plain
-/// DEL, which would remove the next holder's lock, is never sent.
+/// (11, 12, 13) Release deletes the key only if it holds our value, in one step on the server; a
+/// plain DEL, which would remove the next holder's lock, is never sent.
 #[test]
 fn releasing_deletes_the_key_only_if_it_holds_our_value() {
     let op = Op::Release { token: token(1), position: None };
@@ -200,8 +201,8 @@ fn every_node_is_asked_the_same_at_the_same_time() {
     assert!(commands.iter().all(|command| command.deadline == commands[0].deadline));
 }
 
-/// (17, 25, 28, 45, 46) The clock is read before the first node is contacted. Keys are set at different
-/// times after that, and the majority outlives ttl − elapsed − drift.
+/// (17, 25, 28, 45, 46) The clock is read before the first node is contacted. Keys are set at
+/// different times after that, and the majority outlives ttl − elapsed − drift.
 #[test]
 fn a_majority_of_keys_outlives_the_reported_validity_time() {
     let mut world = World::of(5);
@@ -249,8 +250,8 @@ fn a_minority_of_votes_is_not_a_lock() {
     }
 }
 
-/// (27, 29, 30, 31, 49, 50) A majority that took as long as the validity time is no lock, and all nodes
-/// are unlocked, also those that seemed to reject or did not answer.
+/// (27, 29, 30, 31, 49, 50) A majority that took as long as the validity time is no lock, and all
+/// nodes are unlocked, also those that seemed to reject or did not answer.
 #[test]
 fn a_majority_that_came_too_late_is_not_a_lock() {
     let config = config(3).with_node_timeout(millis(5 * TTL)).unwrap();
@@ -269,8 +270,8 @@ fn a_majority_that_came_too_late_is_not_a_lock() {
     assert_eq!(world.keys_of(&slow), 0);
 }
 
-/// (29, 31, 40, 52) After a loss all nodes are unlocked at once, also where the reply got lost, so that
-/// nobody waits for an expiry.
+/// (29, 31, 40, 52) After a loss all nodes are unlocked at once, also where the reply got lost, so
+/// that nobody waits for an expiry.
 #[test]
 fn a_failed_acquisition_unlocks_every_node() {
     let mut world = World::of(5);
@@ -294,7 +295,8 @@ fn a_failed_acquisition_unlocks_every_node() {
     assert_eq!(world.now, ms(0));
 }
 
-/// (32, 33, 35) Clocks need no common time, only rates that are nearly equal; the error is taken off.
+/// (32, 33, 35) Clocks need no common time, only rates that are nearly equal; the error is taken
+/// off.
 #[test]
 fn the_validity_time_is_shortened_by_the_clock_drift() {
     for ttl in [500_u64, 1_000, 30_000, 86_400_000] {
@@ -308,8 +310,8 @@ fn the_validity_time_is_shortened_by_the_clock_drift() {
     }
 }
 
-/// (36, 37, 38) Clients that split the votes so that nobody wins try again after random delays, and one
-/// of them wins.
+/// (36, 37, 38) Clients that split the votes so that nobody wins try again after random delays, and
+/// one of them wins.
 #[test]
 fn contenders_that_split_the_votes_resolve_by_retrying() {
     let mut world = World::of(3);
@@ -354,8 +356,8 @@ fn partial_locks_behind_a_partition_free_themselves_by_expiry() {
     assert!(world.now <= ms(NODE_TIMEOUT + EXPIRY));
 }
 
-/// (42) The retry delay is long against the time that a majority takes to answer: by default it grows
-/// from 10 ms, several round trips, to 200 ms.
+/// (42) The retry delay is long against the time that a majority takes to answer: by default it
+/// grows from 10 ms, several round trips, to 200 ms.
 #[test]
 fn the_retry_delay_is_longer_than_a_round_of_requests() {
     assert_eq!((Retry::MIN_DELAY, Retry::MAX_DELAY), (millis(10), millis(200)));
@@ -422,8 +424,8 @@ fn after_a_restart(world: &mut World) -> (Client, Client) {
     (first, second)
 }
 
-/// (6, 54, 60, 68) A node that comes back without its keys, or as a replica that did not have them yet,
-/// lets a second client win: Redlock alone cannot prevent it. The fence tells the two apart.
+/// (6, 54, 60, 68) A node that comes back without its keys, or as a replica that did not have them
+/// yet, lets a second client win: Redlock alone cannot prevent it. The fence tells the two apart.
 #[test]
 fn a_node_that_lost_its_data_can_break_exclusion_and_the_fence_shows_it() {
     let mut world = World::of(3);
@@ -433,8 +435,8 @@ fn a_node_that_lost_its_data_can_break_exclusion_and_the_fence_shows_it() {
     assert!(fence(&first) < fence(&second));
 }
 
-/// (58, 59, 60) With no persistence at all, exclusion holds if the node takes no part until every lock
-/// that was active has expired.
+/// (58, 59, 60) With no persistence at all, exclusion holds if the node takes no part until every
+/// lock that was active has expired.
 #[test]
 fn a_restarted_node_counts_again_only_after_the_longest_ttl() {
     let mut world = World::of(3);
@@ -453,7 +455,8 @@ fn a_restarted_node_counts_again_only_after_the_longest_ttl() {
     assert!(client(3, 100).acquire(&mut world));
 }
 
-/// (61) The price: if a majority restarts, nothing can be locked for one ttl, and the error says so.
+/// (61) The price: if a majority restarts, nothing can be locked for one ttl, and the error says
+/// so.
 #[test]
 fn after_a_crash_of_the_majority_nothing_is_lockable_for_one_ttl() {
     let mut world = World::of(3);
@@ -467,9 +470,9 @@ fn after_a_crash_of_the_majority_nothing_is_lockable_for_one_ttl() {
     assert!(client(3, 2).acquire(&mut world));
 }
 
-/// (62, 63, 65, 66) Extension goes to all nodes, gives a new ttl only where our value is in the key, and
-/// brings no expired key back. It counts if a majority was extended; validity is computed anew. Once a majority
-/// says that the key is gone, the lock is lost.
+/// (62, 63, 65, 66) Extension goes to all nodes, gives a new ttl only where our value is in the
+/// key, and brings no expired key back. It counts if a majority was extended; validity is computed
+/// anew. Once a majority says that the key is gone, the lock is lost.
 #[test]
 fn an_extension_needs_the_votes_of_a_majority() {
     let mut world = World::of(3);

@@ -1,5 +1,5 @@
-//! What a lock may and must do, worked out slowly from the commands that it handed out and the replies
-//! that it got. It shares no arithmetic with the machine, and keeps everything for ever.
+//! What a lock may and must do, worked out slowly from the commands that it handed out and the
+//! replies that it got. It shares no arithmetic with the machine, and keeps everything for ever.
 
 use redlatch_core::{
     Cause, Command, Event, Fence, Instant, Lease, MAX_NODES, NodeSet, Op, QueuePosition, Reply,
@@ -108,7 +108,8 @@ struct Node {
     rejected_at: u64,
     /// The fence numbers that it reported with the token in its key.
     reports: Vec<Fence>,
-    /// The largest of them that has to count: of its answers to the acquire command, the first definite.
+    /// The largest of them that has to count: of its answers to the acquire command, the first
+    /// definite.
     number: u64,
     /// It said, when it was asked to seal, that the token is not in its key.
     gone: bool,
@@ -158,7 +159,8 @@ impl Oracle {
         self.tokens.len() - self.acquire.map_or(0, |(_, first)| first)
     }
 
-    /// With the attempts that settle a split vote, or that begin because the client has begun to listen (R13).
+    /// With the attempts that settle a split vote, or that begin because the client has begun to
+    /// listen (R13).
     fn max_tries(&self) -> usize {
         const FREE: usize = 8;
         match (self.setup.max_attempts, self.setup.wait) {
@@ -213,8 +215,8 @@ impl Oracle {
         self.listening
     }
 
-    /// An attempt of the current acquire begins, which is not its first: it is due, calls are heard from
-    /// now on, or a majority called; and it does not answer calls if the one before did (R18).
+    /// An attempt of the current acquire begins, which is not its first: it is due, calls are heard
+    /// from now on, or a majority called; and it does not answer calls if the one before did (R18).
     fn attempt_began(&mut self, now: u64) -> Check {
         let calls = count(&self.called);
         self.called = [false; MAX_NODES];
@@ -606,8 +608,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whoever goes on waiting for a holder queues on every node, with its position if it has one; whoever
-    /// waits for something else, or no longer, on none (R18).
+    /// Whoever goes on waiting for a holder queues on every node, with its position if it has one;
+    /// whoever waits for something else, or no longer, on none (R18).
     fn check_wait(&mut self, now: u64, event: &Event) -> Check {
         self.wait = None;
         let Event::Retrying { at, cause, .. } = event else { return self.check_left("given up") };
@@ -628,8 +630,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// No token is left on any node, as far as nodes said and time tells (R12). Holds when the lock of a
-    /// driver that drains is idle.
+    /// No token is left on any node, as far as nodes said and time tells (R12). Holds when the lock
+    /// of a driver that drains is idle.
     pub(crate) fn check_idle(&self, now: u64) -> Check {
         for history in &self.tokens {
             let left = |node: &Node| node.asked.is_some() && !node.freed && now < node.lives_until;
@@ -716,8 +718,8 @@ fn vote(position: &mut Option<Said>, says: Said) -> bool {
     counts
 }
 
-/// Whether a release of `token` deletes a key that holds `held`: the same attempt or an earlier one of
-/// the same nonce.
+/// Whether a release of `token` deletes a key that holds `held`: the same attempt or an earlier one
+/// of the same nonce.
 pub(crate) fn undoes(token: &Token, held: &Token) -> bool {
     token.nonce() == held.nonce() && held.attempt() <= token.attempt()
 }

@@ -12,8 +12,8 @@ use redlatch_core::{
 use crate::oracle::{Check, Handed, Oracle, ensure, latest, undoes};
 use crate::story::{Answer, Drain, Setup, Step, Story, What};
 
-/// More timeouts than any lock needs to come to rest: 20 attempts, each with 50 releases at intervals
-/// that double from 1 ns to a day, and 64 tries to renew.
+/// More timeouts than any lock needs to come to rest: 20 attempts, each with 50 releases at
+/// intervals that double from 1 ns to a day, and 64 tries to renew.
 const MAX_TIMEOUTS: usize = 2_000;
 
 /// What went in and what came out.
@@ -109,7 +109,8 @@ impl Run {
         }
     }
 
-    /// To adopt a lease is an input like any other: it may be lost at once, and its releases are due then.
+    /// To adopt a lease is an input like any other: it may be lost at once, and its releases are
+    /// due then.
     fn take_over(&mut self, story: &Story) -> Check {
         if self.setup.adopted.is_none() {
             return Ok(());
@@ -256,8 +257,8 @@ impl Run {
         self.input(now, input, drain)
     }
 
-    /// A command like those of this lock, to a node that it does not have: from a lock with the same
-    /// latest token and as many nodes as there can be.
+    /// A command like those of this lock, to a node that it does not have: from a lock with the
+    /// same latest token and as many nodes as there can be.
     fn stranger_command(&self, which: u8) -> Option<Command> {
         let config = self.setup.config_of(MAX_NODES).ok()?;
         let token = self.oracle.tokens.last()?.token;
@@ -387,7 +388,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Drains everything, in the order in which a driver should. `accepted` is the input that led here.
+    /// Drains everything, in the order in which a driver should. `accepted` is the input that led
+    /// here.
     fn drain(&mut self, accepted: Option<&Input>) -> Check {
         while self.command()? {}
         let event = self.lock.poll_event();

@@ -28,7 +28,8 @@ impl fmt::Debug for Story {
     }
 }
 
-/// What the lock is configured with, in plain numbers: the oracle does not ask the machine for them.
+/// What the lock is configured with, in plain numbers: the oracle does not ask the machine for
+/// them.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
@@ -133,8 +134,8 @@ pub(crate) enum Drain {
     Majority,
 }
 
-/// What the clock does before the input. Times of one story have many scales, so they are told in the
-/// lock's own.
+/// What the clock does before the input. Times of one story have many scales, so they are told in
+/// the lock's own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum When {
     Now,

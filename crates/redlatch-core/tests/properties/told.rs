@@ -42,8 +42,8 @@ fn at_risk_after_release() -> Story {
     Story { setup: Setup::default(), steps }
 }
 
-/// The node timeout is longer than the keys live. One of two nodes rejects, both confirm the release,
-/// then the other one's yes arrives, and the application gives up.
+/// The node timeout is longer than the keys live. One of two nodes rejects, both confirm the
+/// release, then the other one's yes arrives, and the application gives up.
 fn late_vote() -> Story {
     let setup = Setup {
         nodes: 2,
@@ -63,7 +63,8 @@ fn late_vote() -> Story {
     Story { setup, steps }
 }
 
-/// A grant before the third acquire was handed out, and an extension to two nodes, one of them silent.
+/// A grant before the third acquire was handed out, and an extension to two nodes, one of them
+/// silent.
 fn node_not_asked() -> Story {
     let setup = Setup { nodes: 3, ..Setup::default() };
     let steps = vec![

@@ -337,7 +337,8 @@ fn a_tie_is_lost() {
     }
 }
 
-/// R8: a split vote is not a taken lock. It is repeated although one attempt was asked for, but not for ever.
+/// R8: a split vote is not a taken lock. It is repeated although one attempt was asked for, but not
+/// for ever.
 #[test]
 fn a_split_vote_is_settled_within_one_call() {
     let mut rig = Rig::new(config(3));

@@ -85,7 +85,8 @@ fn lower_numbers_are_sealed_to_the_largest() {
     assert_eq!(lease.valid_until, ms(VALIDITY), "R1: the seal promised nothing");
 }
 
-/// R10: a node that has no token to seal does not have the lock any more, also if it says so after the grant.
+/// R10: a node that has no token to seal does not have the lock any more, also if it says so after
+/// the grant.
 #[test]
 fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
     let mut rig = fenced(3);
@@ -111,8 +112,8 @@ fn only_nodes_that_hold_the_token_are_sealed() {
     rig.answer(2, yes(100));
     rig.answer(3, yes(105));
     assert_seals(&mut rig, 105, [2]);
-    // A node that answers later and is behind is sealed as well; the largest number of a rejection is
-    // not ours to take.
+    // A node that answers later and is behind is sealed as well; the largest number of a rejection
+    // is not ours to take.
     rig.answer(4, yes(101));
     assert_seals(&mut rig, 105, [4]);
     rig.answer(4, yes(105));

@@ -204,7 +204,8 @@ fn a_miss_releases_nothing_and_shortens_nothing() {
     }
 }
 
-/// R10: silence changes nothing, but a node that rejects an extension does not have the lock any more.
+/// R10: silence changes nothing, but a node that rejects an extension does not have the lock any
+/// more.
 #[test]
 fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     for nodes in 1..=16 {

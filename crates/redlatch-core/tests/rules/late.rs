@@ -204,7 +204,8 @@ fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     assert!(!rig.is_valid());
 }
 
-/// R6, R12: the one more release is asked for again if it is not answered, while nothing else goes on.
+/// R6, R12: the one more release is asked for again if it is not answered, while nothing else goes
+/// on.
 #[test]
 fn a_late_release_is_repeated_until_the_node_answers() {
     let mut rig = Rig::new(config(3));

@@ -1,4 +1,5 @@
-//! Every rule of the protocol, by name: the tests of R1 to R18, by life cycle, through the public API.
+//! Every rule of the protocol, by name: the tests of R1 to R18, by life cycle, through the public
+//! API.
 
 mod acquire;
 mod config;

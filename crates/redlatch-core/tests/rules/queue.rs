@@ -132,7 +132,8 @@ fn a_majority_of_calls_begins_an_attempt() {
     }
 }
 
-/// R18: the nodes may keep the key for different waiters. Then the lock is free, and nobody gets it until one of them tries.
+/// R18: the nodes may keep the key for different waiters. Then the lock is free, and nobody gets it
+/// until one of them tries.
 #[test]
 fn a_waiter_that_a_minority_notifies_tries_soon() {
     let soon = ms(320)..=ms(820);
@@ -161,7 +162,8 @@ fn a_waiter_queues_only_where_it_is_notified() {
     assert_eq!(queues.collect::<Vec<_>>(), ["leave", "queue", "leave"]);
 }
 
-/// R18: a driver that has just subscribed to a majority does not wait for the next attempt to join the queues.
+/// R18: a driver that has just subscribed to a majority does not wait for the next attempt to join
+/// the queues.
 #[test]
 fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     let mut rig = queuing(3, attempts(9));
@@ -173,7 +175,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(rig.commands(), [], "one node of three");
     rig.listen_to([0, 2]);
     assert_eq!(told(&rig.commands()), [("acquire", 2)]);
-    // This is no notification: the attempt can fail like any other, and notifications count after it.
+    // This is no notification: the attempt can fail like any other, and notifications count after
+    // it.
     rig.answers(0..2, NO);
     let queues = rig.commands().into_iter().map(|release| told(&[release])[0].0);
     assert_eq!(queues.collect::<Vec<_>>(), ["queue", "leave", "queue"]);
@@ -183,7 +186,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(told(&rig.commands()), [("acquire", 3)]);
 }
 
-/// R13, R18: a client that begins to listen has as many attempts as one that listened from the beginning.
+/// R13, R18: a client that begins to listen has as many attempts as one that listened from the
+/// beginning.
 #[test]
 fn beginning_to_listen_does_not_use_up_an_attempt() {
     let mut rig = queuing(3, attempts(2));
@@ -320,7 +324,8 @@ fn a_waiter_in_a_majority_of_queues_asks_seldom() {
     }
 }
 
-/// R18: a queue that nobody joins is gone after a minute, so a waiter with longer delays renews its position.
+/// R18: a queue that nobody joins is gone after a minute, so a waiter with longer delays renews its
+/// position.
 #[test]
 fn a_waiter_asks_before_its_place_is_gone() {
     let patient = attempts(20).with_delays(MIN_DELAY, Duration::from_secs(600));
@@ -481,8 +486,8 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// The reply that puts a waiter into a queue is a yes, also where there was nothing to delete; and the
-/// node owes nothing after it.
+/// The reply that puts a waiter into a queue is a yes, also where there was nothing to delete; and
+/// the node owes nothing after it.
 #[test]
 fn a_node_that_has_a_place_owes_nothing() {
     let mut rig = waiting(3);
@@ -490,7 +495,8 @@ fn a_node_that_has_a_place_owes_nothing() {
     assert!(rig.lock.poll_timeout() >= Some(ms(400)), "nobody is asked again before");
 }
 
-/// R5, R18: of two clients with half of the nodes each, the one that waited for a silent node would keep its half for that time.
+/// R5, R18: of two clients with half of the nodes each, the one that waited for a silent node would
+/// keep its half for that time.
 #[test]
 fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));

@@ -241,7 +241,8 @@ fn a_ceiling_of_nothing_grows() {
     assert!(longest > millis(50), "{longest:?}");
 }
 
-/// R13: the first attempt is made in full, however short the wait, unless it was asked to end in time.
+/// R13: the first attempt is made in full, however short the wait, unless it was asked to end in
+/// time.
 #[test]
 fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
     for (retry, ends) in [

@@ -1,8 +1,8 @@
 //! A sans-IO harness: a `Lock`, a clock that the test moves, and everything that the lock put out.
 //!
-//! Each input is followed by a full drain, as the driver's duty asks for, and each drain checks what
-//! must hold at every step: no more output than nodes, nothing believed whose release is handed out,
-//! a due timeout while anything is undrained.
+//! Each input is followed by a full drain, as the driver's duty asks for, and each drain checks
+//! what must hold at every step: no more output than nodes, nothing believed whose release is
+//! handed out, a due timeout while anything is undrained.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;

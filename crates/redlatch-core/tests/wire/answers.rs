@@ -265,7 +265,8 @@ fn tokens_that_differ_in_one_digit_are_told_apart() {
     }
 }
 
-/// `INFO server` of Redis 7.0.15 and 8.6.3, as they answered; of 8.0 and 8.4 it differs in the numbers.
+/// `INFO server` of Redis 7.0.15 and 8.6.3, as they answered; of 8.0 and 8.4 it differs in the
+/// numbers.
 const REDIS: &str = "# Server\r\nredis_version:VERSION\r\nredis_git_sha1:00000000\r\n\
     redis_git_dirty:0\r\nredis_build_id:ae4d7c971a948f0\r\nredis_mode:standalone\r\n\
     os:Linux 6.18.44 x86_64\r\narch_bits:64\r\nmonotonic_clock:POSIX clock_gettime\r\n\

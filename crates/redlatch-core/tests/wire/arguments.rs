@@ -77,7 +77,8 @@ fn each_text_is_its_source_without_comments_and_indentation() {
     }
 }
 
-/// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a fixed place.
+/// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a
+/// fixed place.
 fn has_fixed_keys(script: &Script) -> bool {
     let calls = script.text.split("call('").skip(1);
     calls.into_iter().all(|call| {
@@ -219,7 +220,8 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: whoever would find its own reservation in its way, or only some of its keys reserved, polls.
+/// R18: whoever would find its own reservation in its way, or only some of its keys reserved,
+/// polls.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {

@@ -12,8 +12,8 @@ static TABLE: LazyLock<Vec<u16>> = LazyLock::new(|| {
     (0..256).map(|byte| (0..8).fold(byte << 8, shifted) as u16).collect()
 });
 
-/// The slot of `key` by the words of the Redis Cluster specification; nothing is borrowed from what is
-/// tested here: a table-driven CRC-16/XMODEM and a search for the tag with string methods.
+/// The slot of `key` by the words of the Redis Cluster specification; nothing is borrowed from what
+/// is tested here: a table-driven CRC-16/XMODEM and a search for the tag with string methods.
 fn slot(key: &[u8]) -> u16 {
     let hashed = match key.split(|&byte| byte == b'{').next() {
         Some(before) if before.len() < key.len() => {
@@ -119,8 +119,8 @@ fn slots_are_right_for_random_names() {
     }
 }
 
-/// R15: one script handles both, so they must be in one slot. No two resources share a fence key but
-/// for `b` and `{b}`, whose numbers then rise together.
+/// R15: one script handles both, so they must be in one slot. No two resources share a fence key
+/// but for `b` and `{b}`, whose numbers then rise together.
 #[test]
 fn a_fence_key_is_in_the_slot_of_its_resource() {
     let mut fence_keys = std::collections::BTreeMap::new();

@@ -1,4 +1,5 @@
-// Builds dist/, for each kind of runtime: the TypeScript bundled, its declarations, and the wasm module.
+// Builds dist/, for each kind of runtime: the TypeScript bundled, its declarations, and the wasm
+// module.
 import { execFileSync } from "node:child_process";
 import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -47,7 +48,8 @@ for (const name of readdirSync(dist, { recursive: true })) {
     if (name.endsWith(".d.ts") && !kept.has(name)) rmSync(join(dist, name));
 }
 
-// Zopfli deflates better than Node does. It has a process of its own, because loading it changes how errors are printed.
+// Zopfli deflates better than Node does. It has a process of its own, because loading it changes
+// how errors are printed.
 const zopfli = `require("@gfx/zopfli").deflate(require("fs").readFileSync("dist/core.wasm"), {}, (_, out) => console.log(Buffer.from(out).toString("base64")))`;
 const deflated = execFileSync(process.execPath, ["-e", zopfli], { cwd: here, encoding: "utf8" }).trim();
 writeFileSync(join(dist, "core_deflated.js"), `export default "${deflated}";\n`);
@@ -62,8 +64,9 @@ function minifyModule() {
 }
 
 /**
- * Makes src/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it is in one function, so that nothing runs when
- * the package is loaded, and programs that do not lock get none of it.
+ * Makes src/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it is in one
+ * function, so that nothing runs when the package is loaded, and programs that do not lock get none
+ * of it.
  */
 async function writeGlue(names) {
     const { outputFiles: [{ text }] } = await build({
@@ -104,7 +107,8 @@ for (const runtime of ["workerd", "edge-light"]) {
     await bundle(runtime, { entryPoints });
 }
 
-// Node: one CommonJS file for `require` and for `import`, so that a program that uses both has each class once.
+// Node: one CommonJS file for `require` and for `import`, so that a program that uses both has each
+// class once.
 const entries = ["index", "redlock", "web"];
 await bundle("node", {
     stdin: { contents: entries.map((name) => `export * as ${name} from "./src/${name}.js";`).join("\n"), resolveDir: here, sourcefile: "all.ts" },

@@ -1,4 +1,5 @@
-// The numbers by which the wasm module and JavaScript name things, read from where they stand: the enums of the Rust sources.
+// The numbers by which the wasm module and JavaScript name things, read from where they stand: the
+// enums of the Rust sources.
 import { readFileSync } from "node:fs";
 
 const sources = ["names", "problem", "settings"].map((name) => new URL(`../../src/npm/${name}.rs`, import.meta.url));

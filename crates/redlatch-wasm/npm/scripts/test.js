@@ -45,7 +45,8 @@ const files = process.argv.length > 2 ? process.argv.slice(2) : readdirSync(fres
 const tests = spawn(
     process.execPath,
     ["--test", "--test-concurrency=1", "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...files],
-    // In a group of its own, so that whoever ends this ends every test with the servers that it started.
+    // In a group of its own, so that whoever ends this ends every test with the servers that it
+    // started.
     { cwd: fresh, stdio: "inherit", detached: true },
 );
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.kill(-tests.pid, signal));

@@ -4,8 +4,9 @@ import type { Signal } from "./node.js";
 const waiting = new WeakMap<Signal, { readonly callbacks: Set<() => void>; stop(): void }>();
 
 /**
- * Calls back when the signal aborts, until the result is called. A signal gets one listener, however many locks wait: a service often has
- * one signal for all, and Node warns of more than ten listeners.
+ * Calls back when the signal aborts, until the result is called. A signal gets one listener,
+ * however many locks wait: a service often has one signal for all, and Node warns of more than ten
+ * listeners.
  *
  * @internal
  */

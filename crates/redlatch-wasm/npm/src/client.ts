@@ -3,18 +3,36 @@ import { systemTime } from "./clock.js";
 import { createCore, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
 import { Lock } from "./lock.js";
-import { ASK_MS, type Context, LockLoop, type Sighting, type VoteObserver, agreement, look } from "./loop.js";
+import {
+    ASK_MS,
+    type Context,
+    LockLoop,
+    type Sighting,
+    type VoteObserver,
+    agreement,
+    look,
+} from "./loop.js";
 import type { Node, Signal } from "./node.js";
-import { type ClientOptions, type LockOptions, type Request, checkOptions, number, settingsOf, shown } from "./options.js";
+import {
+    type ClientOptions,
+    type LockOptions,
+    type Request,
+    checkOptions,
+    number,
+    settingsOf,
+    shown,
+} from "./options.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {
     /**
-     * `free`: a majority has no key. `held`: a majority has the key of one client. `undecided`: the lock is being acquired or released, or
-     * too few nodes answered.
+     * `free`: a majority has no key. `held`: a majority has the key of one client. `undecided`: the
+     * lock is being acquired or released, or too few nodes answered.
      */
     readonly state: "free" | "held" | "undecided";
-    /** When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires. */
+    /**
+     * When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires.
+     */
     readonly remaining?: number;
     /** The answer of each node, in the order of the nodes. */
     readonly nodes: readonly NodeSighting[];
@@ -69,25 +87,36 @@ export class Client {
     }
 
     /**
-     * Acquires a lock on one resource, or on several together, for `ttl` ms. Waits if another client holds it. Several resources must be in
-     * one Redis Cluster slot: give their names the same hash tag, as in `{order:7}:stock`.
+     * Acquires a lock on one resource, or on several together, for `ttl` ms. Waits if another
+     * client holds it. Several resources must be in one Redis Cluster slot: give their names the
+     * same hash tag, as in `{order:7}:stock`.
      *
      * Rejects with an `AcquireError`, an `InvalidRequestError`, or the reason of the signal.
      */
-    acquire(resources: string | readonly string[], ttl: number, options: LockOptions = {}): Promise<Lock> {
+    acquire(
+        resources: string | readonly string[],
+        ttl: number,
+        options: LockOptions = {},
+    ): Promise<Lock> {
         return traced(this.#acquire(resources, ttl, options, {}));
     }
 
     /** Acquires the lock if it is free. Does not wait. */
-    tryAcquire(resources: string | readonly string[], ttl: number, options: LockOptions = {}): Promise<Lock> {
+    tryAcquire(
+        resources: string | readonly string[],
+        ttl: number,
+        options: LockOptions = {},
+    ): Promise<Lock> {
         return traced(this.#acquire(resources, ttl, options, { isSingleAttempt: true }));
     }
 
     /**
-     * Acquires the lock, runs `work`, and releases the lock. Renews the lock while `work` runs, for up to an hour (`renewUpTo`).
+     * Acquires the lock, runs `work`, and releases the lock. Renews the lock while `work` runs, for
+     * up to an hour (`renewUpTo`).
      *
-     * If the lock is lost, the signal that `work` gets aborts before another client can have the lock. When `work` has ended, this rejects
-     * with the `LostError`, unless `work` threw another error.
+     * If the lock is lost, the signal that `work` gets aborts before another client can have the
+     * lock. When `work` has ended, this rejects with the `LostError`, unless `work` threw another
+     * error.
      */
     async using<T>(
         resources: string | readonly string[],
@@ -102,7 +131,9 @@ export class Client {
     /** @internal */
     async workAndRelease<T>(lock: Lock, signal: Signal | undefined, work: Work<T>): Promise<T> {
         // Whether a majority confirms the release changes nothing of what the work did.
-        const output = await this.work(lock, signal, work).finally(() => lock.release().catch(() => {}));
+        const output = await this.work(lock, signal, work).finally(() =>
+            lock.release().catch(() => {}),
+        );
         // The release may be what finds the loss.
         if (lock.loss) throw lock.loss;
         return output;
@@ -114,8 +145,9 @@ export class Client {
         const done = onAbort(signal, () => controller.abort(signal?.reason));
         if (signal?.aborted) controller.abort(signal.reason);
         lock.onLost((loss) => controller.abort(loss));
-        // A process that was stopped for longer than the lock lasts may look at the signal before any timer fires.
-        // Its own prototype: the global class may be another one, as in the edge runtime of Next.js.
+        // A process that was stopped for longer than the lock lasts may look at the signal before
+        // any timer fires. Its own prototype: the global class may be another one, as in the edge
+        // runtime of Next.js.
         const prototype: object = Object.getPrototypeOf(controller.signal);
         Object.defineProperty(controller.signal, "aborted", {
             get: () => Reflect.get(prototype, "aborted", (lock.remaining(), controller.signal)),
@@ -141,14 +173,24 @@ export class Client {
         return remaining === 0 ? { state: "free", nodes } : { state: "held", remaining, nodes };
     }
 
-    async #acquire(resources: string | readonly string[], ttl: number, options: LockOptions, extras: Extras): Promise<Lock> {
+    async #acquire(
+        resources: string | readonly string[],
+        ttl: number,
+        options: LockOptions,
+        extras: Extras,
+    ): Promise<Lock> {
         const names = namesOf(resources);
         const loop = await this.acquireLoop(names, ttl, options, extras);
         return new Lock(names, loop, () => loop.check(names, options.nodeTimeout ?? ASK_MS));
     }
 
     /** Acquires a lock, without its handle. @internal */
-    async acquireLoop(names: readonly string[], ttl: number, options: LockOptions, extras: Extras): Promise<LockLoop> {
+    async acquireLoop(
+        names: readonly string[],
+        ttl: number,
+        options: LockOptions,
+        extras: Extras,
+    ): Promise<LockLoop> {
         const loop = this.#loop(await this.ready(), names, ttl, options, extras);
         await loop.acquire(options.fence !== false && !this.#options.plain, options.signal);
         return loop;
@@ -168,22 +210,53 @@ export class Client {
         return loop;
     }
 
-    #loop(context: Context, names: readonly string[], ttl: number, options: LockOptions, extras: Extras): LockLoop {
-        const { isSingleAttempt = false, isRenewed = false, label = names, cleansUpFirst = false, observer } = extras;
+    #loop(
+        context: Context,
+        names: readonly string[],
+        ttl: number,
+        options: LockOptions,
+        extras: Extras,
+    ): LockLoop {
+        const {
+            isSingleAttempt = false,
+            isRenewed = false,
+            label = names,
+            cleansUpFirst = false,
+            observer,
+        } = extras;
         const request: Request = { isHttp: this.#isHttp, ttl, isSingleAttempt, isRenewed };
         const settings = settingsOf(request, this.#options, options);
-        return new LockLoop(context, settings, names, { resources: label, cleansUpFirst, waitUntil: options.waitUntil, observer });
+        return new LockLoop(context, settings, names, {
+            resources: label,
+            cleansUpFirst,
+            waitUntil: options.waitUntil,
+            observer,
+        });
     }
 
-    /** Loads the module at the first use: at global scope, workers may not wait for anything. @internal */
+    /**
+     * Loads the module at the first use: at global scope, workers may not wait for
+     * anything. @internal
+     */
     async ready(): Promise<Context> {
         if (this.#context === undefined) {
             instantiate(await this.#loadModule());
-            const { restartGuard, fenceRetention, keyPrefix = "", clock = systemTime } = this.#options;
+            const {
+                restartGuard,
+                fenceRetention,
+                keyPrefix = "",
+                clock = systemTime,
+            } = this.#options;
             if (restartGuard !== undefined) number("restartGuard", restartGuard, 1);
             if (fenceRetention !== undefined) number("fenceRetention", fenceRetention, 60_000);
             const id = crypto.getRandomValues(new Uint8Array(8));
-            this.#context = { core: createCore(clock, this.#nodes.length), nodes: this.#nodes, isHttp: this.#isHttp, keyPrefix, id };
+            this.#context = {
+                core: createCore(clock, this.#nodes.length),
+                nodes: this.#nodes,
+                isHttp: this.#isHttp,
+                keyPrefix,
+                id,
+            };
         }
         return this.#context;
     }
@@ -193,24 +266,33 @@ function sighted(node: string, answer: Sighting | undefined): NodeSighting {
     const { holder, remaining = Infinity, fence, error } = answer ?? {};
     if (holder === undefined) return { node, state: "unknown", ...(error ? { error } : {}) };
     const known = fence === undefined ? {} : { fence };
-    return holder === null ? { node, state: "free", ...known } : { node, state: "taken", remaining, ...known };
+    return holder === null
+        ? { node, state: "free", ...known }
+        : { node, state: "taken", remaining, ...known };
 }
 
 /** Splits the arguments of a function whose options may be left out. @internal */
 export function workOf<T>(what: string, rest: readonly unknown[]): [LockOptions, Work<T>] {
     const work = rest.at(-1);
-    if (typeof work !== "function") throw new InvalidRequestError(`\`${what}\` needs a function as its last argument`);
-    return [(rest.length > 1 ? (rest[0] as LockOptions | undefined) : undefined) ?? {}, work as Work<T>];
+    if (typeof work !== "function")
+        throw new InvalidRequestError(`\`${what}\` needs a function as its last argument`);
+    return [
+        (rest.length > 1 ? (rest[0] as LockOptions | undefined) : undefined) ?? {},
+        work as Work<T>,
+    ];
 }
 
 /** The names of resources: one text, or a list of texts. @internal */
 export function namesOf(resources: string | Iterable<string>): readonly string[] {
-    const names = typeof resources === "string" ? [resources] : isIterable(resources) ? [...resources] : [];
+    const names =
+        typeof resources === "string" ? [resources] : isIterable(resources) ? [...resources] : [];
     if (names.length === 0) throw new InvalidRequestError("name at least one resource");
     for (const name of names) {
         // Half a surrogate pair would become the same key as another half.
         if (typeof name !== "string" || /\p{Surrogate}/u.test(name)) {
-            throw new InvalidRequestError(`the name of a resource must be a well-formed string, and is ${shown(name)}`);
+            throw new InvalidRequestError(
+                `the name of a resource must be a well-formed string, and is ${shown(name)}`,
+            );
         }
     }
     return names;
@@ -224,7 +306,9 @@ const MAX_NODES = 16;
 
 function listOf(nodes: Iterable<Node>): readonly Node[] {
     if (typeof nodes !== "object" || !(Symbol.iterator in nodes)) {
-        throw new InvalidRequestError("the nodes must be a list, such as `[upstash({ url, token })]`");
+        throw new InvalidRequestError(
+            "the nodes must be a list, such as `[upstash({ url, token })]`",
+        );
     }
     const list = [...nodes];
     if (list.length === 0 || list.length > MAX_NODES) {
@@ -236,7 +320,8 @@ function listOf(nodes: Iterable<Node>): readonly Node[] {
 function named(nodes: readonly Node[]): NamedNode[] {
     const names = new Set<string>();
     return nodes.map((node, index) => {
-        if (typeof node?.send !== "function") throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
+        if (typeof node?.send !== "function")
+            throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
         const name = node.name ?? `node ${index + 1}`;
         if (names.has(name)) {
             throw new InvalidRequestError(
@@ -249,9 +334,11 @@ function named(nodes: readonly Node[]): NamedNode[] {
 }
 
 function adviceFor(node: unknown): string {
-    if (typeof node === "string") return "is a text; make a node of it, for example with `upstash({ url, token })`";
+    if (typeof node === "string")
+        return "is a text; make a node of it, for example with `upstash({ url, token })`";
     const { call, sendCommand } = (node ?? {}) as { call?: unknown; sendCommand?: unknown };
     if (typeof call === "function") return "is a client of ioredis; wrap it: `ioredis(client)`";
-    if (typeof sendCommand === "function") return "is a client of node-redis; wrap it: `nodeRedis(client)`";
+    if (typeof sendCommand === "function")
+        return "is a client of node-redis; wrap it: `nodeRedis(client)`";
     return "has no method `send`";
 }

@@ -5,9 +5,10 @@ export interface Vote {
     /** The node's name. */
     readonly node: string;
     /**
-     * `accepted`: the node did what it was asked. `rejected`: another client has the lock there, or the lock has expired. `quarantined`:
-     * the node was restarted, may have forgotten locks, and does not vote yet. `failed`: it could not be reached, or answered
-     * with an error. `silent`: it had not answered when the result was clear.
+     * `accepted`: the node did what it was asked. `rejected`: another client has the lock there, or
+     * the lock has expired. `quarantined`: the node was restarted, may have forgotten locks, and
+     * does not vote yet. `failed`: it could not be reached, or answered with an error. `silent`: it
+     * had not answered when the result was clear.
      */
     readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
     /** How long the vote stays the same in ms, if the node said so. */
@@ -24,7 +25,10 @@ export class RedlatchError extends Error {
 
     constructor(message: string, votes: readonly Vote[] = []) {
         const cause = votes.find((vote) => vote.error)?.error;
-        super(votes.length === 0 ? message : `${message}: ${votes.map(voteText).join(", ")}`, cause && { cause });
+        super(
+            votes.length === 0 ? message : `${message}: ${votes.map(voteText).join(", ")}`,
+            cause && { cause },
+        );
         this.votes = votes;
     }
 }
@@ -57,7 +61,10 @@ export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
 }
 
-/** The lock would have been of no use any more: too little of its time was left when enough nodes had agreed. */
+/**
+ * The lock would have been of no use any more: too little of its time was left when enough nodes
+ * had agreed.
+ */
 export class TooLateError extends AcquireError {
     override readonly name = "TooLateError";
 }
@@ -69,7 +76,10 @@ export class QuarantinedError extends AcquireError {
     readonly remaining: number;
 
     constructor(resources: string, votes: readonly Vote[], remaining: number) {
-        super(`${resources} cannot be locked: nodes were restarted; the first votes again in ${duration(remaining)}`, votes);
+        super(
+            `${resources} cannot be locked: nodes were restarted; the first votes again in ${duration(remaining)}`,
+            votes,
+        );
         this.remaining = remaining;
     }
 }
@@ -79,14 +89,19 @@ export class DeadlineExceededError extends AcquireError {
     override readonly name = "DeadlineExceededError";
 }
 
-/** Too few nodes extended the lock. It is still held for a while, and the extension is tried again. */
+/**
+ * Too few nodes extended the lock. It is still held for a while, and the extension is tried again.
+ */
 export class AtRiskError extends RedlatchError {
     override readonly name = "AtRiskError";
     /** For how many ms the lock is still held. */
     readonly remaining: number;
 
     constructor(resources: string, votes: readonly Vote[], remaining: number) {
-        super(`${resources} was not extended by a majority, and is held for ${duration(remaining)} more`, votes);
+        super(
+            `${resources} was not extended by a majority, and is held for ${duration(remaining)} more`,
+            votes,
+        );
         this.remaining = remaining;
     }
 }
@@ -98,7 +113,10 @@ export class UnconfirmedError extends RedlatchError {
     readonly expiresIn: number;
 
     constructor(resources: string, votes: readonly Vote[], expiresIn: number) {
-        super(`the release of ${resources} was not confirmed by a majority; it is free in ${duration(expiresIn)} at the latest`, votes);
+        super(
+            `the release of ${resources} was not confirmed by a majority; it is free in ${duration(expiresIn)} at the latest`,
+            votes,
+        );
         this.expiresIn = expiresIn;
     }
 }
@@ -107,8 +125,9 @@ export class UnconfirmedError extends RedlatchError {
 export class LostError extends RedlatchError {
     override readonly name = "LostError";
     /**
-     * `expired`: it was not extended in time. `maxHold`: it was held for as long as `renewUpTo` allows. `gone`: most nodes do
-     * not have it any more, because it was deleted or another client has taken it.
+     * `expired`: it was not extended in time. `maxHold`: it was held for as long as `renewUpTo`
+     * allows. `gone`: most nodes do not have it any more, because it was deleted or another client
+     * has taken it.
      */
     readonly loss: "expired" | "maxHold" | "gone";
 
@@ -124,7 +143,10 @@ const lossText = {
     gone: "most nodes do not have it any more",
 };
 
-/** Why a node could not be asked, or the error that it answered. Never shows a credential or a token. */
+/**
+ * Why a node could not be asked, or the error that it answered. Never shows a credential or a
+ * token.
+ */
 export class NodeError extends Error {
     override readonly name = "NodeError";
     /** The code of the underlying error, such as `ECONNREFUSED`, `HTTP_401`, or `READONLY`. */
@@ -137,7 +159,8 @@ export class NodeError extends Error {
 }
 
 /**
- * Waits for `work`. Its error gets the stack of the caller, because the timer or the socket that made it has none of use.
+ * Waits for `work`. Its error gets the stack of the caller, because the timer or the socket that
+ * made it has none of use.
  *
  * @internal
  */
@@ -146,17 +169,24 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
         return await work;
     } catch (error) {
         if (error instanceof RedlatchError) {
-            (Error as { captureStackTrace?(error: Error, above: unknown): void }).captureStackTrace?.(error, traced);
+            (
+                Error as { captureStackTrace?(error: Error, above: unknown): void }
+            ).captureStackTrace?.(error, traced);
         }
         throw error;
     }
 }
 
-/** What is not here cannot happen: the number of nodes is checked before, and a nonce has its length. */
+/**
+ * What is not here cannot happen: the number of nodes is checked before, and a nonce has its
+ * length.
+ */
 const problems: { readonly [problem: number]: string } = {
-    [Problem.Ttl]: "the ttl must be 1 to 86400000 ms (24 h), in whole ms; `using` holds a lock for longer",
+    [Problem.Ttl]:
+        "the ttl must be 1 to 86400000 ms (24 h), in whole ms; `using` holds a lock for longer",
     [Problem.Drift]: "`drift` must be at most 0.5",
-    [Problem.TtlTooShort]: "the ttl is too short: nothing of it is left after the clock drift and `minValidity`",
+    [Problem.TtlTooShort]:
+        "the ttl is too short: nothing of it is left after the clock drift and `minValidity`",
     [Problem.Clock]: "the clock of this machine is wrong, so that no fence can be proposed",
     [Problem.Token]: "a lock's value must have 40 hexadecimal digits",
     [Problem.PlainKeys]: "a client with `plain` locks one resource at a time",
@@ -184,18 +214,26 @@ const MAX_TEXT = 200;
 /** Makes an error that can be shown of whatever a transport threw. @internal */
 export function nodeError(error: unknown, secrets: readonly string[] = []): NodeError {
     if (error instanceof NodeError) return error;
-    const { message, code, cause } = (error ?? {}) as { message?: unknown; code?: unknown; cause?: unknown };
+    const { message, code, cause } = (error ?? {}) as {
+        message?: unknown;
+        code?: unknown;
+        cause?: unknown;
+    };
     const inner = (cause ?? {}) as { message?: unknown; code?: unknown };
     let text = typeof message === "string" && message ? message : String(error);
     if (typeof inner.message === "string" && inner.message) text += ` (${inner.message})`;
     // Errors of other libraries can have any code.
     const known = [code, inner.code].find(
-        (code) => typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
+        (code) =>
+            typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
     ) as string | undefined;
     return new NodeError(redact(text, secrets), known);
 }
 
-/** Makes an error of the text that a node answered. Its first word is the code, if it looks like one. @internal */
+/**
+ * Makes an error of the text that a node answered. Its first word is the code, if it looks like
+ * one. @internal
+ */
 export function answeredError(text: string, secrets: readonly string[]): NodeError {
     const message = redact(text, secrets);
     return new NodeError(message, codeOf(message));
@@ -206,18 +244,27 @@ export function codeOf(text: string): string | undefined {
     return /^[A-Z][A-Z0-9_]{0,31}(?= |$)/.exec(text)?.[0];
 }
 
-/** Servers repeat arguments of commands that they reject, clients attach the whole command, and lock tokens are hexadecimal. */
+/**
+ * Servers repeat arguments of commands that they reject, clients attach the whole command, and lock
+ * tokens are hexadecimal.
+ */
 function redact(text: string, secrets: readonly string[]): string {
     for (const secret of secrets) {
         if (secret) text = text.replaceAll(secret, "…");
     }
     text = text.split(/, with args beginning with|command was:/)[0] ?? "";
-    text = text.replace(/[0-9a-f]{32,}/gi, "…").replace(/[\s\p{Cc}]+/gu, " ").trim();
+    text = text
+        .replace(/[0-9a-f]{32,}/gi, "…")
+        .replace(/[\s\p{Cc}]+/gu, " ")
+        .trim();
     return text.length > MAX_TEXT ? `${text.slice(0, MAX_TEXT)}…` : text;
 }
 
 function voteText({ node, vote, remaining, error }: Vote): string {
-    const more = error === undefined ? remaining !== undefined && `for ${duration(remaining)}` : error.message;
+    const more =
+        error === undefined
+            ? remaining !== undefined && `for ${duration(remaining)}`
+            : error.message;
     return `${node} ${vote === "silent" ? "not waited for" : vote}${more ? ` (${more})` : ""}`;
 }
 

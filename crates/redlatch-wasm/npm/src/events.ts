@@ -7,14 +7,17 @@ interface Runtime {
 }
 
 /** What can be listened to, on the channel `redlatch:` and this name. */
-export type EventName = "acquired" | "contended" | "at-risk" | "lost" | "released" | "other-permits";
+export type EventName =
+    "acquired" | "contended" | "at-risk" | "lost" | "released" | "other-permits";
 
 /** Publishes an event by `node:diagnostics_channel`, in runtimes that have it. */
 export function publish(event: EventName, message: () => object): void {
     let channel: { hasSubscribers: boolean; publish(message: object): void } | undefined;
     try {
         const { process } = globalThis as Runtime;
-        channel = process?.getBuiltinModule?.("node:diagnostics_channel")?.channel(`redlatch:${event}`);
+        channel = process
+            ?.getBuiltinModule?.("node:diagnostics_channel")
+            ?.channel(`redlatch:${event}`);
     } catch {
         // Next.js throws when its edge runtime is asked.
     }

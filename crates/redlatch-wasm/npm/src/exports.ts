@@ -2,8 +2,19 @@
 export type { Inspection, NodeSighting, Work } from "./client.js";
 export type { TimeSource } from "./clock.js";
 export {
-    AcquireError, AtRiskError, ContendedError, DeadlineExceededError, InvalidRequestError, LostError, NoQuorumError,
-    NodeError, QuarantinedError, RedlatchError, TooLateError, UnconfirmedError, type Vote,
+    AcquireError,
+    AtRiskError,
+    ContendedError,
+    DeadlineExceededError,
+    InvalidRequestError,
+    LostError,
+    NoQuorumError,
+    NodeError,
+    QuarantinedError,
+    RedlatchError,
+    TooLateError,
+    UnconfirmedError,
+    type Vote,
 } from "./error.js";
 export type { Lock } from "./lock.js";
 export type { AbortSignalLike, Node, Reply, Signal } from "./node.js";

@@ -1,4 +1,5 @@
-// The build puts the module for the runtime in its place: see src/module. First, because gzip dislikes it between JavaScript.
+// The build puts the module for the runtime in its place: see src/module. First, because gzip
+// dislikes it between JavaScript.
 import { loadModule } from "./module/inlined.js";
 import { Client } from "./client.js";
 import type { Node } from "./node.js";

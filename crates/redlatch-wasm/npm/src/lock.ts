@@ -17,21 +17,26 @@ export class Lock {
     }
 
     /**
-     * The fencing token: a number that is higher each time the lock changes hands. Store it with what the lock protects, and
-     * reject writes with a lower one: they come from a client that has lost the lock.
+     * The fencing token: a number that is higher each time the lock changes hands. Store it with
+     * what the lock protects, and reject writes with a lower one: they come from a client that has
+     * lost the lock.
      *
      * Throws if the lock was acquired with `fence: false`, or by a client with `plain`.
      */
     get fence(): number {
         const { fence } = this.#loop;
-        if (fence === 0) throw new InvalidRequestError("this lock has no fence: it was acquired with `fence: false` or `plain`");
+        if (fence === 0)
+            throw new InvalidRequestError(
+                "this lock has no fence: it was acquired with `fence: false` or `plain`",
+            );
         return fence;
     }
 
     /**
      * How long the lock is still held unless it is extended, in ms; 0 if it is not held any more.
      *
-     * On Workers, clocks stand still between I/O, so the result is too high after long computations. Use {@link check} there.
+     * On Workers, clocks stand still between I/O, so the result is too high after long
+     * computations. Use {@link check} there.
      */
     remaining(): number {
         return this.#loop.remaining();
@@ -53,7 +58,8 @@ export class Lock {
     }
 
     /**
-     * Resolves to the reason when the lock is lost, before another client can have it. Never resolves after a release that succeeded.
+     * Resolves to the reason when the lock is lost, before another client can have it. Never
+     * resolves after a release that succeeded.
      */
     get lost(): Promise<LostError> {
         this.#lost ??= this.#loop.lost();
@@ -82,8 +88,8 @@ export class Lock {
     }
 
     /**
-     * Asks the nodes whether they still have the lock, and resolves to {@link remaining}. If a majority does not, the lock is lost. Rejects
-     * if the lock was lost or released.
+     * Asks the nodes whether they still have the lock, and resolves to {@link remaining}. If a
+     * majority does not, the lock is lost. Rejects if the lock was lost or released.
      */
     check(): Promise<number> {
         return traced(this.#check());
@@ -92,19 +98,19 @@ export class Lock {
     /**
      * Extends the lock for its ttl from now.
      *
-     * Rejects with `AtRiskError` if too few nodes extended it: the lock is still held, and the client tries again. Rejects with `LostError` if
-     * the lock is not held any more.
+     * Rejects with `AtRiskError` if too few nodes extended it: the lock is still held, and the
+     * client tries again. Rejects with `LostError` if the lock is not held any more.
      */
     extend(): Promise<void> {
         return traced(this.#loop.extend());
     }
 
     /**
-     * Releases the lock. Resolves when a majority has freed it; nodes that do not answer are asked again in the
-     * background. Further calls do nothing and have the same result.
+     * Releases the lock. Resolves when a majority has freed it; nodes that do not answer are asked
+     * again in the background. Further calls do nothing and have the same result.
      *
-     * Rejects with `UnconfirmedError` if too few nodes answered, and with `LostError` if the lock was lost before. The lock is not held any more
-     * in either case.
+     * Rejects with `UnconfirmedError` if too few nodes answered, and with `LostError` if the lock
+     * was lost before. The lock is not held any more in either case.
      */
     release(): Promise<void> {
         return traced(this.#loop.release());

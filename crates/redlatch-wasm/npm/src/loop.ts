@@ -3,8 +3,20 @@ import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
 import { type Core, encode } from "./core.js";
 import { Vote as Answer, EventKind, type Op, Setting, Shape } from "./enums.js";
 import {
-    type AcquireError, AtRiskError, ContendedError, DeadlineExceededError, InvalidRequestError, LostError, NoQuorumError, NodeError,
-    QuarantinedError, TooLateError, UnconfirmedError, type Vote, check, nodeError,
+    type AcquireError,
+    AtRiskError,
+    ContendedError,
+    DeadlineExceededError,
+    InvalidRequestError,
+    LostError,
+    NoQuorumError,
+    NodeError,
+    QuarantinedError,
+    TooLateError,
+    UnconfirmedError,
+    type Vote,
+    check,
+    nodeError,
 } from "./error.js";
 import { type EventName, publish } from "./events.js";
 import type { Node, Reply, Signal } from "./node.js";
@@ -23,7 +35,10 @@ export interface Context {
 /** What one lock is about. @internal */
 export interface LoopOptions {
     readonly resources: readonly string[];
-    /** Rejects an acquire only after the nodes that had accepted it have released it, or did not answer in time. */
+    /**
+     * Rejects an acquire only after the nodes that had accepted it have released it, or did not
+     * answer in time.
+     */
     readonly cleansUpFirst: boolean;
     readonly waitUntil: ((work: Promise<void>) => void) | undefined;
     readonly observer: VoteObserver | undefined;
@@ -47,7 +62,10 @@ export interface VoteRecorder {
 class Round {
     readonly op: Op;
     readonly recorder: VoteRecorder | undefined;
-    /** What transports are given. The deadline is waited for only if one looks at the signal: not every transport does. */
+    /**
+     * What transports are given. The deadline is waited for only if one looks at the signal: not
+     * every transport does.
+     */
     readonly options: { readonly signal: Signal };
     readonly #timeout: number;
     #controller: AbortController | undefined;
@@ -103,7 +121,10 @@ interface Promised {
     reject(error: unknown): void;
 }
 
-/** One lock: the promises that the application waits for, and what the driver in the wasm module calls. @internal */
+/**
+ * One lock: the promises that the application waits for, and what the driver in the wasm module
+ * calls. @internal
+ */
 export class LockLoop {
     /** 0 if the lock has none. */
     fence = 0;
@@ -132,7 +153,12 @@ export class LockLoop {
     #onSettled: (() => void)[] = [];
     #timer: Timer | undefined;
 
-    constructor(context: Context, settings: Settings, names: readonly string[], options: LoopOptions) {
+    constructor(
+        context: Context,
+        settings: Settings,
+        names: readonly string[],
+        options: LoopOptions,
+    ) {
         this.#context = context;
         this.#options = options;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
@@ -186,7 +212,10 @@ export class LockLoop {
         return this.#loss;
     }
 
-    /** For how long the lock is held; finds out if it no longer is. Once it returned 0, it never returns more. */
+    /**
+     * For how long the lock is held; finds out if it no longer is. Once it returned 0, it never
+     * returns more.
+     */
     remaining(): number {
         return this.#isHeld ? this.#context.core.remaining(this.#lock as number) : 0;
     }
@@ -240,7 +269,10 @@ export class LockLoop {
         if (this.#lock !== undefined) this.#context.core.detach(this.#lock);
     }
 
-    /** Asks the nodes whether they have the lock, and so reads a clock that stands still between I/O. */
+    /**
+     * Asks the nodes whether they have the lock, and so reads a clock that stands still between
+     * I/O.
+     */
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.#notHeld();
         const { nodes, core } = this.#context;
@@ -252,7 +284,11 @@ export class LockLoop {
             return ours >= majority || isGone(answers);
         });
         if (isGone(understood(answers)) && this.remaining() > 0) {
-            this.#loss = new LostError(this.#names(), nodes.map(({ name }, index) => holderVote(name, answers[index], token)), "gone");
+            this.#loss = new LostError(
+                this.#names(),
+                nodes.map(({ name }, index) => holderVote(name, answers[index], token)),
+                "gone",
+            );
             core.lose(this.#lock as number);
         }
         const remaining = this.remaining();
@@ -271,7 +307,11 @@ export class LockLoop {
 
     #publish(event: EventName, more: object = {}): void {
         const { resources } = this.#options;
-        publish(event, () => ({ resources, ...(this.fence > 0 ? { fence: this.fence } : {}), ...more }));
+        publish(event, () => ({
+            resources,
+            ...(this.fence > 0 ? { fence: this.fence } : {}),
+            ...more,
+        }));
     }
 
     #rejectExtensions(error: Error): void {
@@ -287,7 +327,10 @@ export class LockLoop {
         if (waitUntil !== undefined) queueMicrotask(() => waitUntil(this.settled()));
     }
 
-    /** Keeps the process for what is going to happen, if somebody waits for it. That a lease ends is no reason. */
+    /**
+     * Keeps the process for what is going to happen, if somebody waits for it. That a lease ends is
+     * no reason.
+     */
     #stay(): void {
         if (this.#timer === undefined) return;
         const isAwaited = this.#isHeld
@@ -309,13 +352,15 @@ export class LockLoop {
         round.asked(node);
         const fail = (error: NodeError): void => {
             round.answered(node, Answer.Failed, error);
-            if (this.#lock !== undefined) core.fail(this.#lock, id, error, encode(error.code ?? ""));
+            if (this.#lock !== undefined)
+                core.fail(this.#lock, id, error, encode(error.code ?? ""));
         };
         send(nodes[node] as Node, this.#args, round.options).then(
             (reply) => {
                 const numbers = numbersOf(reply);
                 if (numbers === undefined) return fail(unexpected());
-                const vote = this.#lock === undefined ? Answer.Pending : core.reply(this.#lock, id, numbers);
+                const vote =
+                    this.#lock === undefined ? Answer.Pending : core.reply(this.#lock, id, numbers);
                 round.answered(node, vote, vote === Answer.Failed ? unexpected() : undefined);
             },
             (error: unknown) => fail(nodeError(error)),
@@ -370,11 +415,21 @@ export class LockLoop {
                 return this.#failed(new NoQuorumError(text, votes));
             }
             case EventKind.FailedTooLate:
-                return this.#failed(new TooLateError(`${names} was not locked in time; ask for a longer ttl`, votes));
+                return this.#failed(
+                    new TooLateError(
+                        `${names} was not locked in time; ask for a longer ttl`,
+                        votes,
+                    ),
+                );
             case EventKind.FailedQuarantined:
                 return this.#failed(new QuarantinedError(names, votes, time));
             case EventKind.FailedDeadline:
-                return this.#failed(new DeadlineExceededError(`${names} was not locked: the wait ended before enough nodes answered`, votes));
+                return this.#failed(
+                    new DeadlineExceededError(
+                        `${names} was not locked: the wait ended before enough nodes answered`,
+                        votes,
+                    ),
+                );
             case EventKind.Cancelled:
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
@@ -385,7 +440,8 @@ export class LockLoop {
             case EventKind.AtRisk:
                 this.#isAtRisk = true;
                 this.#publish("at-risk", { remaining: time });
-                if (this.#extensions.length > 0) this.#rejectExtensions(new AtRiskError(names, votes, time));
+                if (this.#extensions.length > 0)
+                    this.#rejectExtensions(new AtRiskError(names, votes, time));
                 return;
             case EventKind.LostExpired:
                 return this.#lose("expired", votes);
@@ -406,7 +462,10 @@ export class LockLoop {
 
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
-        this.#timer = wakeAfter(ms, () => this.#lock !== undefined && this.#context.core.wake(this.#lock));
+        this.#timer = wakeAfter(
+            ms,
+            () => this.#lock !== undefined && this.#context.core.wake(this.#lock),
+        );
     }
 
     /** Everything that follows from an input was done. */
@@ -452,10 +511,13 @@ export class LockLoop {
     }
 }
 
-/** The reply of a node as the module reads it; `undefined` if no command of ours has such a reply. */
+/**
+ * The reply of a node as the module reads it; `undefined` if no command of ours has such a reply.
+ */
 function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];
-    if (typeof reply === "string" || reply instanceof Uint8Array) return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
+    if (typeof reply === "string" || reply instanceof Uint8Array)
+        return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
     const items = Array.isArray(reply) ? reply : [reply];
     if (items.length > 8) return undefined;
     const numbers = items.map((item: unknown) => (typeof item === "bigint" ? Number(item) : item));
@@ -525,16 +587,26 @@ export function look(
     });
 }
 
-/** For how long a lock is held, as far as its nodes agree: 0 if it is free, negative if they do not. @internal */
+/**
+ * For how long a lock is held, as far as its nodes agree: 0 if it is free, negative if they do
+ * not. @internal
+ */
 export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
     const holders = answers.map((answer) => answer?.holder);
     // Equal tokens have equal numbers above zero.
-    const number = (holder: string | null | undefined): number => (holder ? holders.indexOf(holder) + 1 : holder === null ? 0 : -1);
-    return core.agree(answers.flatMap((answer) => [number(answer?.holder), answer?.remaining ?? Infinity]));
+    const number = (holder: string | null | undefined): number =>
+        holder ? holders.indexOf(holder) + 1 : holder === null ? 0 : -1;
+    return core.agree(
+        answers.flatMap((answer) => [number(answer?.holder), answer?.remaining ?? Infinity]),
+    );
 }
 
 function sightingOf(reply: unknown): Sighting {
-    const [holder, left, fence] = (Array.isArray(reply) ? reply : []) as [string | Uint8Array | null, number, number];
+    const [holder, left, fence] = (Array.isArray(reply) ? reply : []) as [
+        string | Uint8Array | null,
+        number,
+        number,
+    ];
     if (holder === undefined || !Number.isInteger(Number(left))) return { error: unexpected() };
     return {
         holder: holder === null ? null : textOf(holder),
@@ -546,22 +618,35 @@ function sightingOf(reply: unknown): Sighting {
 /** How long a node may take to answer a question that is no part of the protocol. @internal */
 export const ASK_MS = 1000;
 
-/** Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an answer. @internal */
-export function askAll({ nodes }: Context, args: readonly string[]): Promise<(string | undefined)[]> {
-    return Promise.all(nodes.map(async (node) => {
-        const controller = new AbortController();
-        let timer: Timer | undefined;
-        const late = new Promise<undefined>((resolve) => {
-            timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), resolve(undefined)));
-        });
-        const answer = send(node, args, { signal: controller.signal as Signal }).then((reply) => textOf((reply ?? "") as string), () => undefined);
-        const text = await Promise.race([answer, late]);
-        clearTimeout(timer);
-        return text;
-    }));
+/**
+ * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
+ * answer. @internal
+ */
+export function askAll(
+    { nodes }: Context,
+    args: readonly string[],
+): Promise<(string | undefined)[]> {
+    return Promise.all(
+        nodes.map(async (node) => {
+            const controller = new AbortController();
+            let timer: Timer | undefined;
+            const late = new Promise<undefined>((resolve) => {
+                timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), resolve(undefined)));
+            });
+            const answer = send(node, args, { signal: controller.signal as Signal }).then(
+                (reply) => textOf((reply ?? "") as string),
+                () => undefined,
+            );
+            const text = await Promise.race([answer, late]);
+            clearTimeout(timer);
+            return text;
+        }),
+    );
 }
 
-/** Sends a copy of the arguments, which are the node's to change. Whatever it throws is a rejection. */
+/**
+ * Sends a copy of the arguments, which are the node's to change. Whatever it throws is a rejection.
+ */
 function send(node: Node, args: readonly string[], options: { signal: Signal }): Promise<Reply> {
     return new Promise((resolve) => resolve(node.send([...args], options)));
 }

@@ -15,8 +15,8 @@ declare global {
 export type Signal = "aborted" extends keyof AbortSignal ? AbortSignal : AbortSignalLike;
 
 /**
- * What a node answers to a command: null, an integer, a string, or an array of these. An error of the node is
- * none: it is thrown.
+ * What a node answers to a command: null, an integer, a string, or an array of these. An error of
+ * the node is none: it is thrown.
  */
 export type Reply = null | number | bigint | string | readonly Reply[];
 
@@ -24,11 +24,15 @@ export type Reply = null | number | bigint | string | readonly Reply[];
 export interface Node {
     /** The name of the node in errors. Default: `node 1`, `node 2` and so on. */
     readonly name?: string;
-    /** Whether each command is an HTTP request, which costs time and money. If so, waiters ask less often. */
+    /**
+     * Whether each command is an HTTP request, which costs time and money. If so, waiters ask less
+     * often.
+     */
     readonly isHttp?: boolean;
     /**
-     * Sends one command and resolves to its reply. Rejects if the node answers with an error, the connection breaks, or the
-     * reply is invalid. Does not retry. Gives up when `signal` aborts, if it can; a late reply does no harm.
+     * Sends one command and resolves to its reply. Rejects if the node answers with an error, the
+     * connection breaks, or the reply is invalid. Does not retry. Gives up when `signal` aborts, if
+     * it can; a late reply does no harm.
      */
     send(args: string[], options: { signal: Signal }): Promise<Reply>;
 }

@@ -7,21 +7,26 @@ import type { Signal } from "./node.js";
 /** Options of a client. All clients of the same nodes must have the same. */
 export interface ClientOptions {
     /**
-     * Acquires with `SET NX PX` instead of scripts, for proxies that forbid scripts to some users. There are no fences, no restart guard,
-     * and one resource per lock. Extending and releasing still need scripts.
+     * Acquires with `SET NX PX` instead of scripts, for proxies that forbid scripts to some users.
+     * There are no fences, no restart guard, and one resource per lock. Extending and releasing
+     * still need scripts.
      */
     readonly plain?: boolean;
     /**
-     * Keeps a node that may have forgotten locks (because it was restarted, flushed or restored) from voting for this many ms: the longest
-     * ttl that any client uses.
+     * Keeps a node that may have forgotten locks (because it was restarted, flushed or restored)
+     * from voting for this many ms: the longest ttl that any client uses.
      */
     readonly restartGuard?: number;
     /**
-     * How long nodes remember the last fence of a lock, in ms. Default: 1 hour after the grant, by the clock of the node. Fences stay in order
-     * as long as no clock is set back by more than that.
+     * How long nodes remember the last fence of a lock, in ms. Default: 1 hour after the grant, by
+     * the clock of the node. Fences stay in order as long as no clock is set back by more than
+     * that.
      */
     readonly fenceRetention?: number;
-    /** A prefix for the names of all resources. Other Redlock clients need the same prefix to respect the locks. */
+    /**
+     * A prefix for the names of all resources. Other Redlock clients need the same prefix to
+     * respect the locks.
+     */
     readonly keyPrefix?: string;
     /** Where to read the time, for tests. */
     readonly clock?: TimeSource;
@@ -31,31 +36,38 @@ export interface ClientOptions {
 export interface LockOptions {
     /** Stops waiting when it aborts, and rejects with its reason. */
     readonly signal?: Signal | undefined;
-    /** How long to wait if another client holds the lock. Default: 10 s. With 0 there is one attempt. */
+    /**
+     * How long to wait if another client holds the lock. Default: 10 s. With 0 there is one
+     * attempt.
+     */
     readonly wait?: number;
     /**
-     * The most attempts within `wait`. By default, nodes behind HTTP get about 40 requests in all, which is 6 attempts with three nodes. If
-     * `wait` is longer than half a minute, there is an attempt every 5 s.
+     * The most attempts within `wait`. By default, nodes behind HTTP get about 40 requests in all,
+     * which is 6 attempts with three nodes. If `wait` is longer than half a minute, there is an
+     * attempt every 5 s.
      */
     readonly maxAttempts?: number;
     /**
-     * Limits of the random delay between attempts, which grows from the first to the second. Default: 10 ms and 200 ms. With nodes
-     * behind HTTP, the attempts are spread over `wait`.
+     * Limits of the random delay between attempts, which grows from the first to the second.
+     * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`.
      */
     readonly retryDelay?: readonly [min: number, max: number];
     /** How long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms. */
     readonly nodeTimeout?: number;
     /** Fails unless the lock is valid for longer than this. */
     readonly minValidity?: number;
-    /** The share of the ttl that is reserved for clocks that run at different rates. Default: 0.01. */
+    /**
+     * The share of the ttl that is reserved for clocks that run at different rates. Default: 0.01.
+     */
     readonly drift?: number;
     /** Renews the lock automatically until it has been held for this long; then it is lost. */
     readonly renewUpTo?: number;
     /** Whether the lock has a fence. Default: true, if the nodes support fences. */
     readonly fence?: boolean;
     /**
-     * Receives promises of work that continues in the background, such as releases to nodes that did not answer in time. On
-     * Workers, pass `(work) => ctx.waitUntil(work)`, so that it continues after the response.
+     * Receives promises of work that continues in the background, such as releases to nodes that
+     * did not answer in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that it
+     * continues after the response.
      */
     readonly waitUntil?: (work: Promise<void>) => void;
 }
@@ -70,12 +82,17 @@ const numbers = {
     nodeTimeout: [Setting.NodeTimeout, 1],
     minValidity: [Setting.MinValidity, 0],
     renewUpTo: [Setting.MaxHold, 1, Infinity],
-} as const satisfies Partial<Record<keyof LockOptions, readonly [setting: Setting, min: number, max?: number]>>;
+} as const satisfies Partial<
+    Record<keyof LockOptions, readonly [setting: Setting, min: number, max?: number]>
+>;
 
 /** @internal */
 export function checkOptions(options: object, known: readonly string[]): void {
     const odd = Object.keys(options).find((key) => !known.includes(key));
-    if (odd !== undefined) throw new InvalidRequestError(`there is no option \`${odd}\`; there are ${known.join(", ")}`);
+    if (odd !== undefined)
+        throw new InvalidRequestError(
+            `there is no option \`${odd}\`; there are ${known.join(", ")}`,
+        );
 }
 
 /** What a lock is asked for with, besides its options. @internal */
@@ -90,8 +107,19 @@ export interface Request {
 export type Settings = { [setting in Setting]?: number };
 
 /** @internal */
-export function settingsOf({ isHttp, ttl, isSingleAttempt, isRenewed }: Request, client: ClientOptions, lock: LockOptions): Settings {
-    checkOptions(lock, [...Object.keys(numbers), "signal", "retryDelay", "drift", "fence", "waitUntil"]);
+export function settingsOf(
+    { isHttp, ttl, isSingleAttempt, isRenewed }: Request,
+    client: ClientOptions,
+    lock: LockOptions,
+): Settings {
+    checkOptions(lock, [
+        ...Object.keys(numbers),
+        "signal",
+        "retryDelay",
+        "drift",
+        "fence",
+        "waitUntil",
+    ]);
     const settings: Settings = { [Setting.Ttl]: number("the ttl", ttl, 1) };
     if (isRenewed) settings[Setting.MaxHold] = MAX_HOLD;
     for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
@@ -104,26 +132,38 @@ export function settingsOf({ isHttp, ttl, isSingleAttempt, isRenewed }: Request,
         settings[Setting.MinDelay] = number("retryDelay[0]", retryDelay[0]);
         settings[Setting.MaxDelay] = number("retryDelay[1]", retryDelay[1]);
     }
-    if (drift !== undefined) settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
+    if (drift !== undefined)
+        settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
     if (isHttp) settings[Setting.IsHttp] = 1;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
-    if (client.fenceRetention !== undefined) settings[Setting.FenceRetention] = client.fenceRetention;
+    if (client.fenceRetention !== undefined)
+        settings[Setting.FenceRetention] = client.fenceRetention;
     if (client.keyPrefix) settings[Setting.KeyPrefix] = encode(client.keyPrefix).length;
     if (isSingleAttempt) settings[Setting.Wait] = 0;
     return settings;
 }
 
 /** @internal */
-export function number(what: string, value: number, min = 0, max = Number.MAX_SAFE_INTEGER): number {
+export function number(
+    what: string,
+    value: number,
+    min = 0,
+    max = Number.MAX_SAFE_INTEGER,
+): number {
     if (typeof value !== "number" || !(value >= min) || value > max) {
-        const range = typeof value === "number" && value > max ? `from ${min} to ${max}` : `of at least ${min}`;
+        const range =
+            typeof value === "number" && value > max
+                ? `from ${min} to ${max}`
+                : `of at least ${min}`;
         throw new InvalidRequestError(`${what} must be a number ${range}, and is ${shown(value)}`);
     }
     return value;
 }
 
-/** A value that somebody gave instead of another one, so that the difference can be seen. @internal */
+/**
+ * A value that somebody gave instead of another one, so that the difference can be seen. @internal
+ */
 export function shown(value: unknown): string {
     if (typeof value === "string") return `the text ${JSON.stringify(value)}`;
     return typeof value === "bigint" ? `the BigInt ${value}n` : String(value);

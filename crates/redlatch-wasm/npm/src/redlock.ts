@@ -59,7 +59,11 @@ export class ExecutionError extends Error {
     override readonly name = "ExecutionError";
     readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
 
-    constructor(message: string, attempts: ReadonlyArray<Promise<ExecutionStats>>, options?: { cause?: unknown }) {
+    constructor(
+        message: string,
+        attempts: ReadonlyArray<Promise<ExecutionStats>>,
+        options?: { cause?: unknown },
+    ) {
         super(message, options);
         this.attempts = attempts;
     }
@@ -124,12 +128,18 @@ export default class Redlock extends EventEmitter {
     readonly #client: Client;
     readonly #holds = new WeakMap<Lock, Hold>();
 
-    constructor(clients: Iterable<RedisClient>, settings: Partial<Settings> = {}, scripts?: object) {
+    constructor(
+        clients: Iterable<RedisClient>,
+        settings: Partial<Settings> = {},
+        scripts?: object,
+    ) {
         super();
         // Without a listener, an EventEmitter throws its errors.
         this.on("error", () => {});
         if (scripts !== undefined && Object.keys(scripts).length > 0) {
-            throw new Error("Custom scripts are not supported: the safety of a lock depends on its scripts.");
+            throw new Error(
+                "Custom scripts are not supported: the safety of a lock depends on its scripts.",
+            );
         }
         this.clients = new Set(clients);
         if (this.clients.size === 0) {
@@ -145,15 +155,25 @@ export default class Redlock extends EventEmitter {
     }
 
     /** Acquires a lock on the resources for `duration` ms. */
-    async acquire(resources: string[], duration: number, settings?: Partial<Settings>): Promise<Lock> {
+    async acquire(
+        resources: string[],
+        duration: number,
+        settings?: Partial<Settings>,
+    ): Promise<Lock> {
         checkDuration(duration);
         return this.#acquire(resources, duration, merge(this.settings, settings), false);
     }
 
     /** Releases a lock. It is not held any more, whatever the clients say. */
     async release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
-        const hold = this.#holds.get(lock) ??
-            this.#hold(await this.#client.ready(), lock, lock.expiration - Date.now(), this.settings);
+        const hold =
+            this.#holds.get(lock) ??
+            this.#hold(
+                await this.#client.ready(),
+                lock,
+                lock.expiration - Date.now(),
+                this.settings,
+            );
         const { loop, statistics } = hold;
         lock.expiration = 0;
         if (!hold.isReleased) statistics.begin("release");
@@ -161,7 +181,9 @@ export default class Redlock extends EventEmitter {
         try {
             await loop.release();
         } catch (error) {
-            throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("release"), { cause: error });
+            throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("release"), {
+                cause: error,
+            });
         }
         return { attempts: statistics.attempts("release") };
     }
@@ -178,7 +200,8 @@ export default class Redlock extends EventEmitter {
         const hold = this.#hold(context, existing, duration, merged);
         hold.statistics.begin("extend");
         for (let tries = 0; ; ) {
-            // Another extension may have taken the lock over, which it does once; it is as good if it is for as long.
+            // Another extension may have taken the lock over, which it does once; it is as good if
+            // it is for as long.
             if (hold.duration < duration) this.#hold(context, existing, duration, merged);
             const { loop } = hold;
             try {
@@ -187,11 +210,16 @@ export default class Redlock extends EventEmitter {
             } catch (error) {
                 if (hold.loop !== loop) continue;
                 if (!(error instanceof AtRiskError) || (retryCount !== -1 && tries >= retryCount)) {
-                    throw new ExecutionError(QUORUM_MESSAGE, hold.statistics.attempts("extend"), { cause: error });
+                    throw new ExecutionError(QUORUM_MESSAGE, hold.statistics.attempts("extend"), {
+                        cause: error,
+                    });
                 }
             }
             tries += 1;
-            const delay = Math.max(0, retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter));
+            const delay = Math.max(
+                0,
+                retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter),
+            );
             // There is no use in waiting for longer than the lock is held.
             await new Promise((resolve) => setTimeout(resolve, Math.min(delay, loop.remaining())));
         }
@@ -200,8 +228,8 @@ export default class Redlock extends EventEmitter {
     }
 
     /**
-     * Does `routine` under a lock that is extended as long as it takes. If the lock is lost, its signal aborts, by
-     * the lock's expiration.
+     * Does `routine` under a lock that is extended as long as it takes. If the lock is lost, its
+     * signal aborts, by the lock's expiration.
      */
     using<T>(
         resources: string[],
@@ -217,7 +245,10 @@ export default class Redlock extends EventEmitter {
     async using<T>(
         resources: string[],
         duration: number,
-        settingsOrRoutine: Partial<Settings> | ((signal: RedlockAbortSignal) => Promise<T>) | undefined,
+        settingsOrRoutine:
+            | Partial<Settings>
+            | ((signal: RedlockAbortSignal) => Promise<T>)
+            | undefined,
         optionalRoutine?: (signal: RedlockAbortSignal) => Promise<T>,
     ): Promise<T> {
         checkDuration(duration);
@@ -236,7 +267,9 @@ export default class Redlock extends EventEmitter {
         const signal = controller.signal as RedlockAbortSignal;
         const lost = (error: LostError): void => {
             if (controller.signal.aborted) return;
-            signal.error = new ExecutionError("The lock was lost.", statistics.attempts("extend"), { cause: error });
+            signal.error = new ExecutionError("The lock was lost.", statistics.attempts("extend"), {
+                cause: error,
+            });
             controller.abort(signal.error);
         };
         void loop.lost().then(lost);
@@ -254,7 +287,12 @@ export default class Redlock extends EventEmitter {
         return output;
     }
 
-    async #acquire(given: string[], duration: number, settings: Settings, renewed: boolean): Promise<Lock> {
+    async #acquire(
+        given: string[],
+        duration: number,
+        settings: Settings,
+        renewed: boolean,
+    ): Promise<Lock> {
         // Programs in JavaScript also give one name, or a `Set`.
         const resources = [...namesOf(given)];
         const statistics = new Statistics(this, resources.length);
@@ -262,10 +300,17 @@ export default class Redlock extends EventEmitter {
         const options = lockOptions(settings, renewed);
         let loop: LockLoop;
         try {
-            loop = await this.#client.acquireLoop(keysOf(resources), duration, options, extras(resources, statistics));
+            loop = await this.#client.acquireLoop(
+                keysOf(resources),
+                duration,
+                options,
+                extras(resources, statistics),
+            );
         } catch (error) {
             if (error instanceof InvalidRequestError) throw error;
-            throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("acquire"), { cause: error });
+            throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("acquire"), {
+                cause: error,
+            });
         }
         return this.#lock(resources, { loop, statistics, duration, isReleased: false }, "acquire");
     }
@@ -278,7 +323,9 @@ export default class Redlock extends EventEmitter {
         return lock;
     }
 
-    /** What is behind a lock: taken over, if it was made elsewhere or is to have another duration. */
+    /**
+     * What is behind a lock: taken over, if it was made elsewhere or is to have another duration.
+     */
     #hold(context: Context, lock: Lock, duration: number, settings: Settings): Hold {
         const known = this.#holds.get(lock);
         if (known?.duration === duration) return known;
@@ -289,7 +336,14 @@ export default class Redlock extends EventEmitter {
         const ttl = Math.max(Math.ceil(duration), ADOPTED_MIN_MS);
         const options = lockOptions(settings, false);
         const lease = { token: lock.value, remaining };
-        const loop = this.#client.adoptLoop(context, keysOf(lock.resources), ttl, options, lease, extras(lock.resources, statistics));
+        const loop = this.#client.adoptLoop(
+            context,
+            keysOf(lock.resources),
+            ttl,
+            options,
+            lease,
+            extras(lock.resources, statistics),
+        );
         known?.loop.detach();
         const hold = Object.assign(known ?? { statistics, isReleased: false }, { loop, duration });
         this.#holds.set(lock, hold);
@@ -309,7 +363,11 @@ const ADOPTED_MIN_MS = 10;
 class Statistics implements VoteObserver {
     readonly #redlock: Redlock;
     readonly #resources: number;
-    readonly #attempts: Record<Kind, Promise<ExecutionStats>[]> = { acquire: [], extend: [], release: [] };
+    readonly #attempts: Record<Kind, Promise<ExecutionStats>[]> = {
+        acquire: [],
+        extend: [],
+        release: [],
+    };
 
     constructor(redlock: Redlock, resources: number) {
         this.#redlock = redlock;
@@ -326,7 +384,9 @@ class Statistics implements VoteObserver {
     }
 
     #rejected(): Error {
-        return new ResourceLockedError(`The operation was applied to: 0 of the ${this.#resources} requested resources.`);
+        return new ResourceLockedError(
+            `The operation was applied to: 0 of the ${this.#resources} requested resources.`,
+        );
     }
 
     /** Not in the midst of a lock's own work: what a listener throws is the application's. */
@@ -360,7 +420,8 @@ class Statistics implements VoteObserver {
                 if (silent.size === 0) resolve(stats);
             },
             end: () => {
-                for (const node of silent) against(node, new Error("The client did not answer in time."));
+                for (const node of silent)
+                    against(node, new Error("The client did not answer in time."));
                 silent.clear();
                 resolve(stats);
             },
@@ -398,24 +459,30 @@ function lockOptions(settings: Settings, renewed: boolean): LockOptions {
         fence: false,
         drift: driftFactor,
         wait: ENDLESS_MS,
-        ...(retryCount === -1 || retryCount >= RETRIES_ENDLESS ? {} : { maxAttempts: retryCount + 1 }),
+        ...(retryCount === -1 || retryCount >= RETRIES_ENDLESS
+            ? {}
+            : { maxAttempts: retryCount + 1 }),
         retryDelay: [min, retryDelay + retryJitter],
         ...(renewed ? { renewUpTo: ENDLESS_MS } : {}),
     };
 }
 
 function checkDuration(duration: number): void {
-    if (Math.floor(duration) !== duration) throw new Error("Duration must be an integer value in milliseconds.");
+    if (Math.floor(duration) !== duration)
+        throw new Error("Duration must be an integer value in milliseconds.");
 }
 
 /**
- * Resources that are locked together must share a slot of a cluster. node-redlock asks for that only where there is a
- * cluster, so the machine is shown names that do, and the clients are sent the real ones.
+ * Resources that are locked together must share a slot of a cluster. node-redlock asks for that
+ * only where there is a cluster, so the machine is shown names that do, and the clients are sent
+ * the real ones.
  */
 const SLOT = "{redlock}\0";
 const QUEUE = "redlatch:queue:";
 
-/** What is sent for an argument: a name, or the key of its queue, as if it had never been prefixed. */
+/**
+ * What is sent for an argument: a name, or the key of its queue, as if it had never been prefixed.
+ */
 function bare(arg: string): string {
     if (arg.startsWith(SLOT)) return arg.slice(SLOT.length);
     if (!arg.startsWith(QUEUE + SLOT)) return arg;
@@ -442,8 +509,9 @@ function keysOf(resources: readonly string[]): string[] {
 }
 
 /**
- * Without the queues, if it is a release: where a client puts a prefix before every key, theirs would be others, and in
- * another slot than the locks. Waiters in them are not notified, and poll. There are all or none.
+ * Without the queues, if it is a release: where a client puts a prefix before every key, theirs
+ * would be others, and in another slot than the locks. Waiters in them are not notified, and poll.
+ * There are all or none.
  */
 function unqueued(args: readonly string[]): string[] {
     const kept = args.filter((arg) => !arg.startsWith(QUEUE));
@@ -459,6 +527,7 @@ function nodeOf(client: RedisClient): Node {
     const { send } = commands(client);
     const isPrefixed = hasKeyPrefix(client);
     return {
-        send: (args, options) => send((isPrefixed || args.some(isShared) ? unqueued(args) : args).map(bare), options),
+        send: (args, options) =>
+            send((isPrefixed || args.some(isShared) ? unqueued(args) : args).map(bare), options),
     };
 }

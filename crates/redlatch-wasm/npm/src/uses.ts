@@ -2,7 +2,14 @@
 import { onAbort } from "./abort.js";
 import { type Client, type Work, namesOf, workOf } from "./client.js";
 import { wakeAfter } from "./clock.js";
-import { AcquireError, ContendedError, DeadlineExceededError, InvalidRequestError, NoQuorumError, RedlatchError } from "./error.js";
+import {
+    AcquireError,
+    ContendedError,
+    DeadlineExceededError,
+    InvalidRequestError,
+    NoQuorumError,
+    RedlatchError,
+} from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
 import { ASK_MS, askAll, look } from "./loop.js";
@@ -14,8 +21,11 @@ const ALWAYS = 2 ** 52;
 const DAY_S = 24 * 3600;
 
 function isContended(error: unknown): boolean {
-    return error instanceof ContendedError
-        || (error instanceof DeadlineExceededError && error.votes.some(({ vote }) => vote === "rejected"));
+    return (
+        error instanceof ContendedError ||
+        (error instanceof DeadlineExceededError &&
+            error.votes.some(({ vote }) => vote === "rejected"))
+    );
 }
 
 function pause(ms: number, signal: Signal | undefined): Promise<void> {
@@ -34,16 +44,19 @@ function pause(ms: number, signal: Signal | undefined): Promise<void> {
 function nameOf(run: string | number | Date): string {
     if (run instanceof Date && !Number.isNaN(run.getTime())) return run.toISOString();
     if (typeof run === "string" || Number.isFinite(run)) return `${run}`;
-    throw new InvalidRequestError(`a run must be a string, a number or a Date, and is ${shown(run)}`);
+    throw new InvalidRequestError(
+        `a run must be a string, a number or a Date, and is ${shown(run)}`,
+    );
 }
 
 /**
- * Runs `work` unless another client has run `job` for the same `run`, or is running it. Then resolves to `null`, at once unless
- * `wait` is given.
+ * Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
+ * resolves to `null`, at once unless `wait` is given.
  *
- * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember it for `keep` ms: longer than replicas
- * can be late, the `wait` included. If `work` throws, another replica that waits or asks later runs the job. If the process
- * crashes, or most nodes crash just as `work` starts, no replica runs the job until `keep` is over.
+ * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember it for
+ * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, another
+ * replica that waits or asks later runs the job. If the process crashes, or most nodes crash just
+ * as `work` starts, no replica runs the job until `keep` is over.
  */
 export async function once<T>(
     redlatch: Client,
@@ -58,7 +71,11 @@ export async function once<T>(
     const name = `${job}@${nameOf(run)}`;
     const context = await redlatch.ready();
     // Over HTTP, an attempt and a look cost each node three of the 40 requests.
-    const maxAttempts = Math.max(Math.floor((40 / context.nodes.length - 1) / 3), Math.ceil(wait / 5000), 1);
+    const maxAttempts = Math.max(
+        Math.floor((40 / context.nodes.length - 1) / 3),
+        Math.ceil(wait / 5000),
+        1,
+    );
     const isCostly = context.isHttp && wait > 0 && !options.retryDelay;
     const waiting = new AbortController();
     const signal = waiting.signal as Signal;
@@ -73,7 +90,13 @@ export async function once<T>(
     watch().catch((error) => waiting.abort(error));
     let lock: Lock;
     try {
-        lock = await redlatch.acquire(name, keep, { renewUpTo: ALWAYS, ...(isCostly && { maxAttempts }), ...options, wait, signal });
+        lock = await redlatch.acquire(name, keep, {
+            renewUpTo: ALWAYS,
+            ...(isCostly && { maxAttempts }),
+            ...options,
+            wait,
+            signal,
+        });
     } catch (error) {
         if (error === DONE || isContended(error)) return null;
         throw error;
@@ -106,8 +129,17 @@ const DONE_LOOK_MS = 200;
  * Whether a client has finished `job` for this `run`. Ask after {@link once} has resolved to
  * `null`: otherwise the other client is still at work, and may fail.
  */
-export async function isDone(redlatch: Client, job: string, run: string | number | Date): Promise<boolean> {
-    const answers = await look(await redlatch.ready(), [`${job}@${nameOf(run)}`], ASK_MS, () => false);
+export async function isDone(
+    redlatch: Client,
+    job: string,
+    run: string | number | Date,
+): Promise<boolean> {
+    const answers = await look(
+        await redlatch.ready(),
+        [`${job}@${nameOf(run)}`],
+        ASK_MS,
+        () => false,
+    );
     return answers.filter((answer) => answer?.holder?.endsWith(DONE)).length > answers.length / 2;
 }
 
@@ -117,11 +149,13 @@ const CAMPAIGN_MS = 3_600_000;
 const PAUSE_MS = 1000;
 
 /**
- * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until `work` returns. Resolves to its
- * result, or to `undefined` if the `signal` of the options aborted before.
+ * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until
+ * `work` returns. Resolves to its result, or to `undefined` if the `signal` of the options aborted
+ * before.
  *
- * `lock.fence` is the term. A leader that loses its lock is a candidate again when `work` has ended: the signal that `work` gets aborts
- * before another client leads. The signal of the options makes the next candidate lead at once.
+ * `lock.fence` is the term. A leader that loses its lock is a candidate again when `work` has
+ * ended: the signal that `work` gets aborts before another client leads. The signal of the options
+ * makes the next candidate lead at once.
  */
 export async function lead<T>(
     redlatch: Client,
@@ -135,7 +169,9 @@ export async function lead<T>(
         let lock: Lock | undefined;
         try {
             const all = { wait: CAMPAIGN_MS, renewUpTo: ALWAYS, ...options };
-            return await redlatch.using(role, ttl, all, (signal, held) => work(signal, (lock = held)));
+            return await redlatch.using(role, ttl, all, (signal, held) =>
+                work(signal, (lock = held)),
+            );
         } catch (error) {
             if (signal?.aborted) break;
             // After a loss, it does not matter what the work threw.
@@ -150,12 +186,15 @@ export async function lead<T>(
 const MAX_PERMITS = 100;
 /** The ttl of the lock on the turn. */
 const TURN_MS = 10_000;
-/** How often the client whose turn it is looks for a free permit; with nodes behind HTTP, and with others. */
+/**
+ * How often the client whose turn it is looks for a free permit; with nodes behind HTTP, and with
+ * others.
+ */
 const LOOK_MS = [2000, 100] as const;
 
 /**
- * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All clients must use the same number of
- * permits.
+ * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
+ * clients must use the same number of permits.
  */
 export class Semaphore {
     readonly #redlatch: Client;
@@ -164,7 +203,8 @@ export class Semaphore {
     #isCompared = false;
 
     constructor(redlatch: Client, name: string, permits: number) {
-        if (!Number.isInteger(permits)) throw new InvalidRequestError("the number of permits must be an integer");
+        if (!Number.isInteger(permits))
+            throw new InvalidRequestError("the number of permits must be an integer");
         this.#redlatch = redlatch;
         this.#name = name;
         this.#permits = number("the number of permits", permits, 1, MAX_PERMITS);
@@ -180,7 +220,13 @@ export class Semaphore {
             if (wait === 0 || !isContended(error)) throw error;
         }
         // Only the client whose turn it is looks for the next free permit.
-        const turn = await this.#redlatch.acquire(`${this.#name}#next`, TURN_MS, { ...options, minValidity: 0, wait, renewUpTo: ALWAYS, fence: false });
+        const turn = await this.#redlatch.acquire(`${this.#name}#next`, TURN_MS, {
+            ...options,
+            minValidity: 0,
+            wait,
+            renewUpTo: ALWAYS,
+            fence: false,
+        });
         const { isHttp } = await this.#redlatch.ready();
         try {
             for (;;) {
@@ -236,12 +282,18 @@ export class Semaphore {
 }
 
 /**
- * Tells others the name of this client, who see it in `holder` and `redlatch status` when the client holds a lock. The nodes keep it for
- * 30 days.
+ * Tells others the name of this client, who see it in `holder` and `redlatch status` when the
+ * client holds a lock. The nodes keep it for 30 days.
  */
 export async function announce(redlatch: Client, name: string): Promise<void> {
     const context = await redlatch.ready();
-    await askAll(context, ["SET", nameKey(context.keyPrefix, hex(context.id)), name, "EX", `${30 * DAY_S}`]);
+    await askAll(context, [
+        "SET",
+        nameKey(context.keyPrefix, hex(context.id)),
+        name,
+        "EX",
+        `${30 * DAY_S}`,
+    ]);
 }
 
 /** The client that holds a lock. */
@@ -252,7 +304,10 @@ export interface Holder {
     readonly since?: Date;
 }
 
-/** Asks the nodes for the client that holds a lock. Resolves to `undefined` if it is free, or the client has not told its name. */
+/**
+ * Asks the nodes for the client that holds a lock. Resolves to `undefined` if it is free, or the
+ * client has not told its name.
+ */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();
     const { state, nodes } = await redlatch.inspect(resource);
@@ -265,7 +320,10 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
     if (!name) return undefined;
     // Fences are the time of the grant in µs, or a little more.
     const fence = Math.max(...nodes.map((node) => node.fence ?? 0));
-    return { name: name.replace(/\p{Cc}/gu, " "), ...(fence > 0 ? { since: new Date(fence / 1000) } : {}) };
+    return {
+        name: name.replace(/\p{Cc}/gu, " "),
+        ...(fence > 0 ? { since: new Date(fence / 1000) } : {}),
+    };
 }
 
 function nameKey(keyPrefix: string, id: string): string {
@@ -277,10 +335,11 @@ function hex(bytes: Uint8Array): string {
 }
 
 /**
- * Takes a lock away from its holder. Resolves to `false` if there is none. The holder cannot renew the lock any more, and others get it
- * when the current lease ends; with `now`, at once: then two clients can believe that they hold it until that time, and only the fence
- * protects your data. Rejects if there is something else, such as a record of an application; `foreign` also takes away the lock of another
- * library, for which any text is taken that expires.
+ * Takes a lock away from its holder. Resolves to `false` if there is none. The holder cannot renew
+ * the lock any more, and others get it when the current lease ends; with `now`, at once: then two
+ * clients can believe that they hold it until that time, and only the fence protects your data.
+ * Rejects if there is something else, such as a record of an application; `foreign` also takes away
+ * the lock of another library, for which any text is taken that expires.
  */
 export async function revoke(
     redlatch: Client,
@@ -291,19 +350,32 @@ export async function revoke(
     // Rejects names that cannot be locked.
     const { nodes } = await redlatch.inspect(resources);
     const names = namesOf(resources);
-    const values = await Promise.all(names.map((name) => askAll(context, ["GET", context.keyPrefix + name])));
+    const values = await Promise.all(
+        names.map((name) => askAll(context, ["GET", context.keyPrefix + name])),
+    );
     const isForeign = values.flat().some((value) => value && !/^[\da-f]{40}$/.test(value));
-    const isRecord = nodes.some(({ remaining, error }) => remaining === Infinity || error?.message.includes("WRONGTYPE"));
+    const isRecord = nodes.some(
+        ({ remaining, error }) => remaining === Infinity || error?.message.includes("WRONGTYPE"),
+    );
     if (isRecord || (isForeign && !options.foreign)) {
-        const found = isRecord ? "a value that is no lock at all" : "a text that expires, as the locks of other libraries are (see `foreign`)";
-        throw new RedlatchError(`\`${names.join("`, `")}\` is no lock of Redlatch, and was not revoked: it has ${found}`);
+        const found = isRecord
+            ? "a value that is no lock at all"
+            : "a text that expires, as the locks of other libraries are (see `foreign`)";
+        throw new RedlatchError(
+            `\`${names.join("`, `")}\` is no lock of Redlatch, and was not revoked: it has ${found}`,
+        );
     }
     const token = `${hex(crypto.getRandomValues(new Uint8Array(16)))}ffffffff`;
     const replace = (name: string): Promise<(string | undefined)[]> =>
         askAll(context, ["SET", context.keyPrefix + name, token, "XX", "KEEPTTL"]);
     const replies = await Promise.all(names.map(replace));
-    const silent = context.nodes.filter((_, node) => replies.some((reply) => reply[node] === undefined)).length;
-    if (silent * 2 >= context.nodes.length) throw new NoQuorumError(`\`${names.join("`, `")}\` was not revoked: too few nodes answered`);
+    const silent = context.nodes.filter((_, node) =>
+        replies.some((reply) => reply[node] === undefined),
+    ).length;
+    if (silent * 2 >= context.nodes.length)
+        throw new NoQuorumError(
+            `\`${names.join("`, `")}\` was not revoked: too few nodes answered`,
+        );
     if (!replies.flat().some((reply) => reply)) return false;
     if (options.now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.

@@ -665,7 +665,8 @@ test("many locks leave no memory behind", async () => {
 });
 
 test("a node that never answers leaves no memory behind while a lock is held", async () => {
-    // The lock's time moves between extensions alone, so that no answer is late, however busy the machine is.
+    // The lock's time moves between extensions alone, so that no answer is late, however busy the
+    // machine is.
     const clock = { now: 1_800_000_000_000, date: () => clock.now, performance: () => clock.now };
     const answer = async ([command]) => (command === "SET" ? "OK" : [1]);
     // It heeds no signal either, as clients of ioredis.

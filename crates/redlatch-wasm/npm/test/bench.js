@@ -1,4 +1,5 @@
-// Numbers of the package, printed and not asserted. Runs in the folder that scripts/test.js makes: `just bench-wasm`.
+// Numbers of the package, printed and not asserted. Runs in the folder that scripts/test.js makes:
+// `just bench-wasm`.
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -37,7 +38,8 @@ async function sizes() {
 async function cpu() {
     const released = [1];
     const reply = (args) => {
-        // An acquire has six arguments after its keys and proposes a fence; what else is asked here is a release.
+        // An acquire has six arguments after its keys and proposes a fence; what else is asked here
+        // is a release.
         const keys = Number(args[2]);
         const proposal = args[3 + keys + 3];
         return proposal === undefined ? released : [1, Number(proposal)];
@@ -79,7 +81,10 @@ async function http(kind) {
         const requests = recorded.map(([url, { method, headers, body }]) => [url, { method, headers, body }]);
         const ask = (some) => Promise.all(some.map(async ([url, init]) => (await fetch(url, init)).text()));
         const redlatch = open();
-        /** The time of both halves; what is done under a lock takes longer than the last answer, and is not counted. */
+        /**
+         * The time of both halves; what is done under a lock takes longer than the last answer, and
+         * is not counted.
+         */
         const time = async (acquire, release) => {
             const started = performance.now();
             const lock = await acquire();

@@ -1,4 +1,5 @@
-// One fleet, three kinds of client: the native driver, this package, node-redlock. They exclude each other.
+// One fleet, three kinds of client: the native driver, this package, node-redlock. They exclude
+// each other.
 import assert from "node:assert/strict";
 import { appendFileSync, existsSync, mkdirSync, readFileSync, rmdirSync } from "node:fs";
 import { setImmediate } from "node:timers/promises";

@@ -83,7 +83,10 @@ test("both forms of the module are the same", async () => {
     assert.equal(hash(inflateRawSync(Buffer.from(deflated, "base64"))), hash(readFileSync(require.resolve("redlatch/core.wasm"))));
 });
 
-/** In bytes with gzip. The first, which is what a program has in it, is the aim; the others are what there is, with some room. */
+/**
+ * In bytes with gzip. The first, which is what a program has in it, is the aim; the others are what
+ * there is, with some room.
+ */
 const bundles = [
     ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 33_300],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 9_250],
@@ -133,7 +136,8 @@ for (const [resolution, module] of [["nodenext", "nodenext"], ["bundler", "esnex
     for (const lib of [["es2022", "dom"], ["es2022"]]) {
         test(`the types hold under ${resolution} with ${lib}`, async () => {
             const name = `types.${resolution}.${lib.length}`;
-            // Beside the package, so that it is found, and without the types of Node where there is no DOM.
+            // Beside the package, so that it is found, and without the types of Node where there is
+            // no DOM.
             writeFileSync(`${name}.json`, JSON.stringify({
                 compilerOptions: {
                     strict: true, exactOptionalPropertyTypes: true, skipLibCheck: false, noEmit: true, target: "es2022",

@@ -1,4 +1,5 @@
-// The examples of both READMEs, the quick start and the recipes, run as they stand but for the addresses.
+// The examples of both READMEs, the quick start and the recipes, run as they stand but for the
+// addresses.
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

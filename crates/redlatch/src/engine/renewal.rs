@@ -1,4 +1,5 @@
-//! Spreads renewals over time. Otherwise, locks that were acquired together would always be renewed together.
+//! Spreads renewals over time. Otherwise, locks that were acquired together would always be renewed
+//! together.
 
 use std::time::Duration;
 
@@ -6,11 +7,12 @@ use redlatch_core::{Config, Instant, Lease};
 
 /// With fewer locks, renewing them together does not matter.
 pub(crate) const MIN_LOCKS: usize = 16;
-/// Renewals happen at this many instants per renewal interval. Those at the same instant travel in one write per node.
+/// Renewals happen at this many instants per renewal interval. Those at the same instant travel in
+/// one write per node.
 const SLOTS: u64 = 64;
 
-/// Returns when to renew a lease for the first time: at a random slot before the core would do it. From then on, the lease
-/// keeps its slot.
+/// Returns when to renew a lease for the first time: at a random slot before the core would do it.
+/// From then on, the lease keeps its slot.
 pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
     config.renewal()?;
     // The core renews when a third of the validity is used up.

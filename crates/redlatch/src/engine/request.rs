@@ -75,7 +75,8 @@ impl LockContext {
         }
     }
 
-    /// A release that was held up must not put its waiter into a queue after the wait is over (R18).
+    /// A release that was held up must not put its waiter into a queue after the wait is over
+    /// (R18).
     fn without_stale_position(&self, op: &Op) -> Op {
         if let Op::Release { token, position: Some(_) } = *op
             && self.is_wait_over.load(Ordering::Relaxed)
@@ -108,8 +109,9 @@ pub(crate) struct FirstAnswer {
     pub(crate) answer: redis::RedisResult<Answer>,
 }
 
-/// Sends one command and returns the reply, however late. Connects if necessary, sends the script if the node does not have
-/// it, and tries again if the connection breaks. Continues from `first` if there is one.
+/// Sends one command and returns the reply, however late. Connects if necessary, sends the script
+/// if the node does not have it, and tries again if the connection breaks. Continues from `first`
+/// if there is one.
 pub(crate) async fn deliver(
     context: Arc<LockContext>,
     command: Command,

@@ -63,8 +63,8 @@ pub(crate) struct Connected {
     pub(crate) watch: Option<FailoverWatch>,
 }
 
-/// The sentinel that named the primary. A primary that is replaced while it is healthy keeps serving for ten seconds and
-/// more, and no connection breaks until then.
+/// The sentinel that named the primary. A primary that is replaced while it is healthy keeps
+/// serving for ten seconds and more, and no connection breaks until then.
 pub(crate) struct FailoverWatch {
     sentinel: MultiplexedConnection,
     primary: String,
@@ -151,7 +151,8 @@ impl Connector {
         Ok(Connected { channel, server: None, watch: None })
     }
 
-    /// Makes one more connection to the server of a node, which passes messages to `pushes`. The caller limits the time.
+    /// Makes one more connection to the server of a node, which passes messages to `pushes`. The
+    /// caller limits the time.
     pub(crate) async fn connect_for_pushes(
         &self,
         node: &str,
@@ -192,7 +193,8 @@ impl Connector {
         }
     }
 
-    /// Returns `None` for servers that only redis-rs can connect to, because it does not show the certificates that it was given.
+    /// Returns `None` for servers that only redis-rs can connect to, because it does not show the
+    /// certificates that it was given.
     async fn open_stream(
         &self,
         address: &ConnectionAddr,
@@ -236,7 +238,8 @@ impl Connector {
         client: &Client,
         pushes: Option<Arc<dyn AsyncPushSender>>,
     ) -> redis::RedisResult<MultiplexedConnection> {
-        // We have our own timeouts, for connecting and for each command, and our own limit for waiting commands.
+        // We have our own timeouts, for connecting and for each command, and our own limit for
+        // waiting commands.
         let mut config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(MAX_IN_FLIGHT)
@@ -259,8 +262,8 @@ impl Connector {
         Ok(connection)
     }
 
-    /// Asks all sentinels at once, so that a hung one does not matter. Connects to every server that they name, and returns
-    /// the first that says it is a primary.
+    /// Asks all sentinels at once, so that a hung one does not matter. Connects to every server
+    /// that they name, and returns the first that says it is a primary.
     async fn connect_to_primary(
         &self,
         login: Option<Credentials>,
@@ -290,7 +293,8 @@ impl Connector {
         Err(NodeError::new(errors.join("; ")))
     }
 
-    /// Connects to the primary that `sentinel` names. Returns `None` if another sentinel has named the same.
+    /// Connects to the primary that `sentinel` names. Returns `None` if another sentinel has named
+    /// the same.
     async fn connect_by(
         &self,
         sentinel: &Client,
@@ -331,7 +335,8 @@ impl Connector {
         /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
         const MAX_REDIRECTIONS: u32 = 4;
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
-        // redis-rs waits for servers before it follows a slot. Each command has its own deadline as well.
+        // redis-rs waits for servers before it follows a slot. Each command has its own deadline as
+        // well.
         let mut cluster = redis::cluster::ClusterClientBuilder::new(servers.iter().cloned())
             .connection_timeout(timeout)
             .response_timeout(timeout)
@@ -364,8 +369,8 @@ fn with_login(login: Option<Credentials>, client: &Client) -> ConnectionInfo {
     info.set_redis_settings(settings)
 }
 
-/// Whether the server says that it is a replica. If the user may not ask, the sentinels are believed: a replica would
-/// reject what we write.
+/// Whether the server says that it is a replica. If the user may not ask, the sentinels are
+/// believed: a replica would reject what we write.
 async fn is_replica(channel: &dyn Channel) -> bool {
     match channel.send(Arc::new(redis::cmd("ROLE"))).await {
         Ok(Value::Array(role)) => role.first() != Some(&Value::BulkString(b"master".to_vec())),

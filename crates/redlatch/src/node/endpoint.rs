@@ -79,8 +79,8 @@ pub(crate) fn display(address: &ConnectionAddr) -> String {
     }
 }
 
-/// Chooses the crypto provider of rustls, unless the application has. rustls panics at the first connection if features of
-/// several crates leave it a choice.
+/// Chooses the crypto provider of rustls, unless the application has. rustls panics at the first
+/// connection if features of several crates leave it a choice.
 #[cfg(feature = "tls")]
 pub(crate) fn choose_crypto_provider(address: &ConnectionAddr) {
     let is_tls = matches!(address, ConnectionAddr::TcpTls { .. });

@@ -106,7 +106,8 @@ impl From<&redis::RedisError> for NodeError {
     }
 }
 
-/// Whether a server rejects writes because it is a replica. Redis before 7.0 puts the error into one about the script.
+/// Whether a server rejects writes because it is a replica. Redis before 7.0 puts the error into
+/// one about the script.
 pub(crate) fn is_read_only(error: &redis::RedisError) -> bool {
     error.code() == Some("READONLY")
         || error.detail().is_some_and(|detail| detail.contains("READONLY You can't write"))

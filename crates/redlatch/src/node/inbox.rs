@@ -19,6 +19,6 @@ pub(crate) enum Message {
     Subscribed,
 }
 
-/// The queue of the engine. It is bounded by what the messages are about: each command has one answer, and each waiter one
-/// unread notification per node.
+/// The queue of the engine. It is bounded by what the messages are about: each command has one
+/// answer, and each waiter one unread notification per node.
 pub(crate) type Inbox = mpsc::UnboundedSender<Message>;

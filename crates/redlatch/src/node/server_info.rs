@@ -9,7 +9,8 @@ use super::error::NodeError;
 use super::socket::Channel;
 use crate::diagnostic::{Problem, Property};
 
-/// The oldest Redis that the scripts are tested with. It also has the users that the guide asks for.
+/// The oldest Redis that the scripts are tested with. It also has the users that the guide asks
+/// for.
 const MIN_VERSION: (u32, u32) = (6, 2);
 
 /// Sections of `INFO`; empty where the server says nothing.
@@ -19,7 +20,8 @@ pub(crate) struct ServerInfo {
     replication: String,
     memory: String,
     persistence: String,
-    /// Whether the server writes to a log on several machines before it answers. Its replicas have forgotten nothing when they take over.
+    /// Whether the server writes to a log on several machines before it answers. Its replicas have
+    /// forgotten nothing when they take over.
     has_shared_log: bool,
     /// Why a section is missing, if the server says so.
     error: Option<String>,
@@ -117,7 +119,8 @@ impl ServerInfo {
         (field(&self.replication, "role:")? != "master").then_some(Problem::IsReplica)
     }
 
-    /// All our keys except the marker of the restart guard expire, so the policies for volatile keys evict them too.
+    /// All our keys except the marker of the restart guard expire, so the policies for volatile
+    /// keys evict them too.
     fn eviction(&self) -> Option<Problem> {
         let policy = field(&self.memory, "maxmemory_policy:")?;
         let limit = field(&self.memory, "maxmemory:")?;

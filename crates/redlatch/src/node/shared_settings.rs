@@ -1,10 +1,11 @@
 //! Settings that all clients of an application must share: the nodes and the restart guard.
 //!
-//! When a client takes its first lock, and then once an hour, it writes its settings to all nodes, and compares them with those of the
-//! previous client.
+//! When a client takes its first lock, and then once an hour, it writes its settings to all nodes,
+//! and compares them with those of the previous client.
 //!
-//! Machines may have different names for a node, and its `run_id` changes with each restart. So the settings on a node also have an id
-//! of the node, which all clients keep: a hash of the name that the first client had for it.
+//! Machines may have different names for a node, and its `run_id` changes with each restart. So the
+//! settings on a node also have an id of the node, which all clients keep: a hash of the name that
+//! the first client had for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -55,7 +56,8 @@ impl SharedSettings {
         is_due && swap().is_ok()
     }
 
-    /// Writes the settings to all nodes, and reports how they differ from those of the previous client.
+    /// Writes the settings to all nodes, and reports how they differ from those of the previous
+    /// client.
     pub(crate) async fn write(&self, nodes: &[Arc<Node>]) {
         let ids = ids(nodes, &self.read(nodes).await);
         let known: Vec<_> = ids.iter().flatten().map(|id| format!("{id:x}")).collect();
@@ -74,7 +76,8 @@ impl SharedSettings {
         }
     }
 
-    /// Returns how the settings differ from those of the previous client, with the index of a node that it used.
+    /// Returns how the settings differ from those of the previous client, with the index of a node
+    /// that it used.
     pub(crate) async fn compare(&self, nodes: &[Arc<Node>]) -> Vec<(usize, Problem)> {
         let previous = self.read(nodes).await;
         self.differences(&ids(nodes, &previous), &previous)

@@ -1,8 +1,9 @@
 //! Connections to servers.
 //!
-//! A server gets a [`Socket`], which sends the commands of all locks in one write, from any thread and without waiting. redis-rs has
-//! no such thing, but it logs in and parses the answers. Clusters, and servers with certificates that only redis-rs knows, get
-//! connections of redis-rs. The application can also bring its own.
+//! A server gets a [`Socket`], which sends the commands of all locks in one write, from any thread
+//! and without waiting. redis-rs has no such thing, but it logs in and parses the answers.
+//! Clusters, and servers with certificates that only redis-rs knows, get connections of redis-rs.
+//! The application can also bring its own.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,12 +24,13 @@ use super::inbox::{Inbox, LockId, Message};
 use super::stream::Stream;
 use crate::sync::lock;
 
-/// The most commands that may wait for the answers of one node, so that they cannot fill the memory.
+/// The most commands that may wait for the answers of one node, so that they cannot fill the
+/// memory.
 pub(crate) const MAX_IN_FLIGHT: usize = 16_384;
 /// Bytes per read.
 const READ_SIZE: usize = 16 * 1024;
-/// The most bytes of one answer, so that a server cannot fill the memory. The longest that we expect is a section of `INFO`, with
-/// some kilobytes.
+/// The most bytes of one answer, so that a server cannot fill the memory. The longest that we
+/// expect is a section of `INFO`, with some kilobytes.
 const MAX_ANSWER: usize = 256 * 1024;
 /// The most values of one answer. We expect fewer than ten.
 const MAX_VALUES: usize = 1_024;
@@ -126,7 +128,8 @@ impl Socket {
         Ok(Self(Arc::new(Handle { shared, task })))
     }
 
-    /// Adds a command to the next write. Returns `false` if the connection is broken or too many commands wait for answers.
+    /// Adds a command to the next write. Returns `false` if the connection is broken or too many
+    /// commands wait for answers.
     pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) -> bool {
         let mut queue = lock(&self.0.shared.queue);
         let has_room = !queue.is_broken && queue.waiting.len() < MAX_IN_FLIGHT;

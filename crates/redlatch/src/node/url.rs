@@ -1,8 +1,8 @@
 //! Parses the address of a node: one server, the sentinels of a primary, or a Redis Cluster.
 //!
-//! Errors say what to write instead, and never repeat the address, which may have a password. So an `@`
-//! at a place where none belongs is refused: what follows may be the rest of a password, and what comes
-//! before would be taken for a host.
+//! Errors say what to write instead, and never repeat the address, which may have a password. So an
+//! `@` at a place where none belongs is refused: what follows may be the rest of a password, and
+//! what comes before would be taken for a host.
 
 use std::sync::Arc;
 
@@ -104,8 +104,8 @@ impl<'a> Parts<'a> {
         self.query.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
     }
 
-    /// The number of the database, which is a part of the place of a lock. Clients in other languages
-    /// take it from the query.
+    /// The number of the database, which is a part of the place of a lock. Clients in other
+    /// languages take it from the query.
     fn database(&self) -> Result<Option<i64>, String> {
         let number = self.parameter("db").or_else(|| self.parameter("database"));
         let number = number.map(|number| number.parse().ok().filter(|number| *number >= 0));

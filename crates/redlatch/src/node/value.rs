@@ -5,8 +5,8 @@ use redlatch_core::wire::{Answer, Value};
 /// The longest array in an answer to our commands.
 const MAX_ITEMS: usize = 4;
 
-/// Decodes an answer with `decode`. An error of the node stays an error, unless it says that the node does not have the
-/// script.
+/// Decodes an answer with `decode`. An error of the node stays an error, unless it says that the
+/// node does not have the script.
 pub(crate) fn decode(
     result: redis::RedisResult<redis::Value>,
     decode: impl FnOnce(&Value<'_>) -> Answer,

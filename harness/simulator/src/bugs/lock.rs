@@ -42,8 +42,8 @@ pub enum LockBug {
     ExtendedFromReply,
     /// When one node has extended the key, it believes that all have.
     OneExtendsAll,
-    /// The first extension asks each node for half of the ttl, and its replies are not used. That is harmless
-    /// unless a node shortens keys.
+    /// The first extension asks each node for half of the ttl, and its replies are not used. That
+    /// is harmless unless a node shortens keys.
     ShortFirstExtension,
     /// The reply to one extension counts for the latest.
     AnyExtension,
@@ -53,7 +53,8 @@ pub enum LockBug {
     SmallestFence,
     /// A node that answers a seal counts as sealed, whatever number it answers.
     AnySeal,
-    /// The same, and nodes that answer the acquire late are sealed as well, instead of raising the fence.
+    /// The same, and nodes that answer the acquire late are sealed as well, instead of raising the
+    /// fence.
     AnySealOfLatecomers,
     /// An extension revives a lease that has expired.
     Revived,
@@ -75,10 +76,11 @@ pub enum LockBug {
     EndlessNotifications,
     /// A node that does not vote counts as a yes.
     QuarantineIsYes,
-    /// For a moment after each grant it tells a longer validity than it relies on. After a longer time, the lease
-    /// would be seen without a majority.
+    /// For a moment after each grant it tells a longer validity than it relies on. After a longer
+    /// time, the lease would be seen without a majority.
     LongerLease,
-    /// Of two neighbouring fences, it tells each as the other. They are still unique, but in the wrong order.
+    /// Of two neighbouring fences, it tells each as the other. They are still unique, but in the
+    /// wrong order.
     SwappedFences,
     /// It reports the end of a release a whole ttl too late if a node does not answer.
     LateRelease,
@@ -170,7 +172,8 @@ const fn both(lock: LockBug, node: NodeBug) -> Planted {
     Planted { node, ..Planted::lock(lock) }
 }
 
-/// The shipped lock, with a bug in what goes in or comes out. Each bug uses the fields that it needs.
+/// The shipped lock, with a bug in what goes in or comes out. Each bug uses the fields that it
+/// needs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PlantedLock {
     bug: LockBug,
@@ -300,7 +303,8 @@ impl PlantedLock {
         self.asked == Some(Asked::Acquire) && self.client.lock.lease().is_none()
     }
 
-    /// Replies to an extension that begins now. A copy of the lock shows what its command would be called.
+    /// Replies to an extension that begins now. A copy of the lock shows what its command would be
+    /// called.
     fn extend_from(&mut self, now: Instant, node: NodeId, reply: Reply) {
         let mut copy = self.client.lock;
         for command in &self.round {
@@ -371,7 +375,8 @@ impl PlantedLock {
                 let nodes = self.client.lock.config().quorum().nodes().len();
                 let is_affected = self.bug == Bug::NoUndo || node.index() == 0 && nodes > 2;
                 if is_affected && self.token != Some(*token) {
-                    // Every node rejects the release of nothing, so the lock thinks that all is well.
+                    // Every node rejects the release of nothing, so the lock thinks that all is
+                    // well.
                     (*token, *position) = (Token::new([u8::MAX; 16], 0), None);
                 }
             }

@@ -1,15 +1,17 @@
-//! Planted bugs: what a lock gets wrong in the wild, one at a time, to see whether the harness notices.
+//! Planted bugs: what a lock gets wrong in the wild, one at a time, to see whether the harness
+//! notices.
 //!
-//! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`], one
-//! [`NodeBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`], says which invariant finds each of
-//! them, and at which [`Place`]; [`run_one`] shows it.
+//! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`],
+//! one [`NodeBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`], says which
+//! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
 //!
-//! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs of sessions, which [`run_one`] plants by their id. X were added so that
-//! every invariant has a bug that no other of its tier sees ([`Seen::Once`]): an invariant without one could be
-//! left out unnoticed.
+//! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs
+//! of sessions, which [`run_one`] plants by their id. X were added so that every invariant has a
+//! bug that no other of its tier sees ([`Seen::Once`]): an invariant without one could be left out
+//! unnoticed.
 //!
-//! There is no bug for an acquire that takes a key which is reserved for another client. It breaks no promise,
-//! because a reservation is no lock; it only makes waiting unfair.
+//! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
+//! no promise, because a reservation is no lock; it only makes waiting unfair.
 
 mod lock;
 mod node;

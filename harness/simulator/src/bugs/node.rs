@@ -30,7 +30,8 @@ pub enum NodeBug {
     SealStoresNothing,
     /// Extend prolongs the key for any client.
     ExtendDoesNotCompare,
-    /// Extend sets the time to live, even to a shorter one. That is harmless while all ask for the same.
+    /// Extend sets the time to live, even to a shorter one. That is harmless while all ask for the
+    /// same.
     ExtendShortens,
     /// Extend creates the key if it has expired.
     ExtendCreates,

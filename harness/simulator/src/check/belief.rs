@@ -73,8 +73,8 @@ impl Checker {
         self.checked.contains(Invariant::Witness) || self.checked.contains(Invariant::LeaseSound)
     }
 
-    /// Checks what stands behind a client's belief. Returns when the backing will be gone before the belief ends, if
-    /// nothing but time passes: it has to be checked again then.
+    /// Checks what stands behind a client's belief. Returns when the backing will be gone before
+    /// the belief ends, if nothing but time passes: it has to be checked again then.
     pub(crate) fn recheck(
         &mut self,
         nodes: &impl Nodes,

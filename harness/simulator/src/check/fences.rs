@@ -7,8 +7,8 @@ use crate::check::{Checker, Invariant, Nodes, Situation, fence_of, name};
 use crate::plan::ResourceMode;
 use crate::sim::clock::TrueTime;
 
-/// Clocks order the fences of two grants that are further apart than this and the difference between the nodes' clocks:
-/// twice what a node tolerates of a client's clock, and what is rounded.
+/// Clocks order the fences of two grants that are further apart than this and the difference
+/// between the nodes' clocks: twice what a node tolerates of a client's clock, and what is rounded.
 pub(crate) const APART_MS: u64 = 2 * 250 + 2;
 
 /// The fences of one resource.
@@ -37,8 +37,8 @@ pub(crate) struct Resource {
 }
 
 impl Checker {
-    /// I4 begins here: what is granted already must stay below. If nodes forget their numbers, only clocks order fences, and
-    /// grants that are too close do not count.
+    /// I4 begins here: what is granted already must stay below. If nodes forget their numbers, only
+    /// clocks order fences, and grants that are too close do not count.
     pub(super) fn note_floor(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime) {
         let fences = &self.fences[self.clients[client].resource];
         let earliest = (0..nodes.count()).map(|node| nodes.wall(node, now)).min().unwrap_or(0);
@@ -55,8 +55,8 @@ impl Checker {
         self.latest_wall = self.latest_wall.max(latest);
     }
 
-    /// A node's clock is set back, so that nothing is known of the order of what is being acquired, unless nodes keep their
-    /// numbers.
+    /// A node's clock is set back, so that nothing is known of the order of what is being acquired,
+    /// unless nodes keep their numbers.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if !self.keeps_fences {
             self.clients.iter_mut().for_each(|client| client.floor = 0);

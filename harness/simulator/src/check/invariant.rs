@@ -41,7 +41,8 @@ macro_rules! invariants {
                 }
             }
 
-            /// What it assumes, beside unique tokens, atomic nodes and one list of nodes (A1 to A3).
+            /// What it assumes, beside unique tokens, atomic nodes and one list of nodes (A1 to
+            /// A3).
             #[must_use]
             pub const fn needs(self) -> &'static [Assumption] {
                 match self {
@@ -52,11 +53,12 @@ macro_rules! invariants {
     };
 }
 
-// To add one, add it at the end, check it in this module or in `sim/recovery.rs`, and plant a bug that only it finds in
-// `bugs/lock.rs`, `bugs/node.rs` or `bugs/session.rs`. The order is that of the numbers I1, I2 and so on.
+// To add one, add it at the end, check it in this module or in `sim/recovery.rs`, and plant a bug
+// that only it finds in `bugs/lock.rs`, `bugs/node.rs` or `bugs/session.rs`. The order is that of
+// the numbers I1, I2 and so on.
 invariants! {
-    /// I1: each client that believes that it holds the lock is backed, now, by a majority of nodes that no other client
-    /// can lock: they have its token in the key, or may not vote.
+    /// I1: each client that believes that it holds the lock is backed, now, by a majority of nodes
+    /// that no other client can lock: they have its token in the key, or may not vote.
     Witness "witness" needs [Retain Rate]
     "While a client relies on a lock, a majority of nodes must keep its key, or give the lock to nobody."
 
@@ -68,8 +70,8 @@ invariants! {
     FenceUnique "fence-unique" needs [OrderedFences]
     "No fence may be granted twice."
 
-    /// I4: of two grants, one of which was over before the other was asked for, the later has the larger fence. Where
-    /// fences are not ordered, this holds for grants that are far apart.
+    /// I4: of two grants, one of which was over before the other was asked for, the later has the
+    /// larger fence. Where fences are not ordered, this holds for grants that are far apart.
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 
@@ -77,12 +79,13 @@ invariants! {
     HoldOrder "hold-order" needs [Retain Rate OrderedFences]
     "The holder of a lock must have the largest fence granted so far."
 
-    /// I6: when a fence is granted, and as long as its holder believes, a majority of nodes has numbers as large.
+    /// I6: when a fence is granted, and as long as its holder believes, a majority of nodes has
+    /// numbers as large.
     FenceWitness "fence-witness" needs [DurableFences]
     "A majority of nodes must have a number as large as the holder's fence."
 
-    /// I7: at the resource, accepted fences never fall nor change hands, and where reads and writes are fenced, no update
-    /// is lost.
+    /// I7: at the resource, accepted fences never fall nor change hands, and where reads and writes
+    /// are fenced, no update is lost.
     Resource "resource" needs [OrderedFences]
     "What a lock protects must never accept a fence that is lower than an earlier one, and no update may be lost."
 
@@ -90,9 +93,9 @@ invariants! {
     LeaseSound "lease-sound" needs [Retain Rate]
     "A client may rely on a lock for no longer than a majority of nodes keeps its key."
 
-    /// I9: once nothing is under way any more, no key of a dead attempt is left; none at all after a ttl.
-    /// A client does not rest before each node has released its key, also one that accepts an attempt too
-    /// late.
+    /// I9: once nothing is under way any more, no key of a dead attempt is left; none at all after
+    /// a ttl. A client does not rest before each node has released its key, also one that accepts
+    /// an attempt too late.
     NoGhost "no-ghost" needs []
     "No key of an attempt that is over may be left behind."
 
@@ -100,7 +103,9 @@ invariants! {
     Progress "progress" needs []
     "Once all faults are over, a free lock must be granted."
 
-    /// I11: every operation ends by its deadline, and an acquire at once if most nodes deny access. It costs no more commands than allowed, but for extensions, repeated seals and late acceptances.
+    /// I11: every operation ends by its deadline, and an acquire at once if most nodes deny access.
+    /// It costs no more commands than allowed, but for extensions, repeated seals and late
+    /// acceptances.
     Termination "termination" needs []
     "Every operation must end by its deadline."
 
@@ -108,9 +113,10 @@ invariants! {
     NoFalseLoss "no-false-loss" needs []
     "A client must not give up a lock while a majority of nodes still keeps its key."
 
-    /// I13: events and replies come in an order that makes sense: nothing is held without a grant, nor after its deadline,
-    /// a release or a loss, or once its application has seen its end; no client believes while its keys are being released;
-    /// and of two attempts one after the other, notifications begin one at most. Errors and inspections match what the nodes answered.
+    /// I13: events and replies come in an order that makes sense: nothing is held without a grant,
+    /// nor after its deadline, a release or a loss, or once its application has seen its end; no
+    /// client believes while its keys are being released; and of two attempts one after the other,
+    /// notifications begin one at most. Errors and inspections match what the nodes answered.
     Api "api" needs []
     "What a client is told must make sense: it holds nothing before a grant or after a release."
 }
@@ -123,7 +129,8 @@ pub enum Assumption {
     Retain,
     /// A5: clocks run at rates within the lock's allowance and do not jump to its disadvantage.
     Rate,
-    /// Nodes keep fence numbers until their clocks have passed them, or do not vote until the clocks of all nodes have.
+    /// Nodes keep fence numbers until their clocks have passed them, or do not vote until the
+    /// clocks of all nodes have.
     OrderedFences,
     /// Nodes keep fence numbers for longer than any lease.
     DurableFences,

@@ -1,9 +1,9 @@
 //! The checker: what has to hold, judged from outside.
 //!
-//! It observes what clients send and what their locks report, and may look at the nodes. It knows nothing of how the
-//! lock works inside. Of `redlatch_core` it uses plain data (tokens, leases, events), and its
-//! arithmetic is its own. Whether an [`Invariant`] is checked depends on what it assumes and on what
-//! the plan breaks ([`Invariant::holds_under`]).
+//! It observes what clients send and what their locks report, and may look at the nodes. It knows
+//! nothing of how the lock works inside. Of `redlatch_core` it uses plain data (tokens, leases,
+//! events), and its arithmetic is its own. Whether an [`Invariant`] is checked depends on what it
+//! assumes and on what the plan breaks ([`Invariant::holds_under`]).
 
 mod belief;
 mod coverage;
@@ -36,7 +36,8 @@ pub trait Nodes {
     fn count(&self) -> usize;
     /// The token that is in the node's key of `resource` at this time, if nothing but time passes.
     fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token>;
-    /// Whether the node is kept from giving a key to anybody at this time, if nothing but time passes.
+    /// Whether the node is kept from giving a key to anybody at this time, if nothing but time
+    /// passes.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
     /// The node's wall clock, in milliseconds.
     fn wall(&self, node: usize, at: TrueTime) -> u64;
@@ -118,8 +119,8 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker for a run of `plan`, in which those of `asked` that can hold have to. Clients that have to connect may fail
-    /// before they send anything.
+    /// Creates a checker for a run of `plan`, in which those of `asked` that can hold have to.
+    /// Clients that have to connect may fail before they send anything.
     pub(crate) fn new(plan: &Plan, asked: Invariants, must_connect: bool) -> Self {
         let resources = usize::from(plan.shape.resources);
         let client = |client| ClientView {

@@ -232,8 +232,8 @@ impl Checker {
         }
     }
 
-    /// The lock took a node's reply. An acceptance is a promise, which counts from when its request was sent. A rejection
-    /// ends the promises of all requests that were sent before it came.
+    /// The lock took a node's reply. An acceptance is a promise, which counts from when its request
+    /// was sent. A rejection ends the promises of all requests that were sent before it came.
     pub(crate) fn observe_reply(
         &mut self,
         client: usize,
@@ -274,7 +274,8 @@ impl Checker {
         promises[self.clients[client].limits.majority - 1]
     }
 
-    /// The lock reported an event. Comes before `believe`, `observe_reply` and `observe_state` of the same input.
+    /// The lock reported an event. Comes before `believe`, `observe_reply` and `observe_state` of
+    /// the same input.
     pub(crate) fn observe_event(
         &mut self,
         client: usize,
@@ -381,7 +382,8 @@ impl Checker {
                 self.cover(Situation::Expired);
                 (reading + SLACK < promised, "a majority's promises stand for longer")
             }
-            // A node that rejected an extension has withdrawn its promise. Whether it was right to is for the witness.
+            // A node that rejected an extension has withdrawn its promise. Whether it was right to
+            // is for the witness.
             Loss::Rejected => (false, ""),
             Loss::MaxHold => {
                 let held = reading - granted;
@@ -421,7 +423,8 @@ impl Checker {
                 });
                 return;
             }
-            // Nobody sees how the client begins an attempt while it has no connection, so that may be now.
+            // Nobody sees how the client begins an attempt while it has no connection, so that may
+            // be now.
             Operation::Acquiring { began, .. } if limits.must_connect => {
                 let end = began.saturating_add(limits.wait).saturating_add(limits.ttl + SLACK);
                 end.min(reading + limits.max_delay)

@@ -98,7 +98,8 @@ impl Application {
                 (Event::Granted(lease), _) => {
                     self.token = connections.tokens.translate(&lease.token);
                 }
-                // Until the client has subscribed, no notification begins the next attempt, but the subscription does.
+                // Until the client has subscribed, no notification begins the next attempt, but the
+                // subscription does.
                 (Event::Retrying { at, tally, .. }, Doing::Acquiring { .. })
                     if !connections.is_subscribed() =>
                 {

@@ -1,5 +1,5 @@
-//! The servers' ends of a client's connections. They speak the Redis protocol with the client, and pass each command to the
-//! simulator, which decides when it arrives and when its answer does.
+//! The servers' ends of a client's connections. They speak the Redis protocol with the client, and
+//! pass each command to the simulator, which decides when it arrives and when its answer does.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation};
 use super::{Command, Kind};
 use crate::sim::Outbox;
 
-/// After so long without a command, a server closes a connection, unless the client has subscribed on it.
+/// After so long without a command, a server closes a connection, unless the client has subscribed
+/// on it.
 const MAX_IDLE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -58,7 +59,8 @@ impl Connections {
         });
     }
 
-    /// Receives what the client has sent, and passes it on. Returns whether the client can send more now.
+    /// Receives what the client has sent, and passes it on. Returns whether the client can send
+    /// more now.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -117,7 +119,8 @@ impl Connections {
             }
             (Kind::Connect(_), _) => connection.pending.front().cloned().unwrap_or_default(),
         };
-        // A server closes connections when it is stopped, and does not know those of before it was started.
+        // A server closes connections when it is stopped, and does not know those of before it was
+        // started.
         let is_closed = *reply == Reply::Unknown && !is_stopped;
         if is_closed || command.number > connection.first {
             return drop(self.open.remove(index));
@@ -194,7 +197,8 @@ impl Connection {
     }
 }
 
-/// Parses a command, which is an array of strings. Returns its arguments and its length, or `None` if it is not complete.
+/// Parses a command, which is an array of strings. Returns its arguments and its length, or `None`
+/// if it is not complete.
 fn parse(input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
     let mut at = 0;
     let number = |at: &mut usize| -> Option<usize> {
@@ -216,7 +220,8 @@ fn parse(input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
 /// The harness names tokens after the client and its acquire. The client has its own.
 #[derive(Default)]
 pub(super) struct Tokens {
-    /// Of each acquire of this process: the harness's nonce, and that of the client as soon as it is known.
+    /// Of each acquire of this process: the harness's nonce, and that of the client as soon as it
+    /// is known.
     nonces: Vec<(Nonce, Option<Nonce>)>,
 }
 

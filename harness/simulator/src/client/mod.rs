@@ -1,7 +1,8 @@
 //! The client for Rust in the simulator.
 //!
-//! [`Native`] is the crate `redlatch` as a [`System`]: its engine, tasks, sockets and parsers run unchanged, on a simulated machine.
-//! So plans, faults, invariants, shrinking and timelines are those of the simulator.
+//! [`Native`] is the crate `redlatch` as a [`System`]: its engine, tasks, sockets and parsers run
+//! unchanged, on a simulated machine. So plans, faults, invariants, shrinking and timelines are
+//! those of the simulator.
 //!
 //! ```
 //! use redlatch_simulator::client::Native;
@@ -65,7 +66,8 @@ impl System for Native {
         Environment { has_connections: true, ..Environment::CORRECT }
     }
 
-    /// The client always waits in the queues of the nodes. Only `Duplicate` faults repeat commands, as a proxy could.
+    /// The client always waits in the queues of the nodes. Only `Duplicate` faults repeat commands,
+    /// as a proxy could.
     fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         let mut plan = plan.clone();
         plan.shape.queues = true;
@@ -90,7 +92,8 @@ pub struct Command {
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Lock(Op),
-    /// Logs in, subscribes, or asks something. The token only says which acquire was the latest then.
+    /// Logs in, subscribes, or asks something. The token only says which acquire was the latest
+    /// then.
     Connect(Token),
 }
 
@@ -231,7 +234,8 @@ impl NativeClient {
         match input {
             Input::Acquire { nonce, proposal, .. } => {
                 let number = self.connections.tokens.add(nonce);
-                // The client puts the upper 40 bits into its nonce, where `Tokens` finds the number again.
+                // The client puts the upper 40 bits into its nonce, where `Tokens` finds the number
+                // again.
                 self.machine.set_random(number << 24 | mix(luck(&nonce)) >> 40);
                 let options = match proposal {
                     Some(_) => self.options.clone(),

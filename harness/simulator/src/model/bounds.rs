@@ -21,9 +21,9 @@ pub(crate) const MAX_GRANTS: usize = 6;
 /// A tick is a millisecond, the step of Redis's clock.
 pub(crate) const TICK_MS: u64 = 1;
 pub(crate) const TICK_NANOS: u64 = TICK_MS * 1_000_000;
-/// What the protocol gives away for drift (with no allowance in proportion to the ttl), as the model
-/// understands it. A key is asked for by this much longer than it is believed in, and the model lets
-/// clocks eat all of it.
+/// What the protocol gives away for drift (with no allowance in proportion to the ttl), as the
+/// model understands it. A key is asked for by this much longer than it is believed in, and the
+/// model lets clocks eat all of it.
 pub(crate) const MARGIN_MS: u64 = 2;
 
 /// The size of a model: everything below is explored in every order.
@@ -49,8 +49,8 @@ pub struct Bounds {
     pub crashes: u8,
     /// What a node has after a crash.
     pub keep: Keep,
-    /// For how many ticks a node does not vote after a crash; `validity_ticks` is right, [`FOR_GOOD`]
-    /// is for ever.
+    /// For how many ticks a node does not vote after a crash; `validity_ticks` is right,
+    /// [`FOR_GOOD`] is for ever.
     pub quarantine_ticks: u8,
     /// How many requests are delivered twice.
     pub requests_twice: u8,
@@ -58,8 +58,8 @@ pub struct Bounds {
     pub replies_twice: u8,
     /// How often a client gets an error for a command that may still arrive.
     pub unknowns: u8,
-    /// Whether waiters queue in the nodes, and are notified at any time (R18). All are in all queues from the
-    /// beginning, and a release reserves a free key for any of them, or for none.
+    /// Whether waiters queue in the nodes, and are notified at any time (R18). All are in all
+    /// queues from the beginning, and a release reserves a free key for any of them, or for none.
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,
@@ -72,8 +72,8 @@ pub struct Bounds {
 /// What is known of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
-    /// Clocks keep their bounds: a key lives for `validity_ticks` at least, and then for as long as it
-    /// likes. A timer is looked at on its tick, but a retry may begin at any time.
+    /// Clocks keep their bounds: a key lives for `validity_ticks` at least, and then for as long as
+    /// it likes. A timer is looked at on its tick, but a retry may begin at any time.
     Timed,
     /// The same, and a client looks at its timers as late as it likes.
     TimedLate,
@@ -105,11 +105,13 @@ pub enum Keep {
 /// to check that it changes no verdict; planted bugs may need that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reductions {
-    /// Nodes are interchangeable. Wrong for planted locks that remember nodes in an order of their own.
+    /// Nodes are interchangeable. Wrong for planted locks that remember nodes in an order of their
+    /// own.
     pub nodes: bool,
     /// Clients are interchangeable.
     pub clients: bool,
-    /// A reply to which the lock would not react is taken just before the next one to which it does.
+    /// A reply to which the lock would not react is taken just before the next one to which it
+    /// does.
     pub lazy: bool,
     /// A client that has used up its calls and lost its lease is forgotten, but for its requests in
     /// flight.
@@ -200,8 +202,8 @@ impl From<TtlError> for BoundsError {
 }
 
 impl Bounds {
-    /// The timed model of `nodes` and `clients`, each with one attempt and two ticks of validity, in
-    /// which exclusion must hold. Nothing fails but messages, which may be as late as they like.
+    /// The timed model of `nodes` and `clients`, each with one attempt and two ticks of validity,
+    /// in which exclusion must hold. Nothing fails but messages, which may be as late as they like.
     #[must_use]
     pub fn exclusion(nodes: usize, clients: usize) -> Self {
         Self {

@@ -149,7 +149,8 @@ impl<M: ModelClient> Rules<M> {
     }
 }
 
-/// The nonce of an acquire. It names the client and the number of the acquire, as a `TokenName` reads it.
+/// The nonce of an acquire. It names the client and the number of the acquire, as a `TokenName`
+/// reads it.
 pub(crate) const fn nonce(client: u8, acquire: u32) -> [u8; 16] {
     let mut nonce = [0; 16];
     nonce[0] = client;
@@ -285,8 +286,8 @@ impl<M: ModelClient> ClientState<M> {
         }
         next.now += TICK_NANOS;
         let due = self.lock.wake_at().is_some_and(|at| at.as_nanos() <= next.now);
-        // A timer that may be late stays due. Any other call is early and harmless (it says so in the
-        // contract), and keeps the time of the last input from telling states apart.
+        // A timer that may be late stays due. Any other call is early and harmless (it says so in
+        // the contract), and keeps the time of the last input from telling states apart.
         let late = rules.time == Time::TimedLate || self.app.stage == Stage::Waiting;
         let effects = if due && late { Effects::default() } else { next.feed(Input::Timeout) };
         next.settle(rules);
@@ -389,8 +390,8 @@ impl<M: ModelClient> ClientState<M> {
         effects.coverage.insert(situation);
     }
 
-    /// The request at `place` was answered with `reply`, which arrives `copies` times. The request may
-    /// stay, to be carried out again.
+    /// The request at `place` was answered with `reply`, which arrives `copies` times. The request
+    /// may stay, to be carried out again.
     pub(crate) fn answered(
         &self,
         rules: &Rules<M>,
@@ -420,8 +421,8 @@ impl<M: ModelClient> ClientState<M> {
         next
     }
 
-    /// Nodes at which requests could be swept, if the key is none of this client's: it does not wait for
-    /// their replies, and no acquire is in flight that could give them something to do.
+    /// Nodes at which requests could be swept, if the key is none of this client's: it does not
+    /// wait for their replies, and no acquire is in flight that could give them something to do.
     pub(crate) fn sweepable(&self) -> NodeSet {
         let nodes = |messages: &dyn Fn(&Message) -> bool| -> NodeSet {
             let nodes = self.requests().filter(|(_, message)| messages(message));
@@ -462,7 +463,8 @@ impl<M: ModelClient> ClientState<M> {
     }
 
     fn drop_dead_messages(&mut self) {
-        // Whether a release arrived matters only to clients that will acquire again, or wait in a queue for it.
+        // Whether a release arrived matters only to clients that will acquire again, or wait in a
+        // queue for it.
         if self.app.acquires_left == 0 {
             let is_release =
                 |message: &Message| matches!(message.op, Op::Release { position: None, .. });

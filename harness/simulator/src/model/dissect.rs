@@ -1,15 +1,15 @@
 //! Takes the state of a lock or a node apart, by its `Hash`.
 //!
-//! Two states are the same if they differ only by the origin of time, by the names of clients, or by
-//! the order of nodes. The fields of a lock are private, but its `Hash` visits them all, in
-//! order, and what matters can be distinguished by its type: an instant lies in a range of its own, a set
-//! of nodes is the only 16-bit number, a table of nodes has 16 places, a nonce has 16 bytes. So the
-//! [`Dissector`] is a `Hasher` that writes down a lock as one list of scalars and one list for each
-//! node, with instants counted from now.
+//! Two states are the same if they differ only by the origin of time, by the names of clients, or
+//! by the order of nodes. The fields of a lock are private, but its `Hash` visits them all, in
+//! order, and what matters can be distinguished by its type: an instant lies in a range of its own,
+//! a set of nodes is the only 16-bit number, a table of nodes has 16 places, a nonce has 16 bytes.
+//! So the [`Dissector`] is a `Hasher` that writes down a lock as one list of scalars and one list
+//! for each node, with instants counted from now.
 //!
 //! Two locks with equal lists behave alike, because the protocol compares instants only with each
-//! other, and treats nodes alike. `tests/sim/model.rs` checks that: with and without these symmetries, the
-//! verdicts agree.
+//! other, and treats nodes alike. `tests/sim/model.rs` checks that: with and without these
+//! symmetries, the verdicts agree.
 
 use std::hash::{Hash, Hasher};
 

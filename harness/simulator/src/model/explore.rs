@@ -106,7 +106,8 @@ pub(crate) struct Breach {
     pub(crate) from: u64,
 }
 
-/// Explores the protocol that ships. Debug builds of other crates use the optimized code of this one.
+/// Explores the protocol that ships. Debug builds of other crates use the optimized code of this
+/// one.
 ///
 /// # Errors
 /// [`BoundsError`] if the bounds make no model.

@@ -1,8 +1,8 @@
 //! The states that were found, by fingerprint, each with that of a state from which it was reached.
 //!
-//! Nearly all of the time of a large model goes into looking states up: the table is much larger than any
-//! cache, and nine of ten states that are looked up are known. So a look takes one cache line, no lock, and
-//! nothing that keeps the processor from beginning the next one meanwhile.
+//! Nearly all of the time of a large model goes into looking states up: the table is much larger
+//! than any cache, and nine of ten states that are looked up are known. So a look takes one cache
+//! line, no lock, and nothing that keeps the processor from beginning the next one meanwhile.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -27,8 +27,8 @@ struct Slot {
 }
 
 impl Known {
-    /// A table with so much room that all successors of `at_once` states can still be inserted when it
-    /// [is crowded](Known::is_crowded).
+    /// A table with so much room that all successors of `at_once` states can still be inserted when
+    /// it [is crowded](Known::is_crowded).
     pub(crate) fn new(at_once: usize) -> Self {
         Self::with_slots((2 * at_once * MAX_SUCCESSORS).max(MIN_SLOTS).next_power_of_two())
     }
@@ -43,8 +43,8 @@ impl Known {
     pub(crate) fn insert(&self, state: u64, from: u64) -> bool {
         let state = named(state);
         for slot in self.probe(state) {
-            // Nothing else is published with a fingerprint, so no order is needed: a reader that finds it
-            // knows all there is to know. Parents are read when all threads have joined.
+            // Nothing else is published with a fingerprint, so no order is needed: a reader that
+            // finds it knows all there is to know. Parents are read when all threads have joined.
             let mut found = slot.state.load(Ordering::Relaxed);
             if found == EMPTY {
                 let order = Ordering::Relaxed;

@@ -1,29 +1,33 @@
 //! The exhaustive model: every interleaving of clients and nodes, within bounds.
 //!
-//! Each client runs the shipped [`Lock`](redlatch_core::Lock) (or one with a planted bug), and each node is a
-//! [`Cell`](redlatch_node::Cell). A step is one of these: an application acquires, extends, releases or cancels; a node runs a
-//! request; a client takes replies; a timer fires; a key expires; a node crashes; a millisecond passes. Every
-//! [`Invariant`](crate::check::Invariant) is checked after each step. The search is breadth first, so the story of a violation
-//! is as short as possible.
+//! Each client runs the shipped [`Lock`](redlatch_core::Lock) (or one with a planted bug), and each
+//! node is a [`Cell`](redlatch_node::Cell). A step is one of these: an application acquires,
+//! extends, releases or cancels; a node runs a request; a client takes replies; a timer fires; a
+//! key expires; a node crashes; a millisecond passes. Every [`Invariant`](crate::check::Invariant)
+//! is checked after each step. The search is breadth first, so the story of a violation is as short
+//! as possible.
 //!
 //! # Time without clocks
 //!
-//! Clocks matter to the protocol through two numbers only: how long a key is kept at least, and how long a client relies on it
-//! at most. The lock works in nanoseconds as usual; a tick of the model is a millisecond, and the ttl is chosen so that its
-//! validity, after the margin for drift, is a few ticks exactly. The model takes the whole margin away: a key may expire as
-//! soon as those ticks have passed since the node ran the request, or later, or never. So a green run stands for all clocks
-//! within their bounds, and a belief that lasts one tick too long is found, as is a quarantine that ends one tick too early.
+//! Clocks matter to the protocol through two numbers only: how long a key is kept at least, and how
+//! long a client relies on it at most. The lock works in nanoseconds as usual; a tick of the model
+//! is a millisecond, and the ttl is chosen so that its validity, after the margin for drift, is a
+//! few ticks exactly. The model takes the whole margin away: a key may expire as soon as those
+//! ticks have passed since the node ran the request, or later, or never. So a green run stands for
+//! all clocks within their bounds, and a belief that lasts one tick too long is found, as is a
+//! quarantine that ends one tick too early.
 //!
-//! The untimed model has no bounds: keys expire at any moment, and timers fire at any moment. Only fences are checked there.
+//! The untimed model has no bounds: keys expire at any moment, and timers fire at any moment. Only
+//! fences are checked there.
 //!
 //! # What is left out
 //!
-//! A message that is lost is one that is late for ever. The [`Reductions`] leave out states that differ only by names or by the
-//! origin of time, and steps that commute with all others. They can be switched off: with and without them, the verdict is
-//! the same.
+//! A message that is lost is one that is late for ever. The [`Reductions`] leave out states that
+//! differ only by names or by the origin of time, and steps that commute with all others. They can
+//! be switched off: with and without them, the verdict is the same.
 //!
-//! The checks use no arithmetic of the core: a client relies on a lease until the instant that it names, and a node backs it if
-//! it has the token now.
+//! The checks use no arithmetic of the core: a client relies on a lease until the instant that it
+//! names, and a node backs it if it has the token now.
 //!
 //! ```
 //! use redlatch_simulator::model::{Bounds, Budget, explore};

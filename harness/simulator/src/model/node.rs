@@ -12,8 +12,8 @@ use redlatch_node::{Nonce, Notified, WallMillis, is_reservation, no_listener, re
 /// All clients have waited equally long: the model chooses which one is notified first.
 pub(crate) const PLACE: QueuePosition = QueuePosition::since_millis(1);
 
-/// A node. Its wall clock goes with true time while a key is guaranteed; then it stands still, and the
-/// key stays until the model takes it away: clocks may be slow without bound.
+/// A node. Its wall clock goes with true time while a key is guaranteed; then it stands still, and
+/// the key stays until the model takes it away: clocks may be slow without bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeState<C> {
     cell: C,
@@ -23,8 +23,8 @@ pub(crate) struct NodeState<C> {
 }
 
 impl<C: ModelNode> NodeState<C> {
-    /// A node that once reached fence number `fence`, which a client that is gone has brought about.
-    /// The waiters are in its queue.
+    /// A node that once reached fence number `fence`, which a client that is gone has brought
+    /// about. The waiters are in its queue.
     pub(crate) fn new(cell: C, fence: u64, waiters: &[Nonce]) -> Self {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
         if let (Ok(proposal), Ok(ttl)) =
@@ -59,8 +59,8 @@ impl<C: ModelNode> NodeState<C> {
     }
 
     /// The node after `op`, and what it answers. How long a key still lives is left out: it only
-    /// tells when to retry, and a retry may come at any time. Of the waiters that `op` notifies, the
-    /// `waiter`-th is subscribed; 0 is none. `None` if it notifies fewer.
+    /// tells when to retry, and a retry may come at any time. Of the waiters that `op` notifies,
+    /// the `waiter`-th is subscribed; 0 is none. `None` if it notifies fewer.
     pub(crate) fn apply(&self, op: &Op, waiter: u8) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {

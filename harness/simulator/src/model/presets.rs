@@ -30,8 +30,8 @@ pub fn every_commit() -> Vec<Bounds> {
     ]
 }
 
-/// What every commit is checked with, and the sizes that need minutes, and up to 8 GB. (A fence on five nodes has more than
-/// 110 million states, which is too much for a night's machine.)
+/// What every commit is checked with, and the sizes that need minutes, and up to 8 GB. (A fence on
+/// five nodes has more than 110 million states, which is too much for a night's machine.)
 #[must_use]
 pub fn nightly() -> Vec<Bounds> {
     let mut models = every_commit();
@@ -43,7 +43,8 @@ pub fn nightly() -> Vec<Bounds> {
     models
 }
 
-/// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives twice.
+/// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives
+/// twice.
 fn everything() -> Bounds {
     let mut invariants = Bounds::exclusion(3, 2).invariants;
     invariants.extend([Invariant::FenceUnique, Invariant::FenceOrder]);
@@ -62,9 +63,9 @@ fn called() -> Bounds {
     Bounds { queues: true, tries: [2, 1, 1], ..Bounds::exclusion(1, 2) }
 }
 
-/// One client and one node without a rival, and all that they leave behind: the client is never refused,
-/// everything ends, and no key of a dead attempt stays. (Nothing may be left out of sight here, so two
-/// nodes are too many.)
+/// One client and one node without a rival, and all that they leave behind: the client is never
+/// refused, everything ends, and no key of a dead attempt stays. (Nothing may be left out of sight
+/// here, so two nodes are too many.)
 fn tidy() -> Bounds {
     let reductions = Reductions { nodes: true, lazy: true, ..Reductions::NONE };
     Bounds {

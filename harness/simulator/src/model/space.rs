@@ -1,7 +1,7 @@
 //! The states of a model, and the steps between them.
 //!
-//! A client with its messages, and a node, are each kept once and named by a number, so a state is a
-//! row of numbers; and what a client does next is worked out once for all states that it is in.
+//! A client with its messages, and a node, are each kept once and named by a number, so a state is
+//! a row of numbers; and what a client does next is worked out once for all states that it is in.
 
 use std::sync::OnceLock;
 

@@ -226,7 +226,8 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         }
     }
 
-    /// What a client believes and sends after a step, compared with before. `own` is the step, if it was this client's.
+    /// What a client believes and sends after a step, compared with before. `own` is the step, if
+    /// it was this client's.
     fn tell_client(
         &mut self,
         client: u8,

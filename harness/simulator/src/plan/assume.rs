@@ -60,7 +60,8 @@ pub(super) fn is_forgetful(fault: &Fault) -> bool {
     fault.kind.is_forgetful() && matches!(fault.target, Target::Node(_) | Target::All)
 }
 
-/// Whether a node may lose a fence number before its clock has passed it, or while a client relies on it.
+/// Whether a node may lose a fence number before its clock has passed it, or while a client relies
+/// on it.
 pub(super) fn forgets_fences(plan: &Plan) -> bool {
     let retention_us = FENCE_RETENTION_MS * 1_000;
     let jumps = |is_wanted: fn(i64) -> bool| -> u64 {
@@ -72,8 +73,8 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
         || jumps(i64::is_positive) >= retention_us / 2
 }
 
-/// Whether fences are in order all the same: the restart guard keeps nodes that forgot from voting until the clocks of all
-/// nodes have passed what they forgot (R15, R16).
+/// Whether fences are in order all the same: the restart guard keeps nodes that forgot from voting
+/// until the clocks of all nodes have passed what they forgot (R15, R16).
 pub(super) fn is_guard_long_enough(plan: &Plan) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms.filter(|_| *profile == Profile::Synchronous) else {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanError;
 
-/// A fault with its target and its time. It ends at the horizon at the latest. A fault whose target does not exist does
-/// nothing.
+/// A fault with its target and its time. It ends at the horizon at the latest. A fault whose target
+/// does not exist does nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
@@ -164,7 +164,8 @@ pub enum FaultKind {
     ForgetScripts,
     /// The node becomes a replica: it keeps its data, and answers each write with an error.
     ReadOnly,
-    /// Connections are reset, and new ones refused. In the simulator, the node denies access: it answers each command with an error.
+    /// Connections are reset, and new ones refused. In the simulator, the node denies access: it
+    /// answers each command with an error.
     #[serde(alias = "refused")]
     Refuse,
     /// The next command that names a lock's key is held back until the fault ends.
@@ -172,7 +173,8 @@ pub enum FaultKind {
         /// Whether the connection is reset, so that the client's next command overtakes it.
         reset: bool,
     },
-    /// The node runs the next command that names a lock's key, but the client gets no reply on this connection any more.
+    /// The node runs the next command that names a lock's key, but the client gets no reply on this
+    /// connection any more.
     #[serde(alias = "reply_lost")]
     DropReply,
     /// The node runs the next command that names a lock's key, and then the connection is reset.

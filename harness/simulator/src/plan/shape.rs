@@ -181,8 +181,9 @@ pub struct Work {
     pub lapse_permille: u16,
     /// How many of a thousand acquires are called off.
     pub cancel_permille: u16,
-    /// Whether all workers take some time to change what they have read, and write it without another look at their lock.
-    /// Otherwise they write at once, few of them are careless, and some accesses are late.
+    /// Whether all workers take some time to change what they have read, and write it without
+    /// another look at their lock. Otherwise they write at once, few of them are careless, and some
+    /// accesses are late.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub careless: bool,
 }

@@ -6,8 +6,8 @@ use proptest::test_runner::TestRunner;
 
 use crate::plan::{Plan, Profile, simpler};
 
-/// Plans of one profile, as a strategy. Shrinking leaves faults out, shortens them, and simplifies the
-/// shape; the seed stays, and with it the fate of every message that is left.
+/// Plans of one profile, as a strategy. Shrinking leaves faults out, shortens them, and simplifies
+/// the shape; the seed stays, and with it the fate of every message that is left.
 ///
 /// ```
 /// use proptest::prelude::*;

@@ -82,7 +82,8 @@ pub struct Shape {
     pub nodes: usize,
     /// How many clients.
     pub clients: usize,
-    /// How many resources; client c wants resource c modulo this, unless its history says otherwise.
+    /// How many resources; client c wants resource c modulo this, unless its history says
+    /// otherwise.
     pub resources: usize,
     /// How many nodes are a majority.
     pub majority: usize,

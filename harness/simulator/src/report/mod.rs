@@ -1,7 +1,7 @@
 //! The artefacts of a run: what is left of a failure for people, for CI, and for a replay.
 //!
-//! A [`Case`] says what was run, how to run it again, what happened and what is wrong. `write` (feature `junit`) puts it into
-//! one folder:
+//! A [`Case`] says what was run, how to run it again, what happened and what is wrong. `write`
+//! (feature `junit`) puts it into one folder:
 //!
 //! | file | what is in it |
 //! | --- | --- |
@@ -24,8 +24,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This module writes data. What it looks like is decided in `page/`, in JavaScript that runs as it is: `history.mjs` reads
-//! the events, `timeline.mjs` draws them as SVG, and `page.mjs` is the page around the picture.
+//! This module writes data. What it looks like is decided in `page/`, in JavaScript that runs as it
+//! is: `history.mjs` reads the events, `timeline.mjs` draws them as SVG, and `page.mjs` is the page
+//! around the picture.
 
 mod case;
 #[cfg(feature = "junit")]
@@ -41,14 +42,15 @@ pub use files::{Files, write};
 pub use junit::{CaseResult, Outcome, Suite, junit};
 pub use page::MAX_PAGE_BYTES;
 
-/// Returns the timeline of a case as one HTML page that stands alone. If the history is long, the page shows the part that
-/// matters, and stays below [`MAX_PAGE_BYTES`].
+/// Returns the timeline of a case as one HTML page that stands alone. If the history is long, the
+/// page shows the part that matters, and stays below [`MAX_PAGE_BYTES`].
 #[must_use]
 pub fn timeline_html(case: &Case) -> String {
     page::html(case)
 }
 
-/// Returns what the page is drawn from, as JSON: for a page of yours that calls `show` or `draw` in `page/`.
+/// Returns what the page is drawn from, as JSON: for a page of yours that calls `show` or `draw` in
+/// `page/`.
 #[must_use]
 pub fn timeline_json(case: &Case) -> String {
     page::json(case, MAX_PAGE_BYTES)

@@ -32,7 +32,8 @@ pub(super) fn html(case: &Case) -> String {
     page.replace("/* history */", &history.replace('<', "\\u003c"))
 }
 
-/// The history of a case for the scripts of the page, with as many events as fit into so many bytes.
+/// The history of a case for the scripts of the page, with as many events as fit into so many
+/// bytes.
 pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     let all = case.history.to_json_lines();
     let lines: Vec<&str> = all.lines().collect();
@@ -91,8 +92,8 @@ fn about(case: &Case, standing: usize, left_out: usize) -> String {
     object[1..object.len() - 1].to_owned()
 }
 
-/// Which events are on the page, if their lines may take `room` bytes: all of them, or those around the violation, or those
-/// with the most faults.
+/// Which events are on the page, if their lines may take `room` bytes: all of them, or those around
+/// the violation, or those with the most faults.
 fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
     // Where each line ends.
     let ends: Vec<usize> = lines
@@ -126,7 +127,8 @@ fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
     faults.iter().map(|fault| from(*fault)).max_by_key(count).unwrap_or_else(|| from(0))
 }
 
-/// Which of the events say how things stand after them: the last ones about each key, lock, process, clock and fault.
+/// Which of the events say how things stand after them: the last ones about each key, lock,
+/// process, clock and fault.
 fn standing(events: &[Event]) -> Vec<usize> {
     let mut last: BTreeMap<(Process, &str, u16), usize> = BTreeMap::new();
     for (index, Event { process, what, .. }) in events.iter().enumerate() {

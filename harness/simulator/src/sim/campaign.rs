@@ -30,8 +30,8 @@ pub struct Campaign {
     pub jobs: usize,
     /// What is checked, where it can hold.
     pub checked: Invariants,
-    /// No seed is begun after this time. Where it ends the campaign, how many seeds were run, and so
-    /// the hash, depends on the machine.
+    /// No seed is begun after this time. Where it ends the campaign, how many seeds were run, and
+    /// so the hash, depends on the machine.
     pub max_time: Option<Duration>,
 }
 
@@ -118,7 +118,8 @@ impl Report {
 }
 
 impl Campaign {
-    /// The first `seeds` seeds of `profile`, all invariants, on all cores, up to the first violation.
+    /// The first `seeds` seeds of `profile`, all invariants, on all cores, up to the first
+    /// violation.
     #[must_use]
     pub const fn new(profile: Profile, seeds: u64) -> Self {
         Self {
@@ -132,7 +133,8 @@ impl Campaign {
         }
     }
 
-    /// Runs it against the protocol that ships. Debug builds of other crates use the optimized code of this one.
+    /// Runs it against the protocol that ships. Debug builds of other crates use the optimized code
+    /// of this one.
     pub fn run_shipped(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
         self.run(&Sessions::default(), progress)
     }

@@ -1,8 +1,8 @@
 //! Many workers that want one lock: how much of the time is work, and how fairly it is shared.
 //!
-//! Nothing fails here, except that some nodes may hang. Each worker acquires, holds, releases, and acquires again as soon
-//! as a majority has confirmed the release. As in the drivers, each acquire has a lock of its own, and an earlier one
-//! tidies up beside it.
+//! Nothing fails here, except that some nodes may hang. Each worker acquires, holds, releases, and
+//! acquires again as soon as a majority has confirmed the release. As in the drivers, each acquire
+//! has a lock of its own, and an earlier one tidies up beside it.
 
 use redlatch_core::{
     Command, CommandId, Config, ConfigError, Event, Instant, Lock, NodeClock, NodeId, Op,
@@ -88,8 +88,8 @@ impl Workers {
 pub struct Measured {
     /// Sections in a second.
     pub sections: f64,
-    /// The share of the time in which, but for waiting, nobody could have done more: sections times what one
-    /// takes when nobody is in the way.
+    /// The share of the time in which, but for waiting, nobody could have done more: sections times
+    /// what one takes when nobody is in the way.
     pub share: f64,
     /// The longest wait for the lock, in shares of one round of all workers.
     pub longest_wait: f64,

@@ -11,8 +11,8 @@ pub const fn mix(word: u64) -> u64 {
 }
 
 /// The fate of whatever `what` and `which` identify, in the world of `seed`. It does not depend on
-/// how many other fates were asked for, so that deleting a fault from a plan leaves the fate of every
-/// other message as it was.
+/// how many other fates were asked for, so that deleting a fault from a plan leaves the fate of
+/// every other message as it was.
 #[must_use]
 pub const fn fate(seed: u64, what: u64, which: u64) -> u64 {
     mix(mix(seed ^ what.wrapping_mul(GOLDEN)).wrapping_add(which.wrapping_mul(GOLDEN)))
@@ -24,7 +24,8 @@ pub const fn part(fate: u64, part: u32, limit: u64) -> u64 {
     (((fate >> (16 * part)) & 0xFFFF) * limit) >> 16
 }
 
-/// Whether something happens that happens in `permille` of a thousand cases, by the `index`-th part of `fate`.
+/// Whether something happens that happens in `permille` of a thousand cases, by the `index`-th part
+/// of `fate`.
 #[must_use]
 pub const fn happens(fate: u64, index: u32, permille: u16) -> bool {
     part(fate, index, 1_000) < permille as u64

@@ -63,8 +63,8 @@ pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
     check_only(plan, system, Invariants::ALL)
 }
 
-/// As [`check`], for some of the invariants: a lock without fences, say, or one that does not tell of
-/// its loss in time, may still exclude.
+/// As [`check`], for some of the invariants: a lock without fences, say, or one that does not tell
+/// of its loss in time, may still exclude.
 ///
 /// # Errors
 /// [`Failure`], with the history, if one is violated.

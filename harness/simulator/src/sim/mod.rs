@@ -1,16 +1,16 @@
 //! The simulator: a lock under test in a hostile world, in virtual time.
 //!
-//! A [`World`] is made of a [`Plan`](crate::plan::Plan) and a [`System`]: clients with clocks of their own,
-//! links that lose, delay, repeat and reorder messages, nodes that crash, forget, pause and drift, and a
-//! resource that the lock is to guard. Nothing in it is random but the plan; equal plans give equal
-//! histories.
+//! A [`World`] is made of a [`Plan`](crate::plan::Plan) and a [`System`]: clients with clocks of
+//! their own, links that lose, delay, repeat and reorder messages, nodes that crash, forget, pause
+//! and drift, and a resource that the lock is to guard. Nothing in it is random but the plan; equal
+//! plans give equal histories.
 //!
 //! [`check`] runs one plan, [`Campaign`] runs many, and [`shrink()`] makes one that fails simple.
 //!
 //! # A lock of one's own
 //!
-//! Whatever implements [`System`] can be checked; [`plain`] has the usual Redis commands for it. This is
-//! `examples/toy_lock.rs`:
+//! Whatever implements [`System`] can be checked; [`plain`] has the usual Redis commands for it.
+//! This is `examples/toy_lock.rs`:
 //!
 //! ```
 #![doc = include_str!("../../examples/toy_lock.rs")]

@@ -16,11 +16,13 @@ use crate::system::{Client, Input, Node, Request, System};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub(super) impairment: Impairment,
-    /// When the latest request arrives, and the latest reply. A few connections have an order of their own.
+    /// When the latest request arrives, and the latest reply. A few connections have an order of
+    /// their own.
     last_arrivals: [[TrueTime; 2]; 4],
     /// The last token whose release the node carried out.
     released: Option<Token>,
-    /// The last token whose acquire the node may have accepted when the client did not wait for the answer any more.
+    /// The last token whose acquire the node may have accepted when the client did not wait for the
+    /// answer any more.
     pub(super) unanswered: Option<Token>,
 }
 
@@ -56,7 +58,8 @@ pub(super) struct Message<R> {
     sent: u64,
     /// Whether it is one of two copies.
     is_twice: bool,
-    /// After all faults are over, a proxy repeats each request: this is the first copy, whose reply is lost.
+    /// After all faults are over, a proxy repeats each request: this is the first copy, whose reply
+    /// is lost.
     is_repeated: bool,
     /// Whether the reply is an error, because the node denies access.
     is_denied: bool,
@@ -162,7 +165,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// How long a message is under way before it is put in order, while faults last; `None` if it is lost.
+    /// How long a message is under way before it is put in order, while faults last; `None` if it
+    /// is lost.
     pub(super) fn delay(
         &self,
         client: usize,
@@ -194,7 +198,8 @@ impl<S: System> World<'_, S> {
         Some(delay)
     }
 
-    /// One way without faults, so short that a client can connect and be answered within its node timeout.
+    /// One way without faults, so short that a client can connect and be answered within its node
+    /// timeout.
     fn calm_latency(&self, luck: u64) -> u64 {
         let latency = self.settings.latency.min(self.settings.node_timeout / 32);
         latency / 2 + part(luck, 0, latency)
@@ -261,7 +266,8 @@ impl<S: System> World<'_, S> {
         let (before, guard_before) = (target.data.cells[resource], target.data.guard);
         let owner = before.owner(wall);
         let mut notified = None;
-        // Where messages are lost, so is the subscription of a client now and then, and it does not know it yet.
+        // Where messages are lost, so is the subscription of a client now and then, and it does not
+        // know it yet.
         let is_lost = self.settings.network.loss_permille > 0 && part(luck, 3, 16) == 0;
         let clients = &self.clients;
         let mut notify = |nonce: &Nonce| {
@@ -312,8 +318,8 @@ impl<S: System> World<'_, S> {
             if fence < before.fence() {
                 self.checker.check_fence_fall(&self.cluster, resource, now);
             }
-            // A belief can only suffer where a key is taken away or will go earlier than before. A node that was kept from
-            // voting is checked again when it votes.
+            // A belief can only suffer where a key is taken away or will go earlier than before. A
+            // node that was kept from voting is checked again when it votes.
             if owner.is_some() {
                 self.recheck_all(resource);
             }
@@ -353,8 +359,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Lets a notification leave. It is not on the connection on which requests are answered, so it keeps no order
-    /// with replies.
+    /// Lets a notification leave. It is not on the connection on which requests are answered, so it
+    /// keeps no order with replies.
     fn notify(&mut self, node: usize, client: usize, nonce: Nonce) {
         let token = TokenName::of(&reservation(&nonce));
         self.note_node(node, What::Calls { token });

@@ -166,7 +166,8 @@ impl<N: Node> SimNode<N> {
         self.down > 0 || self.data.guard.is_quarantined(self.wall(at), self.run)
     }
 
-    /// When `owner` loses the key, if nothing but time passes: searched for, as only the cell knows when the key expires.
+    /// When `owner` loses the key, if nothing but time passes: searched for, as only the cell knows
+    /// when the key expires.
     pub(crate) fn key_expires_at(&self, resource: usize, owner: &Token, now: TrueTime) -> TrueTime {
         const DAY: u64 = 86_400_000_000_000;
         let cell = &self.data.cells[resource];

@@ -15,8 +15,8 @@ use crate::sim::settings::{RESERVATION, Settings};
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// How many attempts clients in lockstep may lose, each, before one wins. If each attempt fails with probability 0.8,
-/// all do with one of 10^38.
+/// How many attempts clients in lockstep may lose, each, before one wins. If each attempt fails
+/// with probability 0.8, all do with one of 10^38.
 const LOCKSTEP_ATTEMPTS: u32 = 400;
 
 const TIED: &str = "clients that began at the same time keep each other from the lock";
@@ -51,7 +51,8 @@ impl Stage {
         !matches!(self, Self::Drain | Self::Settle | Self::Last | Self::Done)
     }
 
-    /// The longest pause of a worker between two acquires; `None` if it acquires only when it is hurried.
+    /// The longest pause of a worker between two acquires; `None` if it acquires only when it is
+    /// hurried.
     pub(super) fn max_pause(self, settings: &Settings) -> Option<u64> {
         match self {
             Self::Chaos => Some(settings.think),
@@ -148,7 +149,8 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         self.schedule.add(now + time, Due::StageEnds(stage));
         if stage == Stage::Settle {
-            // A quarantine begins when a client asks, which may not have happened since the node restarted.
+            // A quarantine begins when a client asks, which may not have happened since the node
+            // restarted.
             if let Some(max_ttl) = settings.quarantine_ms {
                 self.cluster.nodes.iter_mut().for_each(|node| node.begin_quarantine(now, max_ttl));
             }
@@ -272,8 +274,8 @@ impl<S: System> World<'_, S> {
         self.demand_end(&story);
     }
 
-    /// No node has a key; or (`since` 1) none of an acquire since all faults are over, but for those that are reserved for
-    /// waiters of before whose clients are gone.
+    /// No node has a key; or (`since` 1) none of an acquire since all faults are over, but for
+    /// those that are reserved for waiters of before whose clients are gone.
     fn demand_no_key(&mut self, since: u32, why: &str) {
         for node in 0..self.cluster.count() {
             for resource in 0..self.settings.resources {
@@ -303,8 +305,8 @@ impl<S: System> World<'_, S> {
         self.clients.len().div_ceil(self.settings.resources)
     }
 
-    /// In lockstep, client c is first at node c, and so on around: each way takes exactly as long each time, so that only
-    /// jitter can break a tie.
+    /// In lockstep, client c is first at node c, and so on around: each way takes exactly as long
+    /// each time, so that only jitter can break a tie.
     pub(super) fn lockstep_latency(&self, client: usize, node: usize) -> u64 {
         let rivals = self.rivals();
         let latency = self.settings.latency.min(self.settings.node_timeout / 16);
@@ -312,8 +314,8 @@ impl<S: System> World<'_, S> {
         latency / 2 + latency / 2 * turn as u64 / rivals as u64
     }
 
-    /// Whether clients in lockstep can keep each other from a majority, and the lock has the means to break the tie:
-    /// attempts, and delays that can differ by more than a few round trips.
+    /// Whether clients in lockstep can keep each other from a majority, and the lock has the means
+    /// to break the tie: attempts, and delays that can differ by more than a few round trips.
     fn is_lockstep_possible(&self) -> bool {
         let (nodes, rivals) = (self.cluster.nodes.len(), self.rivals());
         rivals > 1 && nodes.div_ceil(rivals) <= nodes / 2 && self.settings.can_break_ties

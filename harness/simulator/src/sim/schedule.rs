@@ -4,9 +4,10 @@ use crate::sim::clock::TrueTime;
 
 /// The event loop of everything that runs in virtual time.
 ///
-/// Time jumps from one event to the next. Events that are due at the same time happen in the order in which they were
-/// added, so equal inputs give equal runs. The schedule reads no clock and waits for nothing: its owner takes the next
-/// event when it likes, in a loop, or one for each frame of an animation.
+/// Time jumps from one event to the next. Events that are due at the same time happen in the order
+/// in which they were added, so equal inputs give equal runs. The schedule reads no clock and waits
+/// for nothing: its owner takes the next event when it likes, in a loop, or one for each frame of
+/// an animation.
 ///
 /// ```
 /// use redlatch_simulator::sim::Schedule;
@@ -22,8 +23,8 @@ use crate::sim::clock::TrueTime;
 #[derive(Clone, Debug)]
 pub struct Schedule<E> {
     now: TrueTime,
-    /// The latest first. Most events are due soon after they are added, and few are pending, so a sorted list is twice as
-    /// fast as a heap.
+    /// The latest first. Most events are due soon after they are added, and few are pending, so a
+    /// sorted list is twice as fast as a heap.
     pending: Vec<Pending>,
     events: Vec<Option<E>>,
     free: Vec<u32>,

@@ -101,8 +101,8 @@ impl Settings {
     }
 }
 
-/// Whether the delays between attempts, whose ceiling doubles with each, come to differ by more than a few round trips
-/// before the last one.
+/// Whether the delays between attempts, whose ceiling doubles with each, come to differ by more
+/// than a few round trips before the last one.
 fn can_break_ties(shape: &Shape, max_commands: Option<u32>) -> bool {
     let Retries { max_attempts, wait_ms, delay_min_ms, delay_max_ms } = shape.retries;
     // Each attempt may cost three commands to each node.

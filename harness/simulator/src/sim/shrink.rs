@@ -8,11 +8,11 @@ use crate::system::System;
 /// The most runs that shrinking one plan may take; each takes a millisecond or two.
 const MAX_RUNS: u32 = 4_000;
 
-/// The simplest plan that was found to violate the same `invariant` as `plan` does: faults left out,
-/// shortened, the shape simplified, one step at a time until no step is possible.
+/// The simplest plan that was found to violate the same `invariant` as `plan` does: faults left
+/// out, shortened, the shape simplified, one step at a time until no step is possible.
 ///
-/// Every fate depends on the seed and on what it is the fate of, so what is left of the plan goes on as
-/// it did.
+/// Every fate depends on the seed and on what it is the fate of, so what is left of the plan goes
+/// on as it did.
 #[must_use]
 pub fn shrink<S: System>(
     system: &S,

@@ -236,7 +236,8 @@ impl<S: System> World<'_, S> {
             return;
         }
         self.events += 1;
-        // A process that wakes up late may do its own work before it looks at the timers of its lock.
+        // A process that wakes up late may do its own work before it looks at the timers of its
+        // lock.
         let works_first = sleeper.acquires.is_multiple_of(2);
         if works_first && sleeper.work.next <= now {
             self.work(client);

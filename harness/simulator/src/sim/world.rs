@@ -77,8 +77,8 @@ pub(super) enum Due<R> {
 
 /// A run of one plan.
 ///
-/// [`check`](super::check) and [`replay`](super::replay) run a plan from beginning to end. To watch a run, take one
-/// [`step`](Self::step) after the other.
+/// [`check`](super::check) and [`replay`](super::replay) run a plan from beginning to end. To watch
+/// a run, take one [`step`](Self::step) after the other.
 ///
 /// ```
 /// use redlatch_simulator::check::Invariants;
@@ -134,7 +134,8 @@ impl<'a, S: System> World<'a, S> {
         Self::create(system, plan, checked, History::recording())
     }
 
-    /// Runs `plan` from beginning to end, or to the first violation. Of the history, only the hash is kept.
+    /// Runs `plan` from beginning to end, or to the first violation. Of the history, only the hash
+    /// is kept.
     pub(super) fn run(
         system: &'a S,
         plan: &Plan,

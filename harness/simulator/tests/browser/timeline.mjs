@@ -1,6 +1,6 @@
 // Opens timelines in Chromium and tries things: node timeline.mjs CHROMIUM MODULES (CHECK PAGE)...
-// Ends with 0 if all work; says on stderr what does not. MODULES is the folder in which `just setup` has
-// installed playwright-core.
+// Ends with 0 if all work; says on stderr what does not. MODULES is the folder in which `just
+// setup` has installed playwright-core.
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { createRequire } from "node:module";

@@ -67,8 +67,8 @@ pub(crate) fn shape(nodes: usize, clients: usize) -> Shape {
     Shape { nodes, clients, resources, majority, guarded: false, faults: Vec::new() }
 }
 
-/// c1 holds the lock; n1 is flushed, and a release that is meant for somebody else's key takes c1's key
-/// from n2: only n0 is left.
+/// c1 holds the lock; n1 is flushed, and a release that is meant for somebody else's key takes c1's
+/// key from n2: only n0 is left.
 pub(crate) fn unbacked() -> Case {
     let mut story = Story::new();
     story.client(10 * MS, 0, What::Acquire { resource: 0, acquire: 1 });

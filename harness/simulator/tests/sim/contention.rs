@@ -1,4 +1,5 @@
-//! Many workers on one lock, in virtual time: the same on every machine, so what is reached is asserted.
+//! Many workers on one lock, in virtual time: the same on every machine, so what is reached is
+//! asserted.
 
 use redlatch_simulator::sim::contention::{Measured, Workers};
 
@@ -17,7 +18,8 @@ fn measured(crowd: Workers) -> Measured {
 /// Commands of a section without contention: five acquire, five release.
 const COMMANDS: f64 = 10.0;
 
-/// What docs/protocol.md promises: no time is wasted, and no worker waits longer than a round of all workers.
+/// What docs/protocol.md promises: no time is wasted, and no worker waits longer than a round of
+/// all workers.
 #[track_caller]
 fn is_good(measured: &Measured, max_commands: f64) {
     let Measured { share, longest_wait, evenness, commands, .. } = *measured;
@@ -48,8 +50,8 @@ fn so_it_is_while_one_node_hangs() {
     }
 }
 
-/// What the queues are for, and the canary: in a crowd that only asks from time to time whoever releases
-/// is back before all others, so there is no waste, and hardly anybody has a turn.
+/// What the queues are for, and the canary: in a crowd that only asks from time to time whoever
+/// releases is back before all others, so there is no waste, and hardly anybody has a turn.
 #[test]
 fn a_crowd_that_polls_is_not_as_fair() {
     for workers in [8, 64] {

@@ -1,4 +1,5 @@
-//! The exhaustive model: what it says of the shipped lock, and that what it leaves out changes nothing.
+//! The exhaustive model: what it says of the shipped lock, and that what it leaves out changes
+//! nothing.
 
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::Invariant;

@@ -5,7 +5,8 @@ use redlatch_simulator::check::{Invariant, Invariants};
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::{Campaign, Counterexample, Failure, check_only};
 
-/// Runs seeds until `invariant` (and only that is looked at) is violated, and makes the plan simple.
+/// Runs seeds until `invariant` (and only that is looked at) is violated, and makes the plan
+/// simple.
 fn caught(system: &Planted, profile: Profile, invariant: Invariant, seeds: u64) -> Counterexample {
     let checked = Invariants::NONE.with(invariant);
     let campaign = Campaign { checked, ..Campaign::new(profile, seeds) };

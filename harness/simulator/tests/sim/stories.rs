@@ -56,7 +56,8 @@ fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
     assert!(coverage.contains(Situation::Quarantined));
 }
 
-/// The clock of one client was a year ahead once. Then the lock was free for days, and the nodes forgot its number.
+/// The clock of one client was a year ahead once. Then the lock was free for days, and the nodes
+/// forgot its number.
 #[test]
 fn a_client_from_the_future_leaves_no_fence_that_is_too_high() {
     const DAY_US: i64 = 24 * 60 * 60 * 1_000_000;
@@ -180,7 +181,8 @@ fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
     }
 }
 
-/// Two majorities, of an old and a new list of nodes, have a node in common only if the lists differ by one.
+/// Two majorities, of an old and a new list of nodes, have a node in common only if the lists
+/// differ by one.
 #[test]
 fn nodes_have_to_be_added_one_at_a_time() {
     let rollout = |nodes| {

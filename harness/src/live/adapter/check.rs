@@ -41,7 +41,8 @@ pub enum CheckError {
     /// The adapter's process could not be started.
     #[error(transparent)]
     NotStarted(AdapterError),
-    /// A server could not be asked. It is named by its place in the list, because its URL may be secret.
+    /// A server could not be asked. It is named by its place in the list, because its URL may be
+    /// secret.
     #[error("server {0} (they are counted from 0) does not answer: {1}")]
     Server(usize, redis::RedisError),
 }
@@ -57,8 +58,8 @@ pub fn rules() -> impl Iterator<Item = (&'static str, &'static str)> {
     rules::RULES.iter().copied()
 }
 
-/// Tries the rules with fresh processes on fresh keys, and reports each as soon as it is known. `only`
-/// are names of rules, none for all; the first one, `start`, is always tried.
+/// Tries the rules with fresh processes on fresh keys, and reports each as soon as it is known.
+/// `only` are names of rules, none for all; the first one, `start`, is always tried.
 ///
 /// # Errors
 /// If the adapter cannot be started at all, or a server does not answer: then nothing is known.

@@ -72,7 +72,8 @@ pub enum ManifestError {
     Failed(String, String),
 }
 
-/// Where the adapters of a checkout are: `harness/adapters` of the working directory or of one above it.
+/// Where the adapters of a checkout are: `harness/adapters` of the working directory or of one
+/// above it.
 pub fn folder() -> Option<PathBuf> {
     let here = env::current_dir().ok()?;
     here.ancestors().map(|above| above.join("harness/adapters")).find(|folder| folder.is_dir())

@@ -1,7 +1,7 @@
 //! One lock client in a process of its own.
 //!
-//! Three threads carry what it reads and writes, so that the time of each line is when it arrived and
-//! not when somebody looked, and so that nothing here waits for a process that stands still.
+//! Three threads carry what it reads and writes, so that the time of each line is when it arrived
+//! and not when somebody looked, and so that nothing here waits for a process that stands still.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -33,13 +33,14 @@ const MAX_LOSSES: usize = 1024;
 const MAX_ERRORS: usize = 16 * 1024;
 /// How often an exit is looked for.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long a process whose stdout has ended may take to end itself, before it is said that it has not.
+/// How long a process whose stdout has ended may take to end itself, before it is said that it has
+/// not.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// A lock client in a process of its own. Dropping it kills the process and its children.
 ///
-/// One operation at a time. One that is [`Hung`](AdapterError::Hung) is still going on: its reply is
-/// fetched with [`overdue`](Self::overdue), and until then nothing else can be asked for.
+/// One operation at a time. One that is [`Hung`](AdapterError::Hung) is still going on: its reply
+/// is fetched with [`overdue`](Self::overdue), and until then nothing else can be asked for.
 #[derive(Debug)]
 pub struct Adapter {
     process: Process,
@@ -208,7 +209,8 @@ impl Adapter {
         answer.outcome.map_err(AdapterError::Refused)
     }
 
-    /// Asks for a lock on `resource`. `wait` is how long the client may wait for others to go; zero is one attempt.
+    /// Asks for a lock on `resource`. `wait` is how long the client may wait for others to go; zero
+    /// is one attempt.
     pub async fn acquire(
         &mut self,
         resource: &str,
@@ -280,12 +282,14 @@ impl Adapter {
         std::iter::from_fn(|| self.losses.try_recv().ok()).collect()
     }
 
-    /// The next lost event, or nothing if the process writes no more. Nothing is missed if this is dropped.
+    /// The next lost event, or nothing if the process writes no more. Nothing is missed if this is
+    /// dropped.
     pub async fn lost(&mut self) -> Option<Loss> {
         self.losses.recv().await
     }
 
-    /// Stops the process and its children where they are (SIGSTOP). They stand still when this returns.
+    /// Stops the process and its children where they are (SIGSTOP). They stand still when this
+    /// returns.
     pub fn pause(&mut self) -> io::Result<()> {
         self.process.pause()
     }

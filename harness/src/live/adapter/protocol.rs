@@ -1,4 +1,5 @@
-//! Version 1 of the line protocol, as `docs/adapters.md` has it: what is written, and what may be read.
+//! Version 1 of the line protocol, as `docs/adapters.md` has it: what is written, and what may be
+//! read.
 
 use std::fmt;
 use std::time::Duration;

@@ -5,7 +5,8 @@ const BLOT: &str = "***";
 /// Lock tokens and API tokens are at least this long; shorter words are words.
 const MIN_TOKEN: usize = 16;
 
-/// `text` without passwords and control characters, and without words that look like tokens of any client.
+/// `text` without passwords and control characters, and without words that look like tokens of any
+/// client.
 ///
 /// A word looks like one if it is long, has a digit and a letter, and nothing but the characters of
 /// hexadecimal, base64 and UUIDs. A long name with digits may be blotted out with them: better so.

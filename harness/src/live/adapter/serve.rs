@@ -1,6 +1,8 @@
-//! The adapter's side of the protocol, for lock clients in Rust: implement [`Client`], call [`serve`].
+//! The adapter's side of the protocol, for lock clients in Rust: implement [`Client`], call
+//! [`serve`].
 //!
-//! The adapters in `harness/adapters` compile this very file, so that they need not build the harness.
+//! The adapters in `harness/adapters` compile this very file, so that they need not build the
+//! harness.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -240,7 +242,8 @@ fn write(line: &Value) {
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// Reads from a thread, so that the client's tasks go on meanwhile, and the end of stdin ends all of it.
+/// Reads from a thread, so that the client's tasks go on meanwhile, and the end of stdin ends all
+/// of it.
 fn read() -> tokio::sync::mpsc::Receiver<String> {
     let (sender, lines) = tokio::sync::mpsc::channel(16);
     std::thread::spawn(move || {

@@ -1,8 +1,8 @@
 //! Wall clocks that are wrong, by libfaketime.
 //!
-//! Redis tells the time, and expires keys, by the wall clock; its event loop goes by the monotonic one. So only the
-//! first is faked. The library computes `start + (true − start) · rate + offset`, where `start` is when its process
-//! began, and reads rate and offset from a file before each call.
+//! Redis tells the time, and expires keys, by the wall clock; its event loop goes by the monotonic
+//! one. So only the first is faked. The library computes `start + (true − start) · rate + offset`,
+//! where `start` is when its process began, and reads rate and offset from a file before each call.
 
 use std::fs;
 use std::io;
@@ -84,11 +84,12 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
     ]
 }
 
-/// The variable that has the rate of a client's clock, for clients whose clock the library cannot change.
+/// The variable that has the rate of a client's clock, for clients whose clock the library cannot
+/// change.
 pub(in crate::live) const CLIENT_RATE: &str = "REDLATCH_HARNESS_CLOCK_PPM";
 
-/// The settings by which all clocks of a client run at another rate from its start, also those that measure leases; none if this machine
-/// does not have the library.
+/// The settings by which all clocks of a client run at another rate from its start, also those that
+/// measure leases; none if this machine does not have the library.
 pub(in crate::live) fn client_environment(rate_ppm: i32) -> Option<[(String, String); 3]> {
     let rate = 1.0 + f64::from(rate_ppm) / 1e6;
     let settings = [
@@ -101,8 +102,8 @@ pub(in crate::live) fn client_environment(rate_ppm: i32) -> Option<[(String, Str
 
 /// What to preload on this machine, where it has the library.
 ///
-/// The C library comes right behind it: a server with the system's jemalloc would hang otherwise, because jemalloc
-/// asks for the time while it begins, before the library is ready to tell it.
+/// The C library comes right behind it: a server with the system's jemalloc would hang otherwise,
+/// because jemalloc asks for the time while it begins, before the library is ready to tell it.
 pub(super) fn preload() -> Option<String> {
     let folders = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from);
     let nested = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
@@ -113,7 +114,8 @@ pub(super) fn preload() -> Option<String> {
     })
 }
 
-/// The library's shared memory outlives a process that is killed. What is mapped needs no name any more.
+/// The library's shared memory outlives a process that is killed. What is mapped needs no name any
+/// more.
 pub(in crate::live) fn forget_shared_memory(pid: u32) {
     for name in [format!("faketime_shm_{pid}"), format!("sem.faketime_sem_{pid}")] {
         // It is there only where the library is in use.

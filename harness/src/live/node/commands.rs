@@ -8,14 +8,16 @@ use redis::{FromRedisValue, IntoConnectionInfo, RedisResult, Value};
 use super::{Ability, Node, NodeError};
 use crate::live::{LOOK_EVERY, PATIENCE};
 
-/// Longest silence that [`Node::command`](trait.Node.html#method.command) bears: half of what everything else waits,
-/// so that the error names the command and not the wait around it.
+/// Longest silence that [`Node::command`](trait.Node.html#method.command) bears: half of what
+/// everything else waits, so that the error names the command and not the wait around it.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// How often [`evict`](trait.Node.html#method.evict) lowers the limit: every few times some key goes, and there are few.
+/// How often [`evict`](trait.Node.html#method.evict) lowers the limit: every few times some key
+/// goes, and there are few.
 const MAX_EVICTIONS: usize = 200;
 
-/// Shifts what every key has still to live, in one step: what a jump of the wall clock does to them.
+/// Shifts what every key has still to live, in one step: what a jump of the wall clock does to
+/// them.
 const JUMP: &str = "
     local by = tonumber(ARGV[1])
     for _, key in ipairs(redis.call('KEYS', '*')) do
@@ -127,8 +129,8 @@ impl dyn Node + '_ {
         self.set("maxmemory", &bytes.unwrap_or(0).to_string())
     }
 
-    /// Lowers the limit of memory until the server has evicted all of `keys` itself, lifts it again, and says how many
-    /// keys went in all: those that expire first, which locks are.
+    /// Lowers the limit of memory until the server has evicted all of `keys` itself, lifts it
+    /// again, and says how many keys went in all: those that expire first, which locks are.
     pub fn evict(&self, keys: &[&str]) -> Result<u64, NodeError> {
         let before = self.evicted()?;
         let lowered = self.lower_until_gone(keys);
@@ -138,8 +140,8 @@ impl dyn Node + '_ {
         Ok(self.evicted()? - before)
     }
 
-    /// Shifts all expiries at once, as if the server's wall clock had jumped ahead by this much (back, if negative).
-    /// Works on any server, but `TIME` does not tell it.
+    /// Shifts all expiries at once, as if the server's wall clock had jumped ahead by this much
+    /// (back, if negative). Works on any server, but `TIME` does not tell it.
     pub fn jump(&self, by_ms: i64) -> Result<(), NodeError> {
         self.configure(&["EVAL", JUMP, "0", &by_ms.to_string()])
     }
@@ -172,7 +174,8 @@ impl dyn Node + '_ {
             // 0 would be no limit.
             let limit = used.saturating_sub(below).max(1);
             self.limit_memory(Some(limit), Eviction::SoonestExpiry)?;
-            // What connections take comes and goes: a limit just below what was in use may be met without an eviction.
+            // What connections take comes and goes: a limit just below what was in use may be met
+            // without an eviction.
             let before = std::mem::replace(&mut gone, self.evicted()?);
             below = if gone == before { below.saturating_mul(2) } else { 1 };
         }
@@ -209,8 +212,8 @@ pub(super) fn query<T: FromRedisValue>(
 /// A connection whose calls all end after `patience`.
 pub(crate) fn connect(url: &str, patience: Duration) -> RedisResult<redis::Connection> {
     let info = url.into_connection_info()?;
-    // Without the library's name the login is the whole handshake: redis-rs would wait anew for every reply that a
-    // silent server owes.
+    // Without the library's name the login is the whole handshake: redis-rs would wait anew for
+    // every reply that a silent server owes.
     let settings = info.redis_settings().clone().set_skip_set_lib_name();
     let client = redis::Client::open(info.set_redis_settings(settings))?;
     let connection = client.get_connection_with_timeout(patience)?;

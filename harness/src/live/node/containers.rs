@@ -42,7 +42,8 @@ const SEEN_AS: &str = "/redlatch";
 /// Where a server listens within its container.
 const PORT: u16 = 6379;
 
-/// An engine that does other things at the same time needs some seconds for a container; ours need half a second.
+/// An engine that does other things at the same time needs some seconds for a container; ours need
+/// half a second.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
 
 /// An image is some 50 MB.
@@ -53,11 +54,12 @@ const NO_ENGINE: &str = "no Docker engine answers (just setup installs and start
 
 /// Containers of one image, each behind a fixed port of 127.0.0.1.
 ///
-/// The engine has to be one of this machine, and has to see the machine's folder for temporary files: what a server
-/// keeps lies there, so that a loss of power can be played and nothing is left.
+/// The engine has to be one of this machine, and has to see the machine's folder for temporary
+/// files: what a server keeps lies there, so that a loss of power can be played and nothing is
+/// left.
 ///
-/// They have wall clocks of their own if the image has libfaketime and says so by a label, as the one does that
-/// `scripts/live-image.sh` builds.
+/// They have wall clocks of their own if the image has libfaketime and says so by a label, as the
+/// one does that `scripts/live-image.sh` builds.
 #[derive(Clone, Debug)]
 pub struct Containers {
     image: Option<String>,
@@ -71,13 +73,15 @@ impl Default for Containers {
 }
 
 impl Containers {
-    /// Of the image that `scripts/live-image.sh` built, or else of [`KNOWN_IMAGE`]; without persistence.
+    /// Of the image that `scripts/live-image.sh` built, or else of [`KNOWN_IMAGE`]; without
+    /// persistence.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Of another image, as `name:tag`; it needs a `redis-server` in its `PATH` that knows the options of Redis 7.0.
+    /// Of another image, as `name:tag`; it needs a `redis-server` in its `PATH` that knows the
+    /// options of Redis 7.0.
     #[must_use]
     pub fn image(mut self, image: impl Into<String>) -> Self {
         self.image = Some(image.into());
@@ -258,7 +262,8 @@ struct ContainerNode {
     state: Mutex<State>,
     /// `None` once it is removed.
     container: Mutex<Option<ContainerAsync<GenericImage>>>,
-    // In this order: the container is gone before its folder, and the folder before the one around it.
+    // In this order: the container is gone before its folder, and the folder before the one around
+    // it.
     _folder: TempDir,
     _workspace: Arc<Workspace>,
 }
@@ -421,7 +426,8 @@ fn request(
         host_port: Some(port.number().to_string()),
     };
     let mount = Mount::bind_mount(folder.display().to_string(), SEEN_AS);
-    // Past the image's entry point, which would change the user: what the server writes has to go with the folder.
+    // Past the image's entry point, which would change the user: what the server writes has to go
+    // with the folder.
     let request = GenericImage::new(&image.name, &image.tag)
         .with_entrypoint("redis-server")
         .with_exposed_port(PORT.tcp())
@@ -451,7 +457,8 @@ impl Node for ContainerNode {
         self.port.addr()
     }
 
-    /// The published port is one of this machine; within the engine's network a container has an address of its own.
+    /// The published port is one of this machine; within the engine's network a container has an
+    /// address of its own.
     fn addr_among_nodes(&self) -> Result<SocketAddr, NodeError> {
         let found = self.ask("look at the container", |docker, id| async move {
             docker.inspect_container(&id, None).await
@@ -541,7 +548,8 @@ impl Node for ContainerNode {
             Life::Paused => return Ok(()),
             Life::Down => return Err(self.failed("pause", "it is down")),
         }
-        // Two ways at once: the signal lasts until it is killed, and what the engine does is done when it returns.
+        // Two ways at once: the signal lasts until it is killed, and what the engine does is done
+        // when it returns.
         self.signal("SIGSTOP")?;
         self.ask("freeze", |docker, id| async move { docker.pause_container(&id).await })?;
         state.life = Life::Paused;

@@ -12,8 +12,8 @@ use super::{Ability, Backend, Keep, Node, NodeError, at_once, ready};
 const NOT_OURS: &str = "the harness did not start this server, so it can only disturb its network; use \
                         `--backend processes` for this fault";
 
-/// Servers that are there already. All faults of the network work on them; nothing else is done to them, unless they
-/// are declared to be [disposable](Self::disposable).
+/// Servers that are there already. All faults of the network work on them; nothing else is done to
+/// them, unless they are declared to be [disposable](Self::disposable).
 #[derive(Clone)]
 pub struct External {
     urls: Vec<String>,
@@ -27,7 +27,8 @@ impl External {
         Self { urls, is_disposable: false }
     }
 
-    /// Nothing on these servers is of value: they may be flushed and configured, and their expiries shifted.
+    /// Nothing on these servers is of value: they may be flushed and configured, and their expiries
+    /// shifted.
     #[must_use]
     pub fn disposable(mut self) -> Self {
         self.is_disposable = true;

@@ -1,5 +1,5 @@
-//! What a server has on disk: its configuration, its append-only file, its clock. The same for a process and for a
-//! container, which sees the folder under another name.
+//! What a server has on disk: its configuration, its append-only file, its clock. The same for a
+//! process and for a container, which sees the folder under another name.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,7 +31,8 @@ pub(super) struct Home {
     pub(super) clock: WallClock,
     /// Each life without data begins a new folder of append-only files.
     generation: u32,
-    /// How long the file was when the present life began: all that is surely on disk with `appendfsync no`.
+    /// How long the file was when the present life began: all that is surely on disk with
+    /// `appendfsync no`.
     at_start: u64,
     /// When the last life ended, by its own clock.
     ended: Option<SystemTime>,
@@ -129,7 +130,8 @@ impl Home {
         file.map_or(0, |file| file.len())
     }
 
-    /// A process that dies leaves what it wrote to the kernel; only a loss of power takes what was not yet synced.
+    /// A process that dies leaves what it wrote to the kernel; only a loss of power takes what was
+    /// not yet synced.
     fn lose_power(&mut self) -> io::Result<()> {
         let Some(file) = self.append_only_file() else { return Ok(()) };
         let kept = match self.setting("appendfsync") {

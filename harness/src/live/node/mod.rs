@@ -1,13 +1,14 @@
 //! Redis servers that a run starts, stops and disturbs.
 //!
-//! A [`Backend`] starts a number of independent [`Node`]s: [`Processes`] of this machine, [`Containers`] (feature
-//! `containers`), or [`External`] ones that somebody else runs. What needs no more than commands works on all of
-//! them and stands on `dyn Node`: [`flush`](trait.Node.html#method.flush), limits of memory, a jump of all
-//! expiries. What a backend cannot do it says beforehand ([`Node::can`]) and refuses with a reason.
+//! A [`Backend`] starts a number of independent [`Node`]s: [`Processes`] of this machine,
+//! [`Containers`] (feature `containers`), or [`External`] ones that somebody else runs. What needs
+//! no more than commands works on all of them and stands on `dyn Node`:
+//! [`flush`](trait.Node.html#method.flush), limits of memory, a jump of all expiries. What a
+//! backend cannot do it says beforehand ([`Node::can`]) and refuses with a reason.
 //!
-//! Calls block, normally for milliseconds and never for longer than [`PATIENCE`]; from async code use a thread for
-//! blocking work. Dropping the nodes ends and removes what was started; `workspace` says what happens when the whole
-//! process is killed.
+//! Calls block, normally for milliseconds and never for longer than [`PATIENCE`]; from async code
+//! use a thread for blocking work. Dropping the nodes ends and removes what was started;
+//! `workspace` says what happens when the whole process is killed.
 
 pub(super) mod clock;
 mod commands;
@@ -42,7 +43,8 @@ pub trait Node: Send + Sync + fmt::Debug {
     /// Where it listens; the same over all restarts.
     fn addr(&self) -> SocketAddr;
 
-    /// Where the other nodes of the same backend reach it, as a replica has to. Another start may change it.
+    /// Where the other nodes of the same backend reach it, as a replica has to. Another start may
+    /// change it.
     ///
     /// # Errors
     ///
@@ -51,58 +53,66 @@ pub trait Node: Send + Sync + fmt::Debug {
         Ok(self.addr())
     }
 
-    /// The `redis://` URL that leads straight to it, with the credentials if it wants some: not to be printed.
+    /// The `redis://` URL that leads straight to it, with the credentials if it wants some: not to
+    /// be printed.
     fn url(&self) -> String;
 
     /// Whether it can be made to do this.
     fn can(&self, ability: Ability) -> bool;
 
-    /// Ends the process at once, paused or not (SIGKILL); it is gone on return. Nothing happens to one that is down.
+    /// Ends the process at once, paused or not (SIGKILL); it is gone on return. Nothing happens to
+    /// one that is down.
     ///
     /// # Errors
     ///
     /// If it has no [`Ability::Process`], or could not be ended.
     fn kill(&self) -> Result<(), NodeError>;
 
-    /// Asks the process to end (SIGTERM); it is gone on return. Nothing happens to one that is down.
+    /// Asks the process to end (SIGTERM); it is gone on return. Nothing happens to one that is
+    /// down.
     ///
     /// # Errors
     ///
     /// As [`kill`](Self::kill); also if it is still there after [`PATIENCE`], or is paused.
     fn stop(&self) -> Result<(), NodeError>;
 
-    /// Starts it again at the same address; it answers on return. One that still runs is killed first.
+    /// Starts it again at the same address; it answers on return. One that still runs is killed
+    /// first.
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::Process`], [`Ability::Wipe`] or [`Ability::PowerLoss`] as `keep` needs them, or does
-    /// not answer within [`PATIENCE`].
+    /// If it has no [`Ability::Process`], [`Ability::Wipe`] or [`Ability::PowerLoss`] as `keep`
+    /// needs them, or does not answer within [`PATIENCE`].
     fn start(&self, keep: Keep) -> Result<(), NodeError>;
 
-    /// Stops the process in its tracks (SIGSTOP); it stands still on return. The kernel goes on accepting connections
-    /// and bytes for it, so that clients see pure silence.
+    /// Stops the process in its tracks (SIGSTOP); it stands still on return. The kernel goes on
+    /// accepting connections and bytes for it, so that clients see pure silence.
     ///
     /// # Errors
     ///
     /// If it has no [`Ability::Pause`], or does not run.
     fn pause(&self) -> Result<(), NodeError>;
 
-    /// Lets a paused process go on; it then handles what came in meanwhile. Nothing happens to one that runs.
+    /// Lets a paused process go on; it then handles what came in meanwhile. Nothing happens to one
+    /// that runs.
     ///
     /// # Errors
     ///
     /// As [`pause`](Self::pause).
     fn resume(&self) -> Result<(), NodeError>;
 
-    /// Sets the server's own wall clock: from now on it is `ahead_ms` ahead of true time (behind, if negative), and
-    /// runs `rate_ppm` faster than true time (slower, if negative). Both survive restarts.
+    /// Sets the server's own wall clock: from now on it is `ahead_ms` ahead of true time (behind,
+    /// if negative), and runs `rate_ppm` faster than true time (slower, if negative). Both survive
+    /// restarts.
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::ClockShift`], or no [`Ability::ClockRate`] where the rate is not 0, or does not take it.
+    /// If it has no [`Ability::ClockShift`], or no [`Ability::ClockRate`] where the rate is not 0,
+    /// or does not take it.
     fn set_clock(&self, ahead_ms: i64, rate_ppm: i32) -> Result<(), NodeError>;
 
-    /// Takes note of a setting that was changed by a command, so that it has it again after its next start.
+    /// Takes note of a setting that was changed by a command, so that it has it again after its
+    /// next start.
     fn remember(&self, _name: &str, _value: &str) {}
 }
 
@@ -117,7 +127,8 @@ pub enum Ability {
     Wipe,
     /// To start with what it last synced: [`Keep::Synced`].
     PowerLoss,
-    /// Commands that concern more than the locks of a run: flushing, limits, policies, shifted expiries.
+    /// Commands that concern more than the locks of a run: flushing, limits, policies, shifted
+    /// expiries.
     Command,
     /// To have another wall clock: [`Node::set_clock`].
     ClockShift,

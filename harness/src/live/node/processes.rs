@@ -94,7 +94,8 @@ struct ProcessNode {
     name: String,
     port: Port,
     config: Processes,
-    // In this order: the process is gone before its folder, and the folder before the one around it.
+    // In this order: the process is gone before its folder, and the folder before the one around
+    // it.
     state: Mutex<State>,
     _folder: TempDir,
     _workspace: Arc<Workspace>,

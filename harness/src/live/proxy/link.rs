@@ -39,7 +39,8 @@ pub enum Connections {
 /// A TCP proxy between one client and one node that does to single commands what a network may do.
 ///
 /// It reads the client's bytes as commands, so that a test can say "hold the second `SET`" (see
-/// [`inject`](Self::inject), [`Match`] and [`Fault`]). Without a fault it hands on all bytes as they are.
+/// [`inject`](Self::inject), [`Match`] and [`Fault`]). Without a fault it hands on all bytes as
+/// they are.
 ///
 /// What the client sees of the server: a server that is killed closes the connection; while the
 /// server is down, connections are accepted and reset. A request that is still delayed or held is
@@ -159,20 +160,22 @@ impl Link {
         self.shared.state().rules.add(matcher, fault)
     }
 
-    /// From now on each request takes this much longer to the node, and each reply this much longer back. Only
-    /// longer: many may be on their way at the same time.
+    /// From now on each request takes this much longer to the node, and each reply this much longer
+    /// back. Only longer: many may be on their way at the same time.
     pub fn set_delay(&self, request: Duration, reply: Duration) {
         let mut state = self.shared.state();
         (state.request_delay, state.reply_delay) = (request, reply);
     }
 
-    /// Holds whatever goes in this direction, on all connections, until another call says otherwise; then it arrives,
-    /// as TCP sends again what was not received. Requests alone, or replies alone, are a half-open connection.
+    /// Holds whatever goes in this direction, on all connections, until another call says
+    /// otherwise; then it arrives, as TCP sends again what was not received. Requests alone, or
+    /// replies alone, are a half-open connection.
     pub fn cut(&self, direction: Option<Direction>) {
         self.shared.cut.send_replace(direction);
     }
 
-    /// Leads new connections to another server, as when an address is taken over. Existing ones are not touched.
+    /// Leads new connections to another server, as when an address is taken over. Existing ones are
+    /// not touched.
     pub fn lead_to(&self, upstream: SocketAddr) {
         self.shared.state().upstream = Some(upstream);
     }
@@ -197,9 +200,11 @@ impl Link {
         self.order(Control::ResetAll)
     }
 
-    /// Ends all faults: rules are released, delays and cuts are gone, and new and hanging connections pass.
+    /// Ends all faults: rules are released, delays and cuts are gone, and new and hanging
+    /// connections pass.
     ///
-    /// What was lost stays lost: a connection on which something was dropped in silence stays silent.
+    /// What was lost stays lost: a connection on which something was dropped in silence stays
+    /// silent.
     ///
     /// # Errors
     ///
@@ -213,8 +218,8 @@ impl Link {
 
     /// What the client told the node, by this link.
     ///
-    /// The handshakes of clients (`CLIENT SETINFO`, `AUTH`, `HELLO`) are commands too. A duplicated command is there
-    /// twice.
+    /// The handshakes of clients (`CLIENT SETINFO`, `AUTH`, `HELLO`) are commands too. A duplicated
+    /// command is there twice.
     #[must_use]
     pub fn log(&self) -> Log {
         let Place { client, node } = self.shared.place;

@@ -17,8 +17,8 @@ const ENTRY_BYTES: usize = 256;
 pub struct Log {
     /// In the order in which the commands came from the clients.
     pub commands: Vec<LoggedCommand>,
-    /// How many further commands were not kept, because there were too many: where this is not 0, the log proves
-    /// nothing.
+    /// How many further commands were not kept, because there were too many: where this is not 0,
+    /// the log proves nothing.
     pub missed: u64,
 }
 
@@ -35,7 +35,8 @@ pub struct LoggedCommand {
     pub connection: usize,
     /// When it came from the client.
     pub seen: Duration,
-    /// When it went to the node; `None` if it has not, or never will. The node handled it between this and `answered`.
+    /// When it went to the node; `None` if it has not, or never will. The node handled it between
+    /// this and `answered`.
     pub at: Option<Duration>,
     /// When the node's answer was there.
     pub answered: Option<Duration>,

@@ -16,7 +16,8 @@ const READ_BYTES: usize = 16 << 10;
 /// How much of a text an [`Answer`] keeps; tokens are shorter.
 const MAX_TEXT_BYTES: usize = 256;
 
-/// How deep arrays may lie in each other, and how many items they may have: those of lock scripts are flat and few.
+/// How deep arrays may lie in each other, and how many items they may have: those of lock scripts
+/// are flat and few.
 const MAX_DEPTH: usize = 4;
 const MAX_ITEMS: usize = 1_000;
 
@@ -75,8 +76,8 @@ fn frame_length(bytes: &[u8]) -> io::Result<Option<usize>> {
     Ok((end <= bytes.len()).then_some(end))
 }
 
-/// Whether a frame from the server answers no command. In RESP3 what confirms a subscription has the form of a push,
-/// and is an answer all the same.
+/// Whether a frame from the server answers no command. In RESP3 what confirms a subscription has
+/// the form of a push, and is an answer all the same.
 pub(super) fn is_push(frame: &[u8]) -> bool {
     let confirms = || {
         let Some((_, at)) = line(frame, 0) else { return false };
@@ -91,7 +92,8 @@ pub(in crate::live) fn answer(frame: &[u8]) -> Answer {
     value(frame, 0, 0).map_or(Answer::Other, |(answer, _)| answer)
 }
 
-/// The value that starts at `from`, and where the next begins; `None` for one that we do not care to read.
+/// The value that starts at `from`, and where the next begins; `None` for one that we do not care
+/// to read.
 fn value(frame: &[u8], from: usize, depth: usize) -> Option<(Answer, usize)> {
     let (header, mut at) = line(frame, from)?;
     let text = || String::from_utf8_lossy(header.get(1..).unwrap_or_default()).into_owned();

@@ -41,7 +41,8 @@ pub struct Scenario {
     even: bool,
     /// Whether locks must be granted while the fault lasts, because a majority of nodes is well.
     pub goes_on: bool,
-    /// Whether no lock can be granted while it lasts, because no client reaches a majority of nodes.
+    /// Whether no lock can be granted while it lasts, because no client reaches a majority of
+    /// nodes.
     pub is_outage: bool,
     timing: Timing,
     first: First,
@@ -96,11 +97,11 @@ impl fmt::Display for Group {
 pub enum Breaks {
     /// None: everything must hold.
     Nothing,
-    /// Nodes keep what they said. Everything must hold where the client guards against that; where not,
-    /// nobody can promise exclusion.
+    /// Nodes keep what they said. Everything must hold where the client guards against that; where
+    /// not, nobody can promise exclusion.
     Memory,
-    /// Nodes keep a key for as long as they said: their clocks are wrong, or they drop it before. Nobody
-    /// can promise exclusion; fences must hold.
+    /// Nodes keep a key for as long as they said: their clocks are wrong, or they drop it before.
+    /// Nobody can promise exclusion; fences must hold.
     Keys,
 }
 
@@ -109,11 +110,14 @@ pub enum Breaks {
 enum Timing {
     /// As in most scenarios.
     Usual,
-    /// Nodes may take twice as long. Locks are often kept until they expire: only that shows whether their validity is right.
+    /// Nodes may take twice as long. Locks are often kept until they expire: only that shows
+    /// whether their validity is right.
     SlowNodes,
-    /// An acquire gives up after one attempt, long before the keys expire that it may have left, and the client rests.
+    /// An acquire gives up after one attempt, long before the keys expire that it may have left,
+    /// and the client rests.
     ShortWait,
-    /// Locks live for so long that the drift of clocks can be measured, and are often kept until they expire.
+    /// Locks live for so long that the drift of clocks can be measured, and are often kept until
+    /// they expire.
     LongLocks,
     /// Locks outlive the restart of a node, also on a busy machine.
     Restart,
@@ -144,8 +148,8 @@ impl Stage {
         (0..=self.shape.nodes / 2).map(fault).collect()
     }
 
-    /// Another program has the key on as many nodes as leave a majority without one to spare: then the votes that a holder needs are
-    /// those that it has.
+    /// Another program has the key on as many nodes as leave a majority without one to spare: then
+    /// the votes that a holder needs are those that it has.
     fn no_vote_to_spare(&self) -> Vec<Fault> {
         let nodes = self.shape.nodes / 2 + 1..self.shape.nodes;
         nodes
@@ -221,7 +225,8 @@ impl Scenario {
         self.fits(nodes) && self.needs.iter().all(|ability| abilities.contains(ability))
     }
 
-    /// Whether it can be put to so many nodes. An even number is made of an odd one by leaving one out.
+    /// Whether it can be put to so many nodes. An even number is made of an odd one by leaving one
+    /// out.
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {
         self.nodes_of(nodes) >= self.min_nodes
@@ -317,8 +322,9 @@ impl Scenario {
         }
     }
 
-    /// Whether `finding` is worth telling. Where keys go before their time, a lock with fences is judged by what the
-    /// resource let in; where there is no fence, nothing else stands between two holders.
+    /// Whether `finding` is worth telling. Where keys go before their time, a lock with fences is
+    /// judged by what the resource let in; where there is no fence, nothing else stands between two
+    /// holders.
     #[must_use]
     pub fn is_told(&self, finding: &Finding, caps: &[Cap]) -> bool {
         match self.breaks {

@@ -25,7 +25,8 @@ const CALM: Scenario = Scenario {
     draw: |_, _| Vec::new(),
 };
 
-/// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and client.
+/// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and
+/// client.
 const DRIFT_PPM: i32 = 4_500;
 
 /// Every scenario.
@@ -51,7 +52,8 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::Pause],
         min_nodes: 3,
         draw: |stage, rng| {
-            // For longer than any operation may take, so that a client that waits for this node is seen to hang.
+            // For longer than any operation may take, so that a client that waits for this node is
+            // seen to hang.
             let patience =
                 stage.shape.wait_ms + stage.shape.ttl_ms * 2 + PATIENCE.as_millis() as u32;
             vec![Fault { for_ms: patience, ..stage.lasting(rng, 0, FaultKind::Pause) }]
@@ -121,7 +123,8 @@ pub const SCENARIOS: &[Scenario] = &[
         timing: Timing::SlowNodes,
         notice: "the validity of a lock does not account for the time that it took to acquire it",
         draw: |stage, rng| {
-            // There and back: below the time that a node is given, and more than the judge overlooks.
+            // There and back: below the time that a node is given, and more than the judge
+            // overlooks.
             let by_us = stage.shape.node_timeout_ms * rng.u32(230..=280);
             stage.majority(|node| stage.lasting(rng, node, FaultKind::Slow { by_us }))
         },

@@ -13,7 +13,8 @@ use crate::live::process::Process;
 use crate::live::run::RunError;
 use crate::live::{LOOK_EVERY, PATIENCE};
 
-/// Starts a child that finishes its work in spite of SIGTERM. It ends with its folder at the latest.
+/// Starts a child that finishes its work in spite of SIGTERM. It ends with its folder at the
+/// latest.
 const PARENT: &str = r#"(trap '' TERM
     while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
 /// Notes whether that child is still at work.

@@ -1,7 +1,8 @@
-//! The clients: all in one process, so that what is left of them can be seen, and judged as they go.
+//! The clients: all in one process, so that what is left of them can be seen, and judged as they
+//! go.
 //!
-//! The process that starts this one says on its standard input what to do, a line for each step, and reads JSON
-//! lines from its standard output.
+//! The process that starts this one says on its standard input what to do, a line for each step,
+//! and reads JSON lines from its standard output.
 
 use std::io::{self, BufRead, Write};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::judge::Judge;
 use super::{Counts, Finding, StressBug, heap, witness};
 
-/// How long anything may take beyond what it was given, with two hundred clients on a machine that does other things as
-/// well, and that stood still for some seconds.
+/// How long anything may take beyond what it was given, with two hundred clients on a machine that
+/// does other things as well, and that stood still for some seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a node may take to answer.
 const NODE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -151,7 +152,8 @@ async fn play(init: Init) -> io::Result<()> {
     Ok(())
 }
 
-/// How many tasks there are beside this one, when those of connections that were dropped have had the time to end.
+/// How many tasks there are beside this one, when those of connections that were dropped have had
+/// the time to end.
 async fn tasks_left() -> usize {
     let metrics = tokio::runtime::Handle::current().metrics();
     let due = Instant::now() + MAX_ENDED;

@@ -1,5 +1,5 @@
-//! Faults, one set after the other, until the time is over. None breaks an assumption of locks: nodes that forget are
-//! kept from voting by the restart guard, and no clock is wrong.
+//! Faults, one set after the other, until the time is over. None breaks an assumption of locks:
+//! nodes that forget are kept from voting by the restart guard, and no clock is wrong.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ impl<'a> Faults<'a> {
         Self { rng: Rng::with_seed(seed), nodes, network: Arc::clone(network), keys }
     }
 
-    /// Injects faults until `end`, and returns how many of each kind there were. To pause the clients, it sends the duration to
-    /// `pause`.
+    /// Injects faults until `end`, and returns how many of each kind there were. To pause the
+    /// clients, it sends the duration to `pause`.
     pub(super) async fn inject_until(
         mut self,
         end: Instant,

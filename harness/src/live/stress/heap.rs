@@ -1,7 +1,7 @@
 //! How much this process has allocated and not freed.
 //!
-//! The memory that a process has from the system does not tell: what was freed is kept for later, and a leak fills
-//! it for a long time before it shows.
+//! The memory that a process has from the system does not tell: what was freed is kept for later,
+//! and a leak fills it for a long time before it shows.
 
 /// In bytes, as glibc (2.33 or newer) tells; 0 where there is another allocator.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -31,7 +31,8 @@ pub(super) fn in_use() -> u64 {
     if found.is_null() {
         return 0;
     }
-    // SAFETY: glibc's function of this name takes nothing and returns this structure, from any thread.
+    // SAFETY: glibc's function of this name takes nothing and returns this structure, from any
+    // thread.
     let told = unsafe {
         let mallinfo2: extern "C" fn() -> Mallinfo2 = std::mem::transmute(found);
         mallinfo2()

@@ -1,6 +1,7 @@
 //! Judges the claims of all clients when they are made.
 //!
-//! They are in one process, so what is compared was true at one moment: nothing is allowed for pipes and for a busy machine.
+//! They are in one process, so what is compared was true at one moment: nothing is allowed for
+//! pipes and for a busy machine.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -49,7 +50,8 @@ impl Judge {
         self.lock(resource).0.reject(client);
     }
 
-    /// It was granted: the client relies on it while it is valid, and until [`give_up`](Self::give_up).
+    /// It was granted: the client relies on it while it is valid, and until
+    /// [`give_up`](Self::give_up).
     pub(super) fn grant(&self, resource: usize, client: usize, guard: &Guard) {
         let view = guard.view();
         let lease = Box::new(move |_| view.remaining());

@@ -10,7 +10,8 @@ use crate::live::node::Node;
 use crate::live::run::RunError;
 use crate::live::{LOOK_EVERY, count};
 
-/// How long a client's thread may go on after its owner, and some time for a machine that does other things as well.
+/// How long a client's thread may go on after its owner, and some time for a machine that does
+/// other things as well.
 const MAX_GONE: Duration = Duration::from_secs(15);
 
 /// What there was before the clients.

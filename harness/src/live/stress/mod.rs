@@ -1,10 +1,11 @@
 //! Hundreds of clients, tens of resources, and random faults for minutes.
 //!
-//! The other runs of this tier keep all that happened and judge it when they are over. Here nothing is kept:
-//! the clients are those of this project's driver, in one process of their own ([`clients`]), where each claim is
-//! judged the moment it is made; the nodes are looked at meanwhile; faults are drawn from a seed, some at a
-//! time. So a run takes no more memory at its end than in its beginning, and that is one of the things that are
-//! checked: when all clients have gone, nothing may be left of them, in their process and on the nodes.
+//! The other runs of this tier keep all that happened and judge it when they are over. Here nothing
+//! is kept: the clients are those of this project's driver, in one process of their own
+//! ([`clients`]), where each claim is judged the moment it is made; the nodes are looked at
+//! meanwhile; faults are drawn from a seed, some at a time. So a run takes no more memory at its
+//! end than in its beginning, and that is one of the things that are checked: when all clients have
+//! gone, nothing may be left of them, in their process and on the nodes.
 
 pub mod clients;
 mod faults;
@@ -31,7 +32,8 @@ use process::Clients;
 
 /// How many ways there are to each node: a fault of a way meets the clients that go by it.
 const WAYS: usize = 4;
-/// How long a lock lives that nobody gives up; nodes that may have forgotten do not vote for as long.
+/// How long a lock lives that nobody gives up; nodes that may have forgotten do not vote for as
+/// long.
 const TTL: Duration = Duration::from_secs(2);
 /// Between two looks at the process of the clients.
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
@@ -138,17 +140,17 @@ pub struct Counts {
     pub heap: u64,
 }
 
-/// The memory of the clients' process: once it is warm, the time is divided into stretches, and of each counts the
-/// lowest figure. What leaks grows from each to the next; what is high once and stays, as buffers that had to hold
-/// what a node did not answer, grows once.
+/// The memory of the clients' process: once it is warm, the time is divided into stretches, and of
+/// each counts the lowest figure. What leaks grows from each to the next; what is high once and
+/// stays, as buffers that had to hold what a node did not answer, grows once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     /// What it had from the system, in bytes, in the first stretch and in the last.
     pub resident: (u64, u64),
     /// What it had allocated, in bytes, in the first stretch and in the last.
     pub heap: (u64, u64),
-    /// How much that grew from one to the next, in bytes: the median or the average, whichever is less, so that neither a single
-    /// step nor ups and downs count as a leak.
+    /// How much that grew from one to the next, in bytes: the median or the average, whichever is
+    /// less, so that neither a single step nor ups and downs count as a leak.
     pub growth: u64,
     /// How many acquires there are in a stretch.
     pub acquires: u64,
@@ -159,14 +161,16 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Before this, clients still make connections that they did not need so far: what was allocated grows for a
-    /// minute or two, and then no more.
+    /// Before this, clients still make connections that they did not need so far: what was
+    /// allocated grows for a minute or two, and then no more.
     pub const LONG: Duration = Duration::from_secs(5 * 60);
-    /// How much what is allocated may grow in a stretch for no reason: locks on their way are never the same number.
+    /// How much what is allocated may grow in a stretch for no reason: locks on their way are never
+    /// the same number.
     pub const NOISE: u64 = 192 << 10;
     /// How much it may grow for each acquire: an eighth of the state of one lock.
     pub const FOR_ACQUIRE: u64 = 64;
-    /// How much it may grow for each client: the buffer of one connection, because a client has up to two for each node.
+    /// How much it may grow for each client: the buffer of one connection, because a client has up
+    /// to two for each node.
     pub const FOR_CLIENT: u64 = 8 << 10;
 
     fn of(looks: &[Sample], lasts: Duration, clients: u16) -> Self {
@@ -208,7 +212,8 @@ impl Memory {
         Self::NOISE + Self::FOR_ACQUIRE * self.acquires + Self::FOR_CLIENT * self.clients as u64
     }
 
-    /// Whether no more was, if the run was long; and the system gave no more than half as much again.
+    /// Whether no more was, if the run was long; and the system gave no more than half as much
+    /// again.
     #[must_use]
     pub const fn is_flat(&self) -> bool {
         let (warm, end) = self.resident;

@@ -1,10 +1,11 @@
-//! Looks on the nodes for locks that clients rely on: a majority of nodes has the key of each holder, and
-//! nobody else can lock them.
+//! Looks on the nodes for locks that clients rely on: a majority of nodes has the key of each
+//! holder, and nobody else can lock them.
 //!
-//! The lease's token is what a node has that is registered for its fence: if the key had become somebody else's, the
-//! number would be larger. (Other nodes that have the token count as well, whatever their number: nobody else can
-//! lock them.) Each node is asked twice. One that has not the token in either answer had it at no time in between,
-//! because a token that has gone from a node does not come back: so all of those had it not at the same moment.
+//! The lease's token is what a node has that is registered for its fence: if the key had become
+//! somebody else's, the number would be larger. (Other nodes that have the token count as well,
+//! whatever their number: nobody else can lock them.) Each node is asked twice. One that has not
+//! the token in either answer had it at no time in between, because a token that has gone from a
+//! node does not come back: so all of those had it not at the same moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,8 +24,8 @@ const MAX_ANSWER: Duration = Duration::from_millis(100);
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// The key, the fence number, and whether the node gives no lock to anybody: its marker is not that of this life, or it
-/// is in quarantine.
+/// The key, the fence number, and whether the node gives no lock to anybody: its marker is not that
+/// of this life, or it is in quarantine.
 const LOOK: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)

@@ -57,8 +57,8 @@ async fn a_lease_is_handed_over_and_held_on() {
     eventually_free(&cluster, "job").await;
 }
 
-/// The guard goes when its lease is handed over. That is no reason to release the lock, whichever the client's thread
-/// notices first.
+/// The guard goes when its lease is handed over. That is no reason to release the lock, whichever
+/// the client's thread notices first.
 #[tokio::test]
 async fn a_guard_that_hands_its_lease_over_releases_nothing() {
     let cluster = Cluster::start(1);

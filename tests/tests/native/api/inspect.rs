@@ -102,7 +102,8 @@ async fn a_split_is_undecided() {
     assert_eq!(inspection.nodes[2].state, Ok(NodeState::Held { remaining: None, fence: None }));
 }
 
-/// pottery tells the longest of three answers of five, and aioredlock tells nothing unless all agree.
+/// pottery tells the longest of three answers of five, and aioredlock tells nothing unless all
+/// agree.
 #[tokio::test]
 async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
     let cluster = Cluster::start(5);

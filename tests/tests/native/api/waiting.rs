@@ -119,8 +119,8 @@ async fn attempts_are_bounded_by_their_number() {
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
     drop(guard);
     redlatch.shutdown().await;
-    // Three acquires, or four if the client began to listen for notifications meanwhile, and a release after each (R4);
-    // then the release of the first lock.
+    // Three acquires, or four if the client began to listen for notifications meanwhile, and a
+    // release after each (R4); then the release of the first lock.
     let asked = stat_calls(&cluster[0], "evalsha") - asked;
     assert!(asked == 7 || asked == 9, "{asked}");
 }

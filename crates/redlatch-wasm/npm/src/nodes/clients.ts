@@ -42,16 +42,32 @@ export function hasKeyPrefix(client: IoredisLike): boolean {
 
 /** A node by a client that may have a prefix for keys. @internal */
 export function commands(client: IoredisLike, name?: string): Node {
-    const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions }: Options = client.options ?? {};
+    const {
+        host,
+        port,
+        path,
+        sentinels,
+        name: primary,
+        stringNumbers,
+        redisOptions,
+    }: Options = client.options ?? {};
     if (stringNumbers || redisOptions?.stringNumbers) {
-        throw new InvalidRequestError("a client with `stringNumbers` cannot lock: numbers must be numbers");
+        throw new InvalidRequestError(
+            "a client with `stringNumbers` cannot lock: numbers must be numbers",
+        );
     }
     return {
         // By Sentinel, every client has the same host, which is not used.
-        ...named(name ?? path ?? (sentinels?.[0] ? `${sentinels[0].host}:${sentinels[0].port}/${primary}` : host && `${host}:${port}`)),
+        ...named(
+            name ??
+                path ??
+                (sentinels?.[0]
+                    ? `${sentinels[0].host}:${sentinels[0].port}/${primary}`
+                    : host && `${host}:${port}`),
+        ),
         send([command = "", ...args]) {
-            // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without them it adds no
-            // prefix, and asks the wrong node of a cluster.
+            // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without
+            // them it adds no prefix, and asks the wrong node of a cluster.
             return client.call(command.toLowerCase(), ...args) as Promise<Reply>;
         },
     };
@@ -70,7 +86,14 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
             const options = { abortSignal: signal as Signal };
             const { sendCommand } = client as { sendCommand(...args: any[]): Promise<Reply> };
             // A cluster wants to know the first key, and both whether the command only reads.
-            if ("masters" in client) return sendCommand.call(client, args[args[0] === "EVAL" ? 3 : 1], false, args, options);
+            if ("masters" in client)
+                return sendCommand.call(
+                    client,
+                    args[args[0] === "EVAL" ? 3 : 1],
+                    false,
+                    args,
+                    options,
+                );
             if ("getSentinelNode" in client) return sendCommand.call(client, false, args, options);
             return sendCommand.call(client, args, options);
         },

@@ -36,7 +36,12 @@ export interface HttpOptions {
 export interface HttpProxy {
     readonly name: string;
     /** `jsonOf` takes the JSON out of the text of an answer. */
-    post(path: string, body: string, signal: Signal, jsonOf?: (text: string) => string): Promise<unknown>;
+    post(
+        path: string,
+        body: string,
+        signal: Signal,
+        jsonOf?: (text: string) => string,
+    ): Promise<unknown>;
 }
 
 /**
@@ -74,7 +79,9 @@ export function httpProxy(
                     const error = errorOf(json);
                     const text = `HTTP ${response.status}${error === undefined ? "" : `: ${error}`}`;
                     // What the node says counts, whatever status a proxy gives it.
-                    throw Object.assign(new Error(text), { code: codeOf(error ?? "") ?? `HTTP_${response.status}` });
+                    throw Object.assign(new Error(text), {
+                        code: codeOf(error ?? "") ?? `HTTP_${response.status}`,
+                    });
                 }
                 if (json === undefined) throw new NodeError("the answer is not JSON");
                 return json;
@@ -145,5 +152,7 @@ function address({ url, insecure }: HttpOptions, hasCredentials: boolean): URL {
 
 /** @internal */
 export function missing(option: string): InvalidRequestError {
-    return new InvalidRequestError(`the \`${option}\` of a node is missing; is its environment variable set?`);
+    return new InvalidRequestError(
+        `the \`${option}\` of a node is missing; is its environment variable set?`,
+    );
 }

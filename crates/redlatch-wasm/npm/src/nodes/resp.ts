@@ -10,7 +10,10 @@ export interface Connection {
         };
     };
     readonly writable: {
-        getWriter(): { write(bytes: Uint8Array): Promise<void>; abort(reason?: unknown): Promise<void> };
+        getWriter(): {
+            write(bytes: Uint8Array): Promise<void>;
+            abort(reason?: unknown): Promise<void>;
+        };
     };
     close?(): unknown;
 }
@@ -28,8 +31,8 @@ export interface RespOptions {
 }
 
 /**
- * A node by connections that the application opens, one for each command: on workers, connections cannot be
- * shared between requests.
+ * A node by connections that the application opens, one for each command: on workers, connections
+ * cannot be shared between requests.
  */
 export function resp(options: RespOptions | RespOptions["connect"]): Node {
     const { connect, user, password, name }: RespOptions =
@@ -37,7 +40,10 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
     if (user !== undefined && password === undefined) {
         throw new InvalidRequestError("a user of Redis has a password");
     }
-    const login = password === undefined ? [] : [user === undefined ? ["AUTH", password] : ["AUTH", user, password]];
+    const login =
+        password === undefined
+            ? []
+            : [user === undefined ? ["AUTH", password] : ["AUTH", user, password]];
     const secrets = password === undefined ? [] : [password];
     return {
         ...(name === undefined ? {} : { name }),
@@ -108,7 +114,9 @@ interface Channel {
 
 function channelOf(connection: Connection): Channel {
     if (typeof connection.readable?.getReader !== "function") {
-        throw new NodeError("`connect` must return web streams; for a socket of Node, wrap it: `Duplex.toWeb(socket)`");
+        throw new NodeError(
+            "`connect` must return web streams; for a socket of Node, wrap it: `Duplex.toWeb(socket)`",
+        );
     }
     const reader = connection.readable.getReader();
     const writer = connection.writable.getWriter();
@@ -158,7 +166,8 @@ class Parser {
 
     push(bytes: Uint8Array): void {
         const rest = this.#bytes.subarray(this.#at);
-        if (rest.length + bytes.length > MAX_REPLY_BYTES) throw new NodeError("the reply is too long");
+        if (rest.length + bytes.length > MAX_REPLY_BYTES)
+            throw new NodeError("the reply is too long");
         this.#bytes = new Uint8Array(rest.length + bytes.length);
         this.#bytes.set(rest);
         this.#bytes.set(bytes, rest.length);
@@ -205,7 +214,8 @@ class Parser {
 
     #array(length: number, depth: number): Reply | undefined {
         if (length === -1) return null;
-        if (length < 0 || length > MAX_REPLY_BYTES || depth === 0) throw new NodeError("the answer is no RESP");
+        if (length < 0 || length > MAX_REPLY_BYTES || depth === 0)
+            throw new NodeError("the answer is no RESP");
         const items: Reply[] = [];
         while (items.length < length) {
             const item = this.#reply(depth - 1);

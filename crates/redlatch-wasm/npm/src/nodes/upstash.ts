@@ -10,7 +10,10 @@ export interface UpstashOptions extends HttpOptions {
     readonly batch?: boolean;
 }
 
-/** Without this first line of a script, Upstash locks the whole database while it runs. Redis rejects the line. */
+/**
+ * Without this first line of a script, Upstash locks the whole database while it runs. Redis
+ * rejects the line.
+ */
 const LOCK_KEYS_ONLY = "#!lua flags=allow-key-locking\n";
 
 /** A node behind the REST interface of Upstash. */
@@ -26,7 +29,10 @@ export function upstash(options: UpstashOptions): Node {
               name: proxy.name,
               isHttp: true,
               async send(args, { signal }) {
-                  return result(await proxy.post("", JSON.stringify(args), signal as Signal), secrets);
+                  return result(
+                      await proxy.post("", JSON.stringify(args), signal as Signal),
+                      secrets,
+                  );
               },
           };
     if (!new URL(options.url as string).hostname.endsWith(".upstash.io")) return node;
@@ -34,7 +40,10 @@ export function upstash(options: UpstashOptions): Node {
         name: proxy.name,
         isHttp: true,
         send: (args, io) =>
-            node.send(args[0] === "EVAL" ? ["EVAL", LOCK_KEYS_ONLY + args[1], ...args.slice(2)] : args, io),
+            node.send(
+                args[0] === "EVAL" ? ["EVAL", LOCK_KEYS_ONLY + args[1], ...args.slice(2)] : args,
+                io,
+            ),
     };
 }
 
@@ -61,8 +70,8 @@ interface Item {
 }
 
 /**
- * Commands of the same turn of the event loop, as one request. A turn belongs to one request of a worker, so
- * nothing is shared between two of them.
+ * Commands of the same turn of the event loop, as one request. A turn belongs to one request of a
+ * worker, so nothing is shared between two of them.
  */
 class Batches implements Node {
     readonly name: string;

@@ -15,7 +15,8 @@ export function webdis(options: WebdisOptions): Node {
     const headers: Record<string, string> = { "Content-Type": "text/plain" };
     const secrets: string[] = [];
     if (user !== undefined) {
-        if (user.includes(":")) throw new InvalidRequestError("a user of Webdis has no colon in its name");
+        if (user.includes(":"))
+            throw new InvalidRequestError("a user of Webdis has no colon in its name");
         const credentials = base64(`${user}:${password}`);
         headers.Authorization = `Basic ${credentials}`;
         secrets.push(credentials, password);
@@ -26,15 +27,21 @@ export function webdis(options: WebdisOptions): Node {
         name: proxy.name,
         isHttp: true,
         async send(args, { signal }) {
-            // Webdis may return the answer to an earlier request, which was aborted. So each answer names its request: `r1({…});`
-            // Not by a counter: the answer may be to another client, which would count alike.
+            // Webdis may return the answer to an earlier request, which was aborted. So each answer
+            // names its request: `r1({…});` Not by a counter: the answer may be to another client,
+            // which would count alike.
             const callback = `r${Math.random().toString(36).slice(2)}`;
             let isOurs = false;
             const jsonOf = (text: string): string => {
                 isOurs = text.startsWith(`${callback}(`);
                 return isOurs ? text.slice(callback.length + 1, text.lastIndexOf(")")) : text;
             };
-            const json = await proxy.post(`/?callback=${callback}`, args.map(escaped).join("/"), signal as Signal, jsonOf);
+            const json = await proxy.post(
+                `/?callback=${callback}`,
+                args.map(escaped).join("/"),
+                signal as Signal,
+                jsonOf,
+            );
             const answer = reply(json, args[0] as string, secrets);
             if (!isOurs) throw new NodeError("the answer is not to this request");
             return answer;
@@ -43,8 +50,8 @@ export function webdis(options: WebdisOptions): Node {
 }
 
 /**
- * Every byte that Webdis could misread: `/` divides, `?` ends, `+` is a space, `.txt` at the end is a format,
- * and more is not worth knowing.
+ * Every byte that Webdis could misread: `/` divides, `?` ends, `+` is a space, `.txt` at the end is
+ * a format, and more is not worth knowing.
  */
 function escapeBytes(text: string): string {
     return encodeURIComponent(text).replace(

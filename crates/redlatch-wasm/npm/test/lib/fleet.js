@@ -20,7 +20,9 @@ export async function startRedis(redisPort, args = []) {
     return { process, client, port: redisPort };
 }
 
-/** One node: a Redis, and before it a proxy of this kind: `webdis`, `webdis-old`, `peer` or `stub`. */
+/**
+ * One node: a Redis, and before it a proxy of this kind: `webdis`, `webdis-old`, `peer` or `stub`.
+ */
 async function startNode(kind) {
     const redisPort = await port();
     const node = { kind, redis: await startRedis(redisPort) };

@@ -1,5 +1,6 @@
-// A small server in front of a Redis that answers as the documentation of the Upstash REST API says, and one that
-// answers as no server should. Both allow pages of other origins, so that browsers can be tested.
+// A small server in front of a Redis that answers as the documentation of the Upstash REST API
+// says, and one that answers as no server should. Both allow pages of other origins, so that
+// browsers can be tested.
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import http from "node:http";

@@ -31,7 +31,10 @@ export function chromium() {
     return path;
 }
 
-/** The oldest Webdis that is supported or a newer one, or `webdis-old`, which may answer one request with the answer to another. */
+/**
+ * The oldest Webdis that is supported or a newer one, or `webdis-old`, which may answer one request
+ * with the answer to another.
+ */
 export function webdis(kind = "webdis") {
     const path = resolve(`../../servers/${kind}/webdis`);
     if (!existsSync(path)) throw new Error(`${path} is not here; \`just setup\` puts it there`);

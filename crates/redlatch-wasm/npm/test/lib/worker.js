@@ -60,7 +60,10 @@ export async function startMiniflare(program) {
     return { url, log: () => "", close: () => miniflare.dispose() };
 }
 
-/** The example in Rust, as scripts/worker-rs.sh has built it in this folder; `nodes` are three of the kind `upstash`. */
+/**
+ * The example in Rust, as scripts/worker-rs.sh has built it in this folder; `nodes` are three of
+ * the kind `upstash`.
+ */
 export async function startRustWorker(folder, nodes, port = 0) {
     const root = resolve(folder);
     if (!existsSync(join(root, "core.js"))) throw new Error(`${root} is not there; run scripts/worker-rs.sh`);

@@ -1,4 +1,5 @@
-// What every runtime must be able to do, on real servers behind real proxies. No runtime's own modules here.
+// What every runtime must be able to do, on real servers behind real proxies. No runtime's own
+// modules here.
 import {
     AcquireError, AtRiskError, ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, RedlatchError,
     UnconfirmedError, upstash, webdis,
@@ -34,8 +35,8 @@ async function until(what, check) {
 }
 
 /**
- * On a busy machine a node may need longer to answer than nodes usually get. A node that hangs is not waited for, so the
- * long time costs nothing where a majority answers.
+ * On a busy machine a node may need longer to answer than nodes usually get. A node that hangs is
+ * not waited for, so the long time costs nothing where a majority answers.
  */
 const patience = { nodeTimeout: 20_000 };
 

@@ -1,7 +1,9 @@
-// Turns the events of a history into what a picture shows: who held a lock from when to when, and what the nodes kept.
+// Turns the events of a history into what a picture shows: who held a lock from when to when, and
+// what the nodes kept.
 //
-// A history is `{ events, nodes, clients, resources, majority }`. Events are those of `history.jsonl`. Optional are `faults`,
-// `violation`, `names` (such as `{ c0: "worker A" }`) and the others that `page.rs` writes.
+// A history is `{ events, nodes, clients, resources, majority }`. Events are those of
+// `history.jsonl`. Optional are `faults`, `violation`, `names` (such as `{ c0: "worker A" }`) and
+// the others that `page.rs` writes.
 
 /** Times from here on mean "never". */
 const NEVER = 1e18;
@@ -229,7 +231,10 @@ const DETAILS = new Set(
 );
 const isDetail = (event) => DETAILS.has(event.f) || (event.f === "written" && event.accepted && !event.lost_update);
 
-/** Returns what happened in sentences, as `{ time, who, text, index }`: one for what a process does at one moment. */
+/**
+ * Returns what happened in sentences, as `{ time, who, text, index }`: one for what a process does
+ * at one moment.
+ */
 export function steps(story, { details = true } = {}) {
   const { history, from } = story;
   const { events, violation, story: sentences = [] } = history;
@@ -273,7 +278,10 @@ function describe(story, details) {
   const until = (time) => (story.isSteps ? "" : ` until ${timeOf(story, time)}`);
   const fault = (event) => (history.faults?.[event.fault]?.text ?? `number ${event.fault}`).replace(": ", " ");
   const byNumber = new Map(messages.map((message) => [message.message, message]));
-  /** The messages that one sentence is about, if it stands at this event: a client often sends or receives several at once. */
+  /**
+   * The messages that one sentence is about, if it stands at this event: a client often sends or
+   * receives several at once.
+   */
   const together = ({ message: number, time_ns }, when) => {
     const first = byNumber.get(number);
     const alike = ["client", "asked", "token", when, ...(when === "heard" ? ["answered"] : [])];

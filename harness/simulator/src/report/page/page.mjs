@@ -11,7 +11,8 @@ const root = document.documentElement;
 for (const [name, [day, night]] of Object.entries(COLOURS)) root.style.setProperty(`--${name}`, `light-dark(${day}, ${night})`);
 document.head.append(Object.assign(document.createElement("style"), { textContent: STYLE }));
 
-// The picture. `#wide` is as wide as the whole run, and the browser scrolls it; the part in sight, between 0 and 1, is drawn.
+// The picture. `#wide` is as wide as the whole run, and the browser scrolls it; the part in sight,
+// between 0 and 1, is drawn.
 const stage = $("stage");
 const items = () => $("steps").querySelector("ol");
 let gutter = 0, from = 0, to = 1, here = -1, list = [];

@@ -1,8 +1,12 @@
-// Draws what `read` made of a history, as SVG. Works in browsers and in Node: `svg.mjs` is an example.
+// Draws what `read` made of a history, as SVG. Works in browsers and in Node: `svg.mjs` is an
+// example.
 
 import { lockOf, nameOf, timeOf } from "./history.mjs";
 
-/** Every colour, by day and by night. The six of clients differ for any kind of colour vision; red is for what is wrong. */
+/**
+ * Every colour, by day and by night. The six of clients differ for any kind of colour vision; red
+ * is for what is wrong.
+ */
 export const COLOURS = {
   page: ["#ffffff", "#14171a"],
   lane: ["#f5f6f8", "#1c2024"],
@@ -91,9 +95,10 @@ export function gutterOf(story) {
 /**
  * Draws a history as an SVG element.
  *
- * `from` and `to` say which part, as places on `story.scale` between 0 and 1. `details` are messages. `cursor` is a time to point at.
- * With a `headline` the picture is complete; without, the page around it has to define `COLOURS` and `STYLE`. What stands for an event
- * has its number as `data-event`.
+ * `from` and `to` say which part, as places on `story.scale` between 0 and 1. `details` are
+ * messages. `cursor` is a time to point at. With a `headline` the picture is complete; without, the
+ * page around it has to define `COLOURS` and `STYLE`. What stands for an event has its number as
+ * `data-event`.
  */
 export function draw(story, { width = 960, from = 0, to = 1, details = true, cursor, headline } = {}) {
   const { history } = story;
@@ -298,7 +303,10 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
   );
 }
 
-/** Makes one of faults of the same kind that begin and end less than `apart` from each other: `n0, n1: crash`. */
+/**
+ * Makes one of faults of the same kind that begin and end less than `apart` from each other: `n0,
+ * n1: crash`.
+ */
 function unite(faults, apart) {
   const isNear = (one, other) => one === other || Math.abs(one - other) < apart;
   const united = [];
