@@ -25,6 +25,7 @@ pub struct Retry {
     min_delay_nanos: u64,
     max_delay_nanos: u64,
     first: First,
+    is_exact: bool,
 }
 
 /// When the first attempt ends.
@@ -71,6 +72,7 @@ impl Retry {
             min_delay_nanos: nanos(Self::MIN_DELAY),
             max_delay_nanos: nanos(Self::MAX_DELAY),
             first: First::InFull,
+            is_exact: false,
         }
     }
 
@@ -115,6 +117,17 @@ impl Retry {
     #[must_use]
     pub const fn with_delays(self, min: Duration, max: Duration) -> Self {
         Self { min_delay_nanos: nanos(min), max_delay_nanos: nanos(max), ..self }
+    }
+
+    /// The same, with no free attempts, and no longer delays in the nodes' queues: for applications
+    /// that count on both numbers.
+    #[must_use]
+    pub const fn exactly(self) -> Self {
+        Self { is_exact: true, ..self.with_free_attempts(0) }
+    }
+
+    pub(crate) const fn is_exact(&self) -> bool {
+        self.is_exact
     }
 
     /// How long an `acquire` tries.
@@ -187,7 +200,7 @@ impl Retry {
         let own = half + share(half, jitter(token));
         let at = now.plus_nanos(useful_delay(own, jitter(token), useful));
         let retry_at = retry_at.min(latest);
-        if at < give_up_at { at.max(retry_at) } else { retry_at }
+        if at < give_up_at && !self.is_exact { at.max(retry_at) } else { retry_at }
     }
 
     /// A random share of a ceiling that doubles with every try.

@@ -241,54 +241,63 @@ impl fmt::Display for ProposalError {
 
 impl core::error::Error for ProposalError {}
 
-/// How long a node is asked to keep a key: 1 ms to 24 h, in whole milliseconds.
+/// How long a node is asked to keep a key: 1 ms to 100 years, in whole milliseconds.
 ///
 /// ```
 /// use core::time::Duration;
 /// use redlatch_core::Ttl;
 ///
-/// assert_eq!(Ttl::new(Duration::from_secs(30))?.as_millis(), 30_000);
+/// assert_eq!(Ttl::new(Duration::from_secs(30))?.millis(), 30_000);
 /// assert!(Ttl::new(Duration::from_micros(1_500)).is_err());
 /// # Ok::<(), redlatch_core::TtlError>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ttl(u32);
+pub struct Ttl(u64);
 
 impl Ttl {
-    /// The longest time to live, 24 h.
+    /// The longest time to live, 100 years. Instants are nanoseconds in 64 bits.
+    pub const LIMIT: Self = Self(36_525 * Self::MAX.0);
+    /// 24 h. Not the [limit](Self::LIMIT): programs use it as a ttl and as a restart guard.
     pub const MAX: Self = Self(24 * 60 * 60 * 1000);
 
     /// A time to live of `duration`.
     ///
     /// # Errors
-    /// [`TtlError`] outside 1 ms…24 h or if `duration` is not a whole number of milliseconds.
+    /// [`TtlError`] outside 1 ms…100 years or if `duration` is not a whole number of milliseconds.
     pub const fn new(duration: Duration) -> Result<Self, TtlError> {
         let nanos = nanos(duration);
         let millis = nanos / NANOS_PER_MILLI;
-        if millis == 0 || millis > Self::MAX.0 as u64 || !nanos.is_multiple_of(NANOS_PER_MILLI) {
+        if millis == 0 || millis > Self::LIMIT.0 || !nanos.is_multiple_of(NANOS_PER_MILLI) {
             return Err(TtlError { duration });
         }
-        Ok(Self(millis as u32))
+        Ok(Self(millis))
     }
 
     /// A time to live of `millis` milliseconds.
     ///
     /// # Errors
-    /// [`TtlError`] outside 1…86,400,000.
+    /// [`TtlError`] for 0 and above [`Ttl::LIMIT`].
     pub const fn from_millis(millis: u64) -> Result<Self, TtlError> {
         Self::new(Duration::from_millis(millis))
     }
 
     /// Milliseconds.
     #[must_use]
-    pub const fn as_millis(self) -> u32 {
+    pub const fn millis(self) -> u64 {
         self.0
+    }
+
+    /// Milliseconds, but at most `u32::MAX`, which is 49 days. Send [`millis`](Self::millis) to
+    /// nodes.
+    #[must_use]
+    pub const fn as_millis(self) -> u32 {
+        if self.0 > u32::MAX as u64 { u32::MAX } else { self.0 as u32 }
     }
 
     /// As a duration.
     #[must_use]
     pub const fn as_duration(self) -> Duration {
-        Duration::from_millis(self.0 as u64)
+        Duration::from_millis(self.0)
     }
 }
 
@@ -302,7 +311,7 @@ impl fmt::Display for TtlError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "a ttl of {:?} was asked for; it must be 1 ms to 24 h, in whole milliseconds",
+            "a ttl of {:?} was asked for; it must be 1 ms to 100 years, in whole milliseconds",
             self.duration
         )
     }
@@ -343,9 +352,9 @@ impl Drift {
     }
 
     /// Milliseconds times parts per million are nanoseconds, so nothing is rounded, and the largest
-    /// product, 4.3e13, is far from overflowing.
+    /// product, 1.6e18, does not overflow.
     const fn margin_nanos(self, ttl: Ttl) -> u64 {
-        ttl.0 as u64 * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
+        ttl.0 * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
     }
 
     /// How long a promise of `ttl` may be relied on, counted from before its command was sent (R1).
@@ -355,13 +364,13 @@ impl Drift {
     }
 
     pub(crate) const fn validity_nanos(self, ttl: Ttl) -> u64 {
-        (ttl.0 as u64 * NANOS_PER_MILLI).saturating_sub(self.margin_nanos(ttl))
+        (ttl.0 * NANOS_PER_MILLI).saturating_sub(self.margin_nanos(ttl))
     }
 
     /// How long it takes, on the holder's clock, until a key of `ttl` has expired on every node.
     #[must_use]
     pub(crate) const fn expiry_nanos(self, ttl: Ttl) -> u64 {
-        ttl.0 as u64 * NANOS_PER_MILLI + self.margin_nanos(ttl)
+        ttl.0 * NANOS_PER_MILLI + self.margin_nanos(ttl)
     }
 }
 

@@ -83,7 +83,7 @@ pub struct Lock {
 }
 
 // Many thousands fit into a cache, and a model checker hashes it whole.
-const _: () = assert!(size_of::<Lock>() <= 536);
+const _: () = assert!(size_of::<Lock>() <= 544);
 
 /// What `acquire` was called with, and what was learned since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -314,7 +314,12 @@ impl Lock {
         if is_due {
             self.retry();
         }
-        if began && matches!(&self.phase, Phase::Waiting { cleanup, .. } if cleanup.queues()) {
+        // Where each attempt counts, the next one comes in its time.
+        let is_free = !self.config.retry().is_exact();
+        if began
+            && is_free
+            && matches!(&self.phase, Phase::Waiting { cleanup, .. } if cleanup.queues())
+        {
             self.free_tries = self.free_tries.saturating_add(1);
             self.retry_at_once();
         }

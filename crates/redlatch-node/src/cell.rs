@@ -106,14 +106,14 @@ pub fn apply<const W: usize>(
     match *op {
         Op::Acquire { token, ttl, proposal } => {
             let proposal = proposal.map_or(0, |proposal| proposal.fence().get());
-            acquire(cells, now, token, ttl.as_millis().into(), proposal)
+            acquire(cells, now, token, ttl.millis(), proposal)
         }
         Op::Seal { token, fence } if is_held_by(token) => {
             Reply::Accepted { fence: Fence::new(raise_fences(cells, fence.get())) }
         }
         Op::Extend { token, ttl, .. } if is_held_by(token) => {
             for key in cells.iter_mut().filter_map(|cell| cell.key.as_mut()) {
-                key.expires_at = key.expires_at.max(now + u64::from(ttl.as_millis()));
+                key.expires_at = key.expires_at.max(now + ttl.millis());
             }
             Reply::Accepted { fence: None }
         }

@@ -103,7 +103,7 @@ impl Node {
                 if let Op::Acquire { ttl, .. } = op
                     && let Some(GuardArgs { marker, ttl_max_ms }) = *guard
                 {
-                    if u64::from(ttl.as_millis()) > ttl_max_ms {
+                    if ttl.millis() > ttl_max_ms {
                         let text = "REDLATCH the ttl is longer than the restart guard";
                         return Value::Error(text.to_owned());
                     }

@@ -16,7 +16,7 @@ pub fn dialect(
 ) -> Result<Dialect, Error> {
     let invalid = |reason| Err(InvalidInput::Options(reason).into());
     let Ok(restart_guard) = restart_guard.map(Ttl::new).transpose() else {
-        return invalid("the restart guard must be 1 ms to 24 h, in whole milliseconds");
+        return invalid("the restart guard must be 1 ms to 100 years, in whole milliseconds");
     };
     if fence_retention.is_some_and(|retention| retention < MIN_FENCE_RETENTION) {
         return invalid("the fence retention must be a minute or longer");

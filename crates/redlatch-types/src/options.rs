@@ -49,8 +49,8 @@ impl Options {
     /// How long `Redlatch::using` renews a lock by default: 1 h.
     pub const MAX_HOLD: Duration = Duration::from_secs(60 * 60);
 
-    /// Creates options with a ttl of 1 ms to 24 h, in whole milliseconds. The lock expires after
-    /// this time unless it is renewed, so that it becomes free when its holder crashes.
+    /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds. The lock expires
+    /// after this time unless it is renewed, so that it becomes free when its holder crashes.
     #[must_use]
     pub const fn new(ttl: Duration) -> Self {
         Self {
@@ -222,6 +222,9 @@ impl Options {
             (wait, Some(attempts)) => Retry::within(wait).with_max_attempts(attempts),
         };
         let retry = retry.with_delays(self.delays.0, self.delays.1);
+        let is_counted = self.max_attempts.is_some_and(|attempts| attempts < NonZeroU32::MAX);
+        let is_exact = is_counted && self.has_delays() && self.can_wait();
+        let retry = if is_exact { retry.exactly() } else { retry };
         match self.first_attempt {
             FirstAttempt::Complete => retry,
             FirstAttempt::WithinWait => retry.ending_in_time(),

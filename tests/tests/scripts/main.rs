@@ -9,8 +9,7 @@ mod texts;
 
 use redis::{Connection, ConnectionLike, ErrorKind, RedisResult, ServerErrorKind};
 use redlatch_core::wire::{
-    Answer, Dialect, Form, Keys, KeysError, MARKER, QUARANTINE, SCRIPTS, Value, Wire,
-    encode_declare_fresh,
+    Answer, Dialect, Form, Keys, KeysError, MARKER, QUARANTINE, Value, Wire, encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, Reply, Token, Ttl};
 use redlatch_tests::{Owner, RedisServer};

@@ -33,11 +33,11 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         (&["run", "--limit", "3", "a", "b", "--", "true"], "--limit takes one resource"),
         (&["run", "--", "echo", "hi"], "<RESOURCE>"),
         (&["run", "--ttl", "5", "report", "--", "true"], "time unit needed"),
-        (&["run", "--ttl", "1us", "report", "--", "true"], "1 ms to 24 h"),
+        (&["run", "--ttl", "1us", "report", "--", "true"], "1 ms to 100 years"),
         (&["run", "--ttl", "2ms", "report", "--", "true"], "ask for a longer ttl"),
-        (&["run", "--ttl", "25h", "report", "--", "true"], "1 ms to 24 h"),
+        (&["run", "--ttl", "101y", "report", "--", "true"], "1 ms to 100 years"),
         (&["run", "--node-timeout", "0", "report", "--", "true"], "node timeout is zero"),
-        (&["run", "--restart-guard", "25h", "report", "--", "true"], "1 ms to 24 h"),
+        (&["run", "--restart-guard", "101y", "report", "--", "true"], "1 ms to 100 years"),
         (&["run", "--plain", "--restart-guard", "1m", "report", "--", "true"], "restart guard"),
         (&["run", "--once", "5s", "--wait", "5s", "report", "--", "true"], "shorter than --once"),
         (&["run", "-q", "-v", "report", "--", "true"], "cannot be used with"),
@@ -47,7 +47,7 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         (&["status", "one", "two"], "slot"),
         (&["status", "-n", "redis://a", "-n", "redis://a", "report"], "listed twice"),
         (&["doctor", "report"], "unexpected argument 'report'"),
-        (&["doctor", "--ttl", "25h"], "1 ms to 24 h"),
+        (&["doctor", "--ttl", "101y"], "1 ms to 100 years"),
         (&["completions", "tcsh"], "possible values"),
         (&["man", "frobnicate"], "no command `frobnicate`"),
     ];
@@ -59,8 +59,8 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         assert!(starts_well, "{args:?}: {ended:?}");
     }
     // Quiet is about what happens, not about what was typed.
-    let ended = run(&nodes, ["run", "-q", "--ttl", "25h", "report", "--", "true"]).with_code(64);
-    assert!(ended.stderr.contains("1 ms to 24 h"), "{ended:?}");
+    let ended = run(&nodes, ["run", "-q", "--ttl", "101y", "report", "--", "true"]).with_code(64);
+    assert!(ended.stderr.contains("1 ms to 100 years"), "{ended:?}");
 }
 
 #[test]

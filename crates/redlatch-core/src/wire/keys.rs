@@ -212,7 +212,12 @@ impl fmt::Display for KeysError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Count { count } => {
-                write!(f, "{count} resources were named; a lock takes 1 to {}", Keys::MAX)
+                write!(
+                    f,
+                    "{count} resources were named; a lock takes 1 to {}: lock one name that stands for all of them, \
+                 or several groups in sorted order",
+                    Keys::MAX
+                )
             }
             Self::Length { index, len } => write!(
                 f,

@@ -308,11 +308,11 @@ impl<'a> Wire<'a> {
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
                 w.numbers(&[
-                    ttl.as_millis().into(),
+                    ttl.millis(),
                     n,
                     number,
                     number / 1_000 + retention_ms,
-                    restart_guard.map_or(0, |max_ttl| max_ttl.as_millis().into()),
+                    restart_guard.map_or(0, Ttl::millis),
                 ]);
             }
             Op::Seal { token, fence } => {
@@ -323,7 +323,7 @@ impl<'a> Wire<'a> {
             Op::Extend { token, ttl } => {
                 w.script(pick(&EXTEND, &EXTEND_SEVERAL), form, names, (FENCE, &[]), 0);
                 w.token(&token);
-                w.number(ttl.as_millis().into());
+                w.number(ttl.millis());
             }
             Op::Release { token, position } => {
                 let queued = if self.keys.have_queues() { names } else { &[] };
@@ -350,7 +350,7 @@ impl<'a> Wire<'a> {
                 w.all(&[b"SET", key]);
                 w.token(&token);
                 w.all(&[b"NX", b"PX"]);
-                w.number(ttl.as_millis().into());
+                w.number(ttl.millis());
             }
             // A lock has one ttl, and this one starts later than all before it, so the key's life
             // is not shortened although PX sets it outright (R10).
@@ -360,7 +360,7 @@ impl<'a> Wire<'a> {
                 w.all(&[b"IFEQ"]);
                 w.token(&token);
                 w.all(&[b"PX"]);
-                w.number(ttl.as_millis().into());
+                w.number(ttl.millis());
             }
             (Op::Release { token, .. }, Compare::Delex) => {
                 w.all(&[b"DELEX", key, b"IFEQ"]);

@@ -66,11 +66,11 @@ fn a_ttl_is_whole_milliseconds_up_to_a_day() {
         Duration::ZERO,
         Duration::from_micros(999),
         Duration::from_micros(1_500),
-        Duration::from_millis(86_400_001),
+        Duration::from_millis(3_155_760_000_001),
         Duration::MAX,
     ] {
         let error = Ttl::new(illegal).unwrap_err().to_string();
-        assert!(error.contains("it must be 1 ms to 24 h, in whole milliseconds"), "{error}");
+        assert!(error.contains("it must be 1 ms to 100 years, in whole milliseconds"), "{error}");
     }
     assert_eq!(Ttl::MAX.as_duration(), Duration::from_secs(24 * 60 * 60));
     assert!(Ttl::from_millis(u64::MAX).is_err());

@@ -633,7 +633,7 @@ fn an_acquire_after_an_adoption_has_a_token_of_its_own() {
 /// R1: subtraction saturates; a lease near the origin of time is no trap.
 #[test]
 fn arithmetic_at_the_ends_of_time_saturates() {
-    let ttl = Ttl::MAX;
+    let ttl = Ttl::LIMIT;
     let config = Config::new(Quorum::of(1).unwrap(), ttl).unwrap();
     let end = Instant::from_nanos(u64::MAX - 5);
     let mut rig = Rig::of(Lock::new(config), end);

@@ -374,18 +374,18 @@ fn buffer_len_is_enough_for_the_largest_command() {
         .collect();
     let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
     let dialect = Dialect::Scripts {
-        restart_guard: Some(Ttl::MAX),
+        restart_guard: Some(Ttl::LIMIT),
         fence_retention: std::time::Duration::MAX,
     };
     let wire = wire(&names, dialect);
     let largest = [
         Op::Acquire {
             token: TOKEN,
-            ttl: Ttl::MAX,
+            ttl: Ttl::LIMIT,
             proposal: Proposal::from_unix_micros(Proposal::MAX).ok(),
         },
         Op::Seal { token: TOKEN, fence: Fence::new(Fence::MAX).unwrap() },
-        Op::Extend { token: TOKEN, ttl: Ttl::MAX },
+        Op::Extend { token: TOKEN, ttl: Ttl::LIMIT },
         Op::Release { token: TOKEN, position: Some(QueuePosition::since_millis(u64::MAX)) },
     ];
     for op in largest {

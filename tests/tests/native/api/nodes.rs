@@ -179,8 +179,8 @@ fn options_that_contradict_each_other_are_refused() {
     assert!(build(|b| b.plain().restart_guard(FOREVER)).contains("restart guard"));
     assert!(build(|b| b.plain().fence_retention(500 * FOREVER)).contains("no fences"));
     assert!(build(|b| b.fence_retention(Duration::from_secs(59))).contains("a minute"));
-    assert!(build(|b| b.restart_guard(Duration::ZERO)).contains("1 ms to 24 h"));
-    assert!(build(|b| b.restart_guard(Duration::from_secs(90_000))).contains("1 ms to 24 h"));
+    assert!(build(|b| b.restart_guard(Duration::ZERO)).contains("1 ms to 100 years"));
+    assert!(build(|b| b.restart_guard(Duration::from_secs(1 << 32))).contains("1 ms to 100 years"));
 }
 
 /// Lazy: a client of nodes that are not there yet is a client.

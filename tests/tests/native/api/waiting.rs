@@ -196,9 +196,9 @@ async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
     let redlatch = client(&cluster);
     let before = connections_of(&cluster[0]);
     for (asked, expected) in [
-        (Options::new(Duration::ZERO), "1 ms to 24 h"),
+        (Options::new(Duration::ZERO), "1 ms to 100 years"),
         (Options::new(Duration::from_micros(1_500)), "whole milliseconds"),
-        (Options::new(Duration::from_secs(86_401)), "1 ms to 24 h"),
+        (Options::new(Duration::from_secs(1 << 32)), "1 ms to 100 years"),
         (Options::new(Duration::from_millis(2)), "leaves no validity"),
         (options().min_validity(FOREVER), "leaves no validity"),
         (options().node_timeout(Duration::ZERO), "node timeout is zero"),
