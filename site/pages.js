@@ -13,6 +13,7 @@ export const sections = [
         text: "Use it",
         pages: [
             { text: "Recipes", file: "docs/recipes.md" },
+            { text: "Node services", file: "docs/node-services.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
             { text: "Operating guide", file: "docs/guide.md" },
             { text: "JavaScript API", file: "crates/redlatch-wasm/npm/README.md", name: "javascript-api" },

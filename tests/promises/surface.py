@@ -144,7 +144,7 @@ def declarations(root: Path) -> Iterator[str]:
     package = root / "crates/redlatch-wasm/npm"
     yield has("npm", json.loads((package / "package.json").read_text())["exports"])
     yield has(
-        "npm exports", re.findall(r"\b\w+(?=,| })", (package / "dist/exports.d.ts").read_text())
+        "npm exports", re.findall(r"\b\w+(?=,|\s+})", (package / "dist/exports.d.ts").read_text())
     )
     for file in package.glob("dist/**/*.d.ts"):
         block = r"^export [\w ]*(?:class|interface|type) (\w+)\b(?! = typeof).*\{\n((?:    .*\n)+)"

@@ -168,16 +168,17 @@ class Fixtures(unittest.TestCase):
 
 
 class Together(unittest.TestCase):
-    def compete(self, commands):
+    def compete(self, commands, hold_ms=5):
         """Starts workers on five servers. Returns these, and a function that awaits more turns."""
         servers = self.enterContext(start_servers(5))
         log = WORK / "turns.log"
         log.unlink(missing_ok=True)
+        env = environment(servers) | {"HOLD_MS": str(hold_ms)}
         for command in commands:
             with log.open("a") as out:
-                worker = subprocess.Popen(command, env=environment(servers), stdout=out)
+                worker = subprocess.Popen(command, env=env, stdout=out, process_group=0)
             self.enterContext(worker)
-            self.addCleanup(worker.kill)
+            self.addCleanup(os.killpg, worker.pid, signal.SIGKILL)
 
         def so_far():
             return judge(log.read_text().split("\n")[:-1])
@@ -208,6 +209,22 @@ class Together(unittest.TestCase):
             self.doCleanups()
             print(dict(turns))
             self.assertGreater(min(turns[name] for name in trees), turns.total() / 4, turns)
+
+    def test_node_rust_and_the_command_get_equal_turns(self):
+        work = 'echo "in sh $REDLATCH_FENCE"; sleep 0.1; echo out sh 0'
+        _, more = self.compete(
+            [
+                ["node", shutil.copy(HERE / "worker.mjs", NPM), "node"],
+                [build(HERE / "worker.rs", ROOT), "rust"],
+                ["sh", "-c", f"while redlatch run -q turn -- sh -c '{work}'; do :; done", "sh"],
+            ],
+            hold_ms=100,
+        )
+        turns = more(int(os.environ.get("TURNS", 150)))
+        print(dict(turns))
+        self.assertGreater(
+            min(turns[it] for it in ("node", "rust", "sh")), 0.9 * max(turns.values())
+        )
 
     def test_the_judge_finds_two_holders_and_a_fence_that_falls(self):
         for log in (["in a 1", "in b 2"], ["in a 2", "out a 0", "in b 1"]):

@@ -36,7 +36,7 @@ run(bin("tsc"), "--project", here);
 
 // Declarations that users do not import would make them need libraries of a browser.
 const kept = new Set();
-const queue = ["index.d.ts", "web.d.ts", "redlock.d.ts"];
+const queue = ["index.d.ts", "web.d.ts", "redlock.d.ts", "testing.d.ts"];
 for (let name = queue.pop(); name !== undefined; name = queue.pop()) {
     if (kept.has(name) || !existsSync(join(dist, name))) continue;
     kept.add(name);
@@ -101,7 +101,7 @@ function bundle(runtime, options) {
         ...options,
     });
 }
-const entryPoints = ["src/index.ts", "src/redlock.ts"];
+const entryPoints = ["src/index.ts", "src/redlock.ts", "src/testing.ts"];
 await bundle("inlined", { entryPoints: [...entryPoints, "src/web.ts"] });
 for (const runtime of ["workerd", "edge-light"]) {
     await bundle(runtime, { entryPoints });
@@ -109,7 +109,7 @@ for (const runtime of ["workerd", "edge-light"]) {
 
 // Node: one CommonJS file for `require` and for `import`, so that a program that uses both has each
 // class once.
-const entries = ["index", "redlock", "web"];
+const entries = ["index", "redlock", "testing", "web"];
 await bundle("node", {
     stdin: { contents: entries.map((name) => `export * as ${name} from "./src/${name}.js";`).join("\n"), resolveDir: here, sourcefile: "all.ts" },
     outdir: undefined, entryNames: undefined, outfile: "dist/node/all.cjs", splitting: false, format: "cjs", platform: "node", loader: { ".wasm": "binary" },

@@ -2,6 +2,7 @@ import { onAbort } from "./abort.js";
 import { systemTime } from "./clock.js";
 import { createCore, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
+import { Lines } from "./line.js";
 import { Lock } from "./lock.js";
 import {
     ASK_MS,
@@ -13,6 +14,7 @@ import {
     look,
 } from "./loop.js";
 import type { Node, Signal } from "./node.js";
+import { Notifications } from "./notify.js";
 import {
     type ClientOptions,
     type LockOptions,
@@ -74,6 +76,9 @@ export class Client {
     readonly #isHttp: boolean;
     readonly #options: ClientOptions;
     readonly #loadModule: ModuleLoader;
+    readonly #canQueue: boolean;
+    readonly #lines = new Lines();
+    #handOvers = 0;
     #context: Context | undefined;
 
     /** @internal */
@@ -82,6 +87,7 @@ export class Client {
         const list = listOf(nodes);
         this.#nodes = named(list);
         this.#isHttp = list.some((node) => node.isHttp);
+        this.#canQueue = list.some((node) => node.subscribe);
         this.#options = options;
         this.#loadModule = loadModule;
     }
@@ -191,8 +197,39 @@ export class Client {
         options: LockOptions,
         extras: Extras,
     ): Promise<LockLoop> {
-        const loop = this.#loop(await this.ready(), names, ttl, options, extras);
-        await loop.acquire(options.fence !== false && !this.#options.plain, options.signal);
+        const context = await this.ready();
+        const { fence, signal, wait = WAIT_MS, maxAttempts } = options;
+        const hasFence = fence !== false && !this.#options.plain;
+        const { clock } = context;
+        const [since, key] = [clock.performance(), names.join("\0")];
+        // What is invalid is refused before the wait.
+        let loop = this.#loop(context, names, ttl, options, extras);
+        const canWait = wait > 0 && !extras.isSingleAttempt && !hasIsolatedRequests();
+        // A call that counts its attempts makes them itself.
+        const turn = canWait && !maxAttempts ? this.#lines.enter(key, wait, signal) : undefined;
+        const isBehind = turn && this.#lines.hasMore(key);
+        if (isBehind) loop.detach();
+        const leave = (await turn) ?? (() => {});
+        try {
+            if (isBehind) {
+                const left = Math.max(since + wait - clock.performance(), 0);
+                loop = this.#loop(
+                    context,
+                    names,
+                    ttl,
+                    { ...options, wait: Math.min(left, wait) },
+                    extras,
+                );
+            }
+            await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
+        } catch (error) {
+            leave();
+            throw error;
+        }
+        // The next one joins the queues at once. Without queues, it best asks just after the
+        // release; but not always, or clients elsewhere would never find the lock free.
+        if (this.#canQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
+        else loop.afterHold(leave);
         return loop;
     }
 
@@ -250,7 +287,10 @@ export class Client {
             if (restartGuard !== undefined) number("restartGuard", restartGuard, 1);
             if (fenceRetention !== undefined) number("fenceRetention", fenceRetention, 60_000);
             const id = crypto.getRandomValues(new Uint8Array(8));
-            this.#context = {
+            // Another call may have got here first.
+            this.#context ??= {
+                clock,
+                notifications: new Notifications(this.#nodes),
                 core: createCore(clock, this.#nodes.length),
                 nodes: this.#nodes,
                 isHttp: this.#isHttp,
@@ -260,6 +300,14 @@ export class Client {
         }
         return this.#context;
     }
+}
+
+/** The default of the option `wait`. */
+const WAIT_MS = 10_000;
+
+/** On Workers, requests share a client, but neither promises nor connections. */
+function hasIsolatedRequests(): boolean {
+    return "WebSocketPair" in globalThis || "EdgeRuntime" in globalThis;
 }
 
 function sighted(node: string, answer: Sighting | undefined): NodeSighting {
@@ -329,7 +377,13 @@ function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        return { name, send: (args, options) => node.send(args, options) };
+        const { isOrdered = false, subscribe } = node;
+        return {
+            name,
+            isOrdered,
+            send: (args, options) => node.send(args, options),
+            ...(subscribe && { subscribe: subscribe.bind(node) }),
+        };
     });
 }
 

@@ -17,3 +17,7 @@ export function instantiate(module: WebAssembly.Module): void {
 export function encode(text: string): Uint8Array<ArrayBuffer> {
     return new TextEncoder().encode(text);
 }
+
+export function hex(bytes: Uint8Array): string {
+    return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+}

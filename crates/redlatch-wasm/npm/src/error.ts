@@ -182,15 +182,15 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
  * length.
  */
 const problems: { readonly [problem: number]: string } = {
-    [Problem.Ttl]:
-        "the ttl must be 1 to 86400000 ms (24 h), in whole ms; `using` holds a lock for longer",
+    [Problem.Ttl]: "the ttl must be 1 ms to 100 years, in whole ms",
     [Problem.Drift]: "`drift` must be at most 0.5",
     [Problem.TtlTooShort]:
         "the ttl is too short: nothing of it is left after the clock drift and `minValidity`",
     [Problem.Clock]: "the clock of this machine is wrong, so that no fence can be proposed",
     [Problem.Token]: "a lock's value must have 40 hexadecimal digits",
     [Problem.PlainKeys]: "a client with `plain` locks one resource at a time",
-    [Problem.Resources]: "a lock takes 1 to 8 resources; lock one name that stands for all of them",
+    [Problem.Resources]:
+        "a lock takes 1 to 8 resources; lock one name that stands for all of them, or several groups in sorted order",
     [Problem.NameLength]: "must have 1 to 1024 bytes",
     [Problem.NameReserved]: "must not begin with `redlatch:`, as the library's own keys do",
     [Problem.NameTwice]: "is named twice",

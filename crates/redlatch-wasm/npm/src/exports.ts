@@ -17,8 +17,17 @@ export {
     type Vote,
 } from "./error.js";
 export type { Lock } from "./lock.js";
-export type { AbortSignalLike, Node, Reply, Signal } from "./node.js";
-export { type IoredisLike, type NodeRedisLike, ioredis, nodeRedis } from "./nodes/clients.js";
+export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./node.js";
+export {
+    type BunRedisLike,
+    type GlideLike,
+    type IoredisLike,
+    type NodeRedisLike,
+    bunRedis,
+    glide,
+    ioredis,
+    nodeRedis,
+} from "./nodes/clients.js";
 export type { FetchLike, HttpOptions, ResponseLike } from "./nodes/http.js";
 export { type Connection, type RespOptions, resp } from "./nodes/resp.js";
 export { type UpstashOptions, upstash } from "./nodes/upstash.js";

@@ -1,7 +1,7 @@
 import { onAbort } from "./abort.js";
-import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
-import { type Core, encode } from "./core.js";
-import { Vote as Answer, EventKind, type Op, Setting, Shape } from "./enums.js";
+import { type TimeSource, type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
+import { type Core, encode, hex } from "./core.js";
+import { Vote as Answer, EventKind, Op, Setting, Shape } from "./enums.js";
 import {
     type AcquireError,
     AtRiskError,
@@ -20,11 +20,14 @@ import {
 } from "./error.js";
 import { type EventName, publish } from "./events.js";
 import type { Node, Reply, Signal } from "./node.js";
+import type { Notifications } from "./notify.js";
 import type { Settings } from "./options.js";
 
 /** What all locks of a client share. @internal */
 export interface Context {
     readonly core: Core;
+    readonly clock: TimeSource;
+    readonly notifications: Notifications;
     readonly nodes: readonly (Node & { readonly name: string })[];
     readonly isHttp: boolean;
     readonly keyPrefix: string;
@@ -116,6 +119,9 @@ function unexpected(): NodeError {
     return new NodeError("unexpected answer");
 }
 
+/** The longest delay between two attempts, by default. */
+const MOMENT_MS = 200;
+
 interface Promised {
     resolve(): void;
     reject(error: unknown): void;
@@ -142,6 +148,12 @@ export class LockLoop {
     /** The arguments of the latest command. Those of one round are equal, and given once. */
     #args: string[] = [];
     #round: Round | undefined;
+    /** For each node that keeps the order, its latest command, if that is a release. */
+    readonly #releases: ({ args: string[]; reply: Promise<Reply> } | undefined)[] = [];
+    /** The nonce, if the lock may wait in the queues of the nodes. */
+    #waiter = "";
+    #since = 0;
+    #afterHold: (() => void) | undefined;
     /** What the nodes said to what the next event is about. */
     #votes: Vote[] = [];
     #acquiring: Promised | undefined;
@@ -170,11 +182,18 @@ export class LockLoop {
         this.#lock = lock;
     }
 
-    /** Acquires the lock. When it rejects, nothing is held. */
-    acquire(fence: boolean, signal: Signal | undefined): Promise<void> {
-        const { core, id } = this.#context;
+    /**
+     * Acquires the lock. When it rejects, nothing is held. With `since`, it waits in the queues as
+     * one that came then.
+     */
+    acquire(fence: boolean, signal: Signal | undefined, since?: number): Promise<void> {
+        const { core, id, notifications } = this.#context;
         return new Promise((resolve, reject) => {
-            let done = (): void => {};
+            let forget = (): void => {};
+            const done = (): void => {
+                forget();
+                notifications.remove(this.#waiter);
+            };
             this.#acquiring = {
                 resolve: () => (done(), resolve()),
                 // Without an error, it was the application that gave up.
@@ -184,14 +203,41 @@ export class LockLoop {
                 if (signal?.aborted) throw signal.reason;
                 const nonce = crypto.getRandomValues(new Uint8Array(16));
                 nonce.set(id);
-                done = onAbort(signal, () => core.release(this.#lock as number));
+                forget = onAbort(signal, () => core.release(this.#lock as number));
                 check(core.acquire(this.#lock as number, nonce, fence));
+                if (since === undefined || this.#lock === undefined) return;
+                this.#since = since;
+                if (this.#setPosition()) this.#waiter = hex(nonce);
+                this.listen();
             } catch (error) {
                 done();
                 this.detach();
                 reject(error);
             }
         });
+    }
+
+    #setPosition(): boolean {
+        const { core, clock } = this.#context;
+        return core.queue(this.#lock as number, clock.performance() - this.#since);
+    }
+
+    listen(): void {
+        const { core, notifications } = this.#context;
+        if (this.#lock !== undefined) core.listen(this.#lock, notifications.subscribed);
+    }
+
+    notify(node: number): void {
+        if (this.#lock !== undefined) this.#context.core.notify(this.#lock, node);
+    }
+
+    /** Calls back when the lock is released, or has been held for a moment. */
+    afterHold(callback: () => void): void {
+        const timer = wakeAfter(MOMENT_MS, callback);
+        this.#afterHold = () => {
+            clearTimeout(timer);
+            callback();
+        };
     }
 
     /** Takes over a lease that ends after `remaining` ms. */
@@ -322,6 +368,7 @@ export class LockLoop {
     #enterBackground(): void {
         if (this.#isBackground) return;
         this.#isBackground = true;
+        this.#afterHold?.();
         const { waitUntil } = this.#options;
         // Before the application goes on, and not in the midst of this: what it throws is its own.
         if (waitUntil !== undefined) queueMicrotask(() => waitUntil(this.settled()));
@@ -351,11 +398,19 @@ export class LockLoop {
         const round = (this.#round ??= new Round(op, timeout, this.#options.observer?.onSent(op)));
         round.asked(node);
         const fail = (error: NodeError): void => {
+            this.#releases[node] = undefined;
+            this.#context.notifications.distrust(node);
             round.answered(node, Answer.Failed, error);
             if (this.#lock !== undefined)
                 core.fail(this.#lock, id, error, encode(error.code ?? ""));
         };
-        send(nodes[node] as Node, this.#args, round.options).then(
+        // Where commands keep their order, a second release does nothing that the first does not.
+        // And it could follow the application's QUIT, which fails then.
+        const [target, args, latest] = [nodes[node] as Node, this.#args, this.#releases[node]];
+        const answer = latest?.args === args ? latest.reply : send(target, args, round.options);
+        this.#releases[node] =
+            target.isOrdered && op === Op.Release ? { args, reply: answer } : undefined;
+        answer.then(
             (reply) => {
                 const numbers = numbersOf(reply);
                 if (numbers === undefined) return fail(unexpected());
@@ -405,6 +460,7 @@ export class LockLoop {
         this.#votes = [];
         switch (kind) {
             case EventKind.Contended:
+                if (this.#waiter && !this.#isContended) this.#wait();
                 return this.#noteContention();
             case EventKind.FailedContended:
                 this.#noteContention();
@@ -482,6 +538,16 @@ export class LockLoop {
         this.#lock = undefined;
         clearTimeout(this.#timer);
         for (const listener of this.#onSettled.splice(0)) listener();
+    }
+
+    #wait(): void {
+        const { notifications } = this.#context;
+        // The nodes have told their time by now. But once it is in one queue, the position stays:
+        // if it differed among the nodes, each could notify another waiter.
+        if (notifications.subscribed === 0) this.#setPosition();
+        notifications.add(this.#waiter, this);
+        // They may have changed during the attempt.
+        queueMicrotask(() => this.listen());
     }
 
     #noteContention(): void {

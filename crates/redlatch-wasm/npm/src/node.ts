@@ -35,4 +35,25 @@ export interface Node {
      * it can; a late reply does no harm.
      */
     send(args: string[], options: { signal: Signal }): Promise<Reply>;
+    /**
+     * Whether the server runs commands in the order in which they are sent, as on one connection.
+     */
+    readonly isOrdered?: boolean;
+    /**
+     * Subscribes to a channel on a new connection to the same server, and resolves when the server
+     * has confirmed it. With this, waiters queue on the node instead of polling.
+     */
+    subscribe?(
+        channel: string,
+        listener: (message: string) => void,
+        subscription: Subscription,
+    ): Promise<unknown>;
+}
+
+/** The lifetime of a subscription. */
+export interface Subscription {
+    /** Close the connection when this aborts. */
+    readonly signal: Signal;
+    /** Call this when the connection breaks. Do not reconnect: the client subscribes again. */
+    abort(): void;
 }

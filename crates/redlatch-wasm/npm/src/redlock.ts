@@ -12,6 +12,9 @@ import type { LockOptions } from "./options.js";
 /** A client, or a cluster, of ioredis. */
 export type RedisClient = IoredisLike & { quit(): Promise<unknown> };
 
+/** A cluster of ioredis 4, whose declarations leave `call` out. */
+type Cluster4 = { evalsha: unknown; quit(): Promise<unknown> };
+
 /** What the clients said to one attempt. */
 export type ExecutionStats = {
     readonly membershipSize: number;
@@ -118,6 +121,8 @@ const QUORUM_MESSAGE = "The operation was unable to achieve a quorum during its 
 
 /** Long enough for what node-redlock does without end. */
 const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
+/** A hundred years, the longest ttl. */
+const MAX_DURATION_MS = 36_525 * 86_400_000;
 /** The most retries. At one a millisecond they take weeks. */
 const RETRIES_ENDLESS = 2 ** 31;
 
@@ -129,7 +134,7 @@ export default class Redlock extends EventEmitter {
     readonly #holds = new WeakMap<Lock, Hold>();
 
     constructor(
-        clients: Iterable<RedisClient>,
+        clients: Iterable<RedisClient | Cluster4>,
         settings: Partial<Settings> = {},
         scripts?: object,
     ) {
@@ -141,7 +146,7 @@ export default class Redlock extends EventEmitter {
                 "Custom scripts are not supported: the safety of a lock depends on its scripts.",
             );
         }
-        this.clients = new Set(clients);
+        this.clients = new Set(clients as Iterable<RedisClient>);
         if (this.clients.size === 0) {
             throw new Error("Redlock must be instantiated with at least one redis client.");
         }
@@ -302,7 +307,7 @@ export default class Redlock extends EventEmitter {
         try {
             loop = await this.#client.acquireLoop(
                 keysOf(resources),
-                duration,
+                Math.min(duration, MAX_DURATION_MS),
                 options,
                 extras(resources, statistics),
             );
@@ -333,7 +338,7 @@ export default class Redlock extends EventEmitter {
         // What is over stays with the loop that knows why.
         if (remaining === 0 && known !== undefined) return known;
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
-        const ttl = Math.max(Math.ceil(duration), ADOPTED_MIN_MS);
+        const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_DURATION_MS);
         const options = lockOptions(settings, false);
         const lease = { token: lock.value, remaining };
         const loop = this.#client.adoptLoop(
@@ -524,9 +529,11 @@ function unqueued(args: readonly string[]): string[] {
 const COUNT = 2;
 
 function nodeOf(client: RedisClient): Node {
-    const { send } = commands(client);
+    const { send, subscribe, isOrdered = false } = commands(client);
     const isPrefixed = hasKeyPrefix(client);
     return {
+        isOrdered,
+        ...(subscribe && !isPrefixed && { subscribe }),
         send: (args, options) =>
             send((isPrefixed || args.some(isShared) ? unqueued(args) : args).map(bare), options),
     };

@@ -2,6 +2,7 @@
 import { onAbort } from "./abort.js";
 import { type Client, type Work, namesOf, workOf } from "./client.js";
 import { wakeAfter } from "./clock.js";
+import { hex } from "./core.js";
 import {
     AcquireError,
     ContendedError,
@@ -328,10 +329,6 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
 
 function nameKey(keyPrefix: string, id: string): string {
     return `redlatch:client:${keyPrefix}${id}`;
-}
-
-function hex(bytes: Uint8Array): string {
-    return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
 /**

@@ -112,7 +112,7 @@ suite("errors", () => {
         ];
         for (const [make, message] of clients) assert.throws(make, { name: "InvalidRequestError", message });
         assert.match((await of({ wait: -1 })).message, /wait must be a number of at least 0, and is -1/);
-        assert.match((await rejection(new Redlatch([node]).acquire("a", 86_400_001))).message, /24 h.*`using`/);
+        assert.match((await rejection(new Redlatch([node]).acquire("a", 3_155_760_000_001))).message, /100 years/);
         assert.match((await rejection(new Redlatch([node]).acquire([], 1000))).message, /at least one resource/);
     });
 

@@ -15,8 +15,8 @@ use core::time::Duration;
 
 use redlatch_core::wire::{Dialect, KeyState, Value};
 use redlatch_core::{
-    Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, Proposal, Quorum,
-    Released, Response, Session, Token,
+    Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeSet,
+    Proposal, QueuePosition, Quorum, Released, Response, Session, Token,
 };
 use wasm_bindgen::prelude::*;
 
@@ -77,6 +77,8 @@ struct Client {
     source: TimeSource,
     quorum: Quorum,
     clock: Clock,
+    /// Nodes that have not answered since they were overdue.
+    silent: Cell<NodeSet>,
     /// The names for the next lock.
     names: RefCell<Vec<Vec<u8>>>,
     locks: RefCell<Vec<Option<Rc<Driver<Js>>>>>,
@@ -115,6 +117,7 @@ impl Core {
             source,
             quorum,
             clock: Clock::new(quorum),
+            silent: Cell::new(NodeSet::EMPTY),
             names: RefCell::default(),
             locks: RefCell::default(),
             free: RefCell::default(),
@@ -138,6 +141,31 @@ impl Core {
     /// [`Problem`].
     pub fn acquire(&self, lock: usize, nonce: &[u8], has_fence: bool) -> u32 {
         Invalid::number(self.0.acquire(lock, nonce, has_fence))
+    }
+
+    /// Gives the lock the queue position of a waiter that came so long ago. Returns `false` if it
+    /// has no queue.
+    pub fn queue(&self, lock: usize, waited: f64) -> bool {
+        let Some(driver) = self.0.lock(lock) else { return false };
+        let can_queue = driver.target.wire().is_ok_and(|wire| wire.can_queue());
+        let since = (self.0.clock.correct(self.0.wall()) / 1_000).saturating_sub(waited as u64);
+        driver
+            .session()
+            .set_queue_position(can_queue.then_some(QueuePosition::since_millis(since)));
+        can_queue
+    }
+
+    /// Names the nodes whose notifications arrive, as bits.
+    pub fn listen(&self, lock: usize, bits: u32) {
+        let nodes = self.0.quorum.nodes().iter().filter(|node| bits >> node.index() & 1 == 1);
+        self.0.input(lock, |session, now| session.handle_listening(now, nodes.collect()));
+    }
+
+    /// The node keeps the key for this lock.
+    pub fn notify(&self, lock: usize, node: usize) {
+        if let Some(node) = NodeId::new(node) {
+            self.0.input(lock, |session, now| session.handle_notification(now, node));
+        }
     }
 
     /// Takes over the lease of a token, which has this much time left. Returns a [`Problem`].
@@ -195,6 +223,10 @@ impl Core {
     /// Takes the answer to a command, and returns what it says, as a [`Vote`].
     pub fn reply(&self, lock: usize, id: u32, answer: &[f64]) -> u32 {
         let response = self.0.take(lock, id).map(|(driver, command)| {
+            let mut silent = self.0.silent.get();
+            silent.remove(command.id.node());
+            self.0.silent.set(silent);
+            driver.session().set_silent(silent);
             let mut items = [Value::Nil; MAX_ITEMS];
             driver.answer(&command, &value(answer, &mut items), || JsValue::UNDEFINED)
         });
@@ -407,7 +439,11 @@ impl Host for Js {
         };
         // JavaScript only takes notes of a response: the session is borrowed meanwhile.
         let none = JsValue::UNDEFINED;
-        for response in driver.session().responses() {
+        let Client { quorum, silent, .. } = &*driver.host.client;
+        for (node, response) in quorum.nodes().iter().zip(driver.session().responses()) {
+            if matches!(response, Response::Overdue) {
+                silent.set(silent.get().union(NodeSet::from_iter([node])));
+            }
             let (remaining, failure) = match response {
                 Response::Rejected { remaining } => (remaining, None),
                 Response::Quarantined { remaining } => (Some(remaining), None),

@@ -103,6 +103,9 @@ impl Settings<'_> {
         }
         if let Some((min, max)) = delays {
             retry = retry.with_delays(min, max);
+            if max_attempts.is_some() && !wait.is_zero() {
+                retry = retry.exactly();
+            }
         }
         (retry, u32::MAX)
     }

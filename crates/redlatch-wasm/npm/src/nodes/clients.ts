@@ -1,5 +1,5 @@
 import { InvalidRequestError } from "../error.js";
-import type { Node, Reply, Signal } from "../node.js";
+import type { Node, Reply, Signal, Subscription } from "../node.js";
 
 /** What this package uses of a client, or a cluster, of ioredis. */
 export interface IoredisLike {
@@ -65,12 +65,66 @@ export function commands(client: IoredisLike, name?: string): Node {
                     ? `${sentinels[0].host}:${sentinels[0].port}/${primary}`
                     : host && `${host}:${port}`),
         ),
+        // In a cluster, a server does not count the subscribers of the others.
+        ...("duplicate" in client &&
+            !("slots" in client) && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
         send([command = "", ...args]) {
             // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without
             // them it adds no prefix, and asks the wrong node of a cluster.
             return client.call(command.toLowerCase(), ...args) as Promise<Reply>;
         },
     };
+}
+
+type Subscribe = NonNullable<Node["subscribe"]>;
+
+function ioredisSubscriber(client: any): Subscribe {
+    return async (channel, listener, subscription) => {
+        const never = (): null => null;
+        const own = client.duplicate({
+            lazyConnect: true,
+            retryStrategy: never,
+            sentinelRetryStrategy: never,
+        });
+        const end = (): void => subscription.abort();
+        own.on("error", end)
+            .on("close", end)
+            .on("message", (_: string, message: string) => listener(message));
+        // After a failover, the client has another server.
+        client.on("close", end);
+        onEnd(subscription, () => {
+            client.off("close", end);
+            own.disconnect();
+        });
+        await own.connect();
+        await own.subscribe(channel);
+    };
+}
+
+/** For node-redis and for Bun, whose clients differ in how they tell of their end. */
+function subscriber(client: any): Subscribe {
+    return async (channel, listener, subscription) => {
+        const own = await client.duplicate();
+        const end = (): void => subscription.abort();
+        if (own.on) own.on("error", end).unref();
+        else own.onclose = end;
+        const connected = own.connect();
+        onEnd(subscription, () => (own.destroy ?? own.disconnect ?? own.close).call(own));
+        await connected;
+        await own.subscribe(channel, (message: unknown) => listener(`${message}`));
+    };
+}
+
+/**
+ * Closes a connection at the end of its subscription. Some clients throw if it is closed already.
+ */
+function onEnd({ signal }: Subscription, close: () => unknown): void {
+    const quietly = (): void =>
+        void Promise.resolve()
+            .then(close)
+            .catch(() => {});
+    if (signal.aborted) quietly();
+    else signal.addEventListener("abort", quietly);
 }
 
 /** What this package uses of a client of node-redis. */
@@ -82,6 +136,11 @@ export interface NodeRedisLike {
 export function nodeRedis(client: NodeRedisLike, name?: string): Node {
     return {
         ...named(name),
+        ...("duplicate" in client &&
+            !("masters" in client || "getSentinelNode" in client) && {
+                isOrdered: true,
+                subscribe: subscriber(client),
+            }),
         send(args, { signal }) {
             const options = { abortSignal: signal as Signal };
             const { sendCommand } = client as { sendCommand(...args: any[]): Promise<Reply> };
@@ -96,6 +155,48 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
                 );
             if ("getSentinelNode" in client) return sendCommand.call(client, false, args, options);
             return sendCommand.call(client, args, options);
+        },
+    };
+}
+
+/** What this package uses of a `RedisClient` of Bun. */
+export interface BunRedisLike {
+    send(command: string, args: string[]): Promise<unknown>;
+}
+
+/** A node by a `RedisClient` of Bun. */
+export function bunRedis(client: BunRedisLike, name?: string): Node {
+    return {
+        ...named(name),
+        isOrdered: true,
+        send: ([command = "", ...args]) => client.send(command, args) as Promise<Reply>,
+        subscribe: subscriber(client),
+    };
+}
+
+/** What this package uses of a `GlideClient`. */
+export interface GlideLike {
+    customCommand(args: string[]): Promise<unknown>;
+}
+
+/** A node by a `GlideClient` of Valkey GLIDE, and the configuration that it was created with. */
+export function glide(client: GlideLike, configuration: object, name?: string): Node {
+    return {
+        ...named(name),
+        send: (args) => client.customCommand(args) as Promise<Reply>,
+        // GLIDE connects and subscribes again by itself.
+        async subscribe(channel, listener, subscription) {
+            const exact = 0;
+            const pubsubSubscriptions = {
+                channelsAndPatterns: { [exact]: new Set([channel]) },
+                callback: ({ message }: { message: unknown }) => listener(`${message}`),
+            };
+            const own = await (client.constructor as any).createClient({
+                ...configuration,
+                lazyConnect: false,
+                pubsubSubscriptions,
+            });
+            onEnd(subscription, () => own.close());
         },
     };
 }

@@ -55,6 +55,16 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
                 throw nodeError(error, secrets);
             }
         },
+        async subscribe(name, listener, subscription) {
+            const [channel, parser] = [channelOf(await connect()), new Parser(secrets)];
+            if (subscription.signal.aborted) return channel.close();
+            subscription.signal.addEventListener("abort", () => channel.close());
+            await converse(channel, [...login, ["SUBSCRIBE", name]], parser);
+            const receive = async (): Promise<never> => {
+                for (;;) listener(`${((await nextReply(channel, parser)) as Reply[])[2]}`);
+            };
+            receive().catch(() => subscription.abort());
+        },
     };
 }
 
@@ -91,18 +101,19 @@ async function exchange(
 async function converse(channel: Channel, commands: string[][], parser: Parser): Promise<Reply> {
     channel.write(encode(commands));
     let last: Reply = null;
-    for (const _command of commands) {
-        let reply = parser.next();
-        while (reply === undefined) {
-            const bytes = await channel.read();
-            if (bytes === undefined) throw new NodeError("the connection was closed");
-            parser.push(bytes);
-            reply = parser.next();
-        }
-        if (reply instanceof NodeError) throw reply;
-        last = reply;
-    }
+    for (const _command of commands) last = await nextReply(channel, parser);
     return last;
+}
+
+async function nextReply(channel: Channel, parser: Parser): Promise<Reply> {
+    for (;;) {
+        const reply = parser.next();
+        if (reply instanceof NodeError) throw reply;
+        if (reply !== undefined) return reply;
+        const bytes = await channel.read();
+        if (bytes === undefined) throw new NodeError("the connection was closed");
+        parser.push(bytes);
+    }
 }
 
 interface Channel {

@@ -425,7 +425,7 @@ export const steps = {
     async "what cannot be asked for is said before any node is asked"(stage) {
         const redlatch = stage.client();
         const resource = stage.resource();
-        for (const ttl of [0, -1, 1.5, NaN, Infinity, 86_400_001, "1000", undefined]) {
+        for (const ttl of [0, -1, 1.5, NaN, Infinity, 2 ** 42, "1000", undefined]) {
             await rejects(redlatch.acquire(resource, ttl), InvalidRequestError, `a ttl of ${ttl}`);
         }
         for (const names of ["", [], ["a", "a"], "redlatch:mine", "x".repeat(1025), "\uD800", [1]]) {

@@ -1,5 +1,6 @@
 // With the clients that an application has already.
 import { Cluster, Redis } from "ioredis";
+import type { Cluster as Cluster4, Redis as Redis4 } from "ioredis-4";
 import { createClient } from "redis";
 import { Redlatch, ioredis, nodeRedis } from "redlatch";
 import Redlock, { ExecutionError, ResourceLockedError, type Settings } from "redlatch/redlock";
@@ -10,6 +11,8 @@ export const redlatch = new Redlatch([
     nodeRedis(createClient()),
 ]);
 export const redlock = new Redlock([new Redis(), new Cluster([])], { retryCount: 1 });
+
+export const four = (cluster: Cluster4, redis: Redis4) => new Redlock([cluster, redis]);
 
 export async function held(): Promise<void> {
     await using lock = await redlatch.acquire("a", 1000);

@@ -1,0 +1,82 @@
+// Notifications: a node keeps a key for one of this client's waiters, and says so (R18). They are
+// hints: without them, the waiter asks from time to time.
+import { type Timer, inBackground, wakeAfter } from "./clock.js";
+import type { Node } from "./node.js";
+
+/** How long connections stay open when no lock waits. Some clients keep their process alive. */
+const MAX_UNUSED_MS = 1000;
+/** How long subscribing may take, and the longest pause after a failure: some users never may. */
+const PATIENCE_MS = 5000;
+const MIN_PAUSE_MS = 20;
+
+export interface Waiter {
+    /** The nodes that are subscribed have changed. */
+    listen(): void;
+    notify(node: number): void;
+}
+
+/** The waiters of a client, and its subscriptions. */
+export class Notifications {
+    /** The nodes that are subscribed, as bits. */
+    subscribed = 0;
+    readonly #nodes: readonly Node[];
+    /** By their nonces. */
+    readonly #waiters = new Map<string, Waiter>();
+    /** For each node that is kept subscribed, the latest try. */
+    readonly #tries: (AbortController | undefined)[] = [];
+    #unused: Timer | undefined;
+
+    constructor(nodes: readonly Node[]) {
+        this.#nodes = nodes;
+    }
+
+    add(nonce: string, waiter: Waiter): void {
+        clearTimeout(this.#unused);
+        this.#waiters.set(nonce, waiter);
+        const channel = `redlatch:notify:${nonce.slice(0, 16)}`;
+        for (const [index, node] of this.#nodes.entries()) {
+            if (node.subscribe && !this.#tries[index]) void this.#subscribe(index, channel, 0);
+        }
+    }
+
+    remove(nonce: string): void {
+        if (!this.#waiters.delete(nonce) || this.#waiters.size > 0) return;
+        this.#unused = wakeAfter(MAX_UNUSED_MS, () => this.#tries.map((each) => each?.abort()));
+        inBackground(this.#unused);
+    }
+
+    /** A command has failed, so the subscription may be broken, or lead to a former primary. */
+    distrust(node: number): void {
+        this.#tries[node]?.abort();
+    }
+
+    /** Subscribes, and does so again after the subscription has ended, as long as locks wait. */
+    async #subscribe(node: number, channel: string, pause: number): Promise<void> {
+        const subscription = (this.#tries[node] = new AbortController());
+        const deadline = wakeAfter(PATIENCE_MS, () => subscription.abort());
+        inBackground(deadline);
+        subscription.signal.addEventListener("abort", () => {
+            this.#announce(this.subscribed & ~(1 << node));
+            const next = Math.min(2 * pause || MIN_PAUSE_MS, PATIENCE_MS);
+            const again = wakeAfter(next, () => {
+                this.#tries[node] = undefined;
+                if (this.#waiters.size > 0) void this.#subscribe(node, channel, next);
+            });
+            inBackground(again);
+        });
+        try {
+            const listener = (nonce: string): void => this.#waiters.get(nonce)?.notify(node);
+            await this.#nodes[node]?.subscribe?.(channel, listener, subscription);
+            pause = 0;
+            if (!subscription.signal.aborted) this.#announce(this.subscribed | (1 << node));
+        } catch {
+            subscription.abort();
+        }
+        clearTimeout(deadline);
+    }
+
+    #announce(subscribed: number): void {
+        this.subscribed = subscribed;
+        for (const waiter of this.#waiters.values()) waiter.listen();
+    }
+}

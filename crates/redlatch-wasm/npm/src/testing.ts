@@ -1,0 +1,120 @@
+// A test double. Only its node is not real: locks, errors, timers and `using` are.
+import type { Extras } from "./client.js";
+import { NodeError } from "./error.js";
+import { Redlatch } from "./index.js";
+import type { LockLoop } from "./loop.js";
+import type { Node, Reply } from "./node.js";
+import type { LockOptions } from "./options.js";
+
+/** A client whose node is in memory, and does what your test says. Works with fake timers. */
+export class FakeRedlatch extends Redlatch {
+    readonly #node: MemoryNode;
+    /** The latest lock on each resource. */
+    readonly #locks = new Map<string, LockLoop>();
+
+    constructor() {
+        const node = new MemoryNode();
+        super([node]);
+        this.#node = node;
+    }
+
+    /** Another client holds the lock. Your code gets its `ContendedError` without waiting. */
+    contend(resource: string): void {
+        this.#node.set(resource, STRANGER, Infinity);
+    }
+
+    /** The other client has released the lock. */
+    free(resource: string): void {
+        if (this.#node.get(resource) === STRANGER) this.#node.keys.delete(resource);
+    }
+
+    /** The holder loses the lock, and knows it when this resolves. */
+    async lose(resource: string): Promise<void> {
+        this.#node.keys.delete(resource);
+        const lock = this.#locks.get(resource);
+        if (lock?.remaining()) await lock.check([resource], 1000);
+    }
+
+    /** The node is down. Your code gets its `NoQuorumError` without waiting. */
+    fail(): void {
+        this.#node.isDown = true;
+    }
+
+    /** The node is up, and has no keys. */
+    reset(): void {
+        this.#node.isDown = false;
+        this.#node.keys.clear();
+    }
+
+    /** @internal */
+    override async acquireLoop(
+        names: readonly string[],
+        ttl: number,
+        options: LockOptions,
+        extras: Extras,
+    ): Promise<LockLoop> {
+        const isHopeless =
+            this.#node.isDown || names.some((name) => this.#node.get(name) === STRANGER);
+        const lock = await super.acquireLoop(names, ttl, options, {
+            ...extras,
+            ...(isHopeless && { isSingleAttempt: true }),
+        });
+        for (const name of names) this.#locks.set(name, lock);
+        return lock;
+    }
+}
+
+const STRANGER = "another client";
+
+/** Answers as the scripts do, without queues and restart guard. */
+class MemoryNode implements Node {
+    readonly name = "fake";
+    readonly keys = new Map<string, { value: string; until: number }>();
+    isDown = false;
+    #fence = 0;
+
+    get(key: string): string | null {
+        const entry = this.keys.get(key);
+        return entry && Date.now() <= entry.until ? entry.value : null;
+    }
+
+    set(key: string, value: string, ttl: number): void {
+        this.keys.set(key, { value, until: Date.now() + ttl });
+    }
+
+    async send([command, first = "", second = "", ...rest]: string[]): Promise<Reply> {
+        if (this.isDown) throw new NodeError("the test makes this node fail");
+        if (command === "EVAL") {
+            const names = rest
+                .splice(0, Number(second))
+                .filter((key) => !key.startsWith("redlatch:"));
+            return this.#script(first, names, rest);
+        }
+        const before = this.get(first);
+        if (command === "GET" || (rest.includes("XX") && before === null)) return before;
+        this.set(first, second, rest[0] === "EX" ? Number(rest[1]) * 1000 : this.#left(first));
+        return rest.includes("GET") ? before : "OK";
+    }
+
+    #script(script: string, names: string[], [token = "", ttl, _count, proposal]: string[]): Reply {
+        const taken = names.find((name) => this.get(name) !== null);
+        const left = taken === undefined ? 0 : this.#left(taken);
+        const pttl = left === Infinity ? -1 : left;
+        const isInspection = ttl === undefined;
+        if (isInspection) return [this.get(taken ?? ""), pttl, this.#fence];
+        const own = names.filter((name) => this.get(name) === token);
+        if (script.includes("'DEL'")) {
+            for (const name of own) this.keys.delete(name);
+            return [Number(own.length > 0)];
+        }
+        const isAcquire = proposal !== undefined;
+        if (isAcquire && taken !== undefined) return [0, pttl, this.#fence, Date.now()];
+        if (!isAcquire && own.length < names.length) return [0];
+        for (const name of names) this.set(name, token, Number(ttl));
+        return isAcquire ? [1, (this.#fence = Math.max(this.#fence + 1, Number(proposal)))] : [1];
+    }
+
+    #left(key: string): number {
+        return (this.keys.get(key)?.until ?? 0) - Date.now();
+    }
+}

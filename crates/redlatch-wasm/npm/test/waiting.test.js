@@ -1,0 +1,132 @@
+// Queues on the nodes, and the line of one client's calls.
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Redis } from "ioredis";
+import { ContendedError, Redlatch, Semaphore, ioredis, isDone, once } from "redlatch";
+import Redlock from "redlatch/redlock";
+import { FakeRedlatch } from "redlatch/testing";
+import NodeRedlock from "redlock";
+import { startRedis } from "./lib/fleet.js";
+import { port, run, stop, until } from "./lib/processes.js";
+import { packaged } from "./lib/tools.js";
+
+const DAY = 86_400_000;
+const patience = { nodeTimeout: 20_000, wait: 120_000 };
+const [servers, clients] = [[], []];
+
+function connect(options = {}) {
+    const redis = servers.map(({ port }) => new Redis({ host: "127.0.0.1", port, ...options }));
+    clients.push(...redis);
+    return redis;
+}
+
+const client = (redis = connect()) => new Redlatch(redis.map((one) => ioredis(one)));
+const isQueued = (name, count) => async () =>
+    (await servers[0].client.zcount(`redlatch:queue:{${name}}`, 0, "(inf")) === count;
+
+before(async () => {
+    const deaf = ["--user", "deaf", "on", ">secret", "~*", "+@all", "-subscribe"];
+    for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port(), deaf));
+});
+
+after(async () => {
+    for (const redis of [...clients, ...servers.map((server) => server.client)]) redis.disconnect();
+    for (const server of servers) await stop(server.process);
+});
+
+for (const kind of ["ioredis", "ioredis-4", "ioredis-6", "redis", "glide", "bun", "resp"]) {
+    test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends`, { timeout: 60_000 }, async () => {
+        const [{ client: redis, port }] = servers;
+        const lock = await client([redis]).acquire(kind, DAY, patience);
+        const runtime = kind === "bun" ? packaged(`@oven/bun-${process.platform}-${process.arch}`, "bin/bun") : process.execPath;
+        const waiter = run(runtime, ["programs/waiter.js", kind, `${port}`]);
+        const listens = async () => (await redis.pubsub("CHANNELS")).length === 1;
+        await until("it is in the queue", isQueued(kind, 1));
+        await until("it listens", listens);
+        assert.equal(await redis.client("KILL", "TYPE", "pubsub"), 1);
+        await until("it listens again", listens);
+        await lock.release();
+        const { code, out, log } = await waiter;
+        assert.deepEqual([code, out], [0, "held\n"], log);
+    });
+}
+
+test("a user who may not subscribe polls", async () => {
+    const lock = await client().acquire("deaf", DAY, patience);
+    const waiting = client(connect({ username: "deaf", password: "secret" })).acquire("deaf", DAY, patience);
+    await until("it has tried", async () => (await servers[0].client.acl("LOG")).length > 0);
+    await lock.release();
+    await (await waiting).release();
+});
+
+for (const queues of [true, false]) {
+    test(`a thousand calls get a lock in their order, for a few commands each (queues: ${queues})`, async () => {
+        let commands = 0;
+        const nodes = connect().map((redis) => {
+            const { send, subscribe } = ioredis(redis);
+            return { send: (args) => ((commands += 1), send(args)), ...(queues && { subscribe }) };
+        });
+        const [redlatch, order] = [new Redlatch(nodes), []];
+        const numbers = [...Array(1000).keys()];
+        await Promise.all(numbers.map((number) => redlatch.using("crowd", DAY, patience, async () => order.push(await sleep(1, number)))));
+        assert.deepEqual(order, numbers);
+        assert.ok(commands < 1000 * 3 * 10, `${commands} commands`);
+    });
+}
+
+test("a call behind another one keeps its own wait and its signal", async () => {
+    const redlatch = client();
+    const lock = await redlatch.acquire("line", DAY, patience);
+    const first = redlatch.acquire("line", DAY, patience);
+    await assert.rejects(redlatch.acquire("line", DAY, { ...patience, wait: 20 }), ContendedError);
+    await assert.rejects(redlatch.acquire("line", DAY, { ...patience, signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
+    await lock.release();
+    await (await first).release();
+});
+
+test("no command follows `using`, so that clients can quit", async () => {
+    const redis = connect();
+    const redlatch = client(redis);
+    await Promise.all(redis.map((one) => one.ping()));
+    // Its yes comes after the release.
+    servers[2].process.kill("SIGSTOP");
+    const locks = await Promise.all(Array.from({ length: 500 }, (_, number) => redlatch.using(`quit ${number}`, DAY, patience, (_, lock) => lock)));
+    let late = 0;
+    for (const one of redis) one.call = async () => [Math.min((late += 1), 1)];
+    const quit = Promise.all(redis.map((one) => one.quit()));
+    servers[2].process.kill("SIGCONT");
+    assert.deepEqual(await quit, ["OK", "OK", "OK"]);
+    await Promise.all(locks.map((lock) => lock.settled));
+    assert.deepEqual([late, await servers[2].client.keys("quit *")], [0, []]);
+});
+
+for (const Library of [NodeRedlock, Redlock]) {
+    const name = Library === Redlock ? "the drop-in" : "node-redlock";
+    test(`${name} makes retryCount + 1 attempts when the votes are split`, async () => {
+        for (const { client } of servers.slice(1)) await client.set(name, "another");
+        const error = await new Library(connect(), { retryCount: 10, retryDelay: 5, retryJitter: 0 }).acquire([name], DAY).catch((error) => error);
+        assert.equal(error.attempts.length, 11);
+    });
+
+    test(`${name} locks for a week, a year and for ever`, async () => {
+        for (const duration of [7 * DAY, 365 * DAY, Number.MAX_SAFE_INTEGER]) {
+            const lock = await new Library([servers[0].client]).acquire(["long"], duration);
+            assert.ok((await servers[0].client.pttl("long")) > Math.min(duration, 36_500 * DAY) - DAY);
+            await (await lock.extend(duration)).release();
+        }
+    });
+}
+
+test("the test double runs jobs and semaphores, and its locks expire by fake timers", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+    const redlatch = new FakeRedlatch();
+    const job = () => once(redlatch, "job", 1, DAY, () => "ran");
+    assert.deepEqual([await job(), await job(), await isDone(redlatch, "job", 1)], ["ran", null, true]);
+    const permits = new Semaphore(redlatch, "permits", 1);
+    const first = await permits.acquire(1000);
+    await assert.rejects(permits.tryAcquire(1000), ContendedError);
+    t.mock.timers.tick(5000);
+    assert.equal((await first.lost).loss, "expired");
+    assert.ok((await permits.acquire(1000)).fence > first.fence);
+});
