@@ -31,7 +31,9 @@ def facts(root: Path) -> list[str]:
 def missing(released: Iterable[str], today: Iterable[str]) -> list[str]:
     def single(lines: Iterable[str]) -> Iterator[str]:
         for line in lines:
-            subject, has, parts = line.partition(" has ")
+            # A type may move from one crate to another.
+            subject, has, parts = line.partition(" is that of ")[0].partition(" has ")
+            yield subject
             yield from (f"{subject}{has}{part}" for part in parts.split() or [""])
 
     return sorted(set(single(released)) - set(single(today)))

@@ -233,6 +233,10 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
     ];
     for program in programs() {
         for (command, configure, kind, reason) in cases {
+            // Redis 6.2 lets scripts write without replicas.
+            if reason == "NOREPLICAS" && program.to_string_lossy().contains("oldest") {
+                continue;
+            }
             let server = RedisServer::builder().program(&program).append_only().start();
             server.command(&command.split(' ').collect::<Vec<_>>());
             let redlatch = configure(Redlatch::builder().node(server.url())).build().expect(kind);

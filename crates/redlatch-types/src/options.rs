@@ -199,6 +199,14 @@ impl Options {
         Self { wait: Some(left), first_attempt: FirstAttempt::WithinWait, ..self }
     }
 
+    /// The options that are left after the client itself has kept an acquire waiting.
+    #[doc(hidden)]
+    pub fn after(self, waited: Duration) -> Self {
+        // Zero would mean one attempt without a deadline.
+        let least = self.max_wait().min(Duration::from_nanos(1));
+        Self { wait: Some(self.max_wait().saturating_sub(waited).max(least)), ..self }
+    }
+
     /// What the protocol needs to know.
     #[doc(hidden)]
     pub fn config(&self, quorum: Quorum) -> Result<Config, Error> {

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use redlatch_core::wire::{Compare, Dialect, WireError};
-use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Proposal, Quorum};
+use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Quorum};
 use redlatch_types::{Error, Holder, Inspection, InvalidInput, Options, Resources};
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
-use crate::engine::{Caller, ClientDialect, Engine, LockContext, LockSession, ManagedLock, Status};
+use crate::engine::{
+    Acquire, Caller, ClientDialect, Engine, LockContext, LockSession, ManagedLock, Status,
+};
 use crate::guard::{Guard, LeaseView};
 use crate::health::{self, HealthReport};
 use crate::holder::ClientNames;
@@ -219,7 +221,8 @@ impl Redlatch {
     }
 
     /// Closes the client. Takes no new locks, and waits up to 5 s until all locks are released.
-    /// Then it releases those that are still held, and returns their resources.
+    /// Then it releases those that are still held, and returns their resources, with those whose
+    /// release no majority has confirmed.
     pub async fn shutdown(&self) -> Vec<Resources> {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
     }
@@ -230,12 +233,22 @@ impl Redlatch {
         let Inner { engine, notifications, key_prefix, is_closed, .. } = &*self.inner;
         is_closed.store(true, Ordering::Relaxed);
         engine.drain(within).await;
-        let held = engine.abandon_all();
+        let mut held = engine.abandon_all();
         if !held.is_empty() {
             engine.drain(within).await;
         }
         notifications.close();
+        held.extend(engine.unreleased());
+        held.sort_by(|one, other| one.names().cmp(other.names()));
+        held.dedup();
         held.iter().map(|resources| resources.without_prefix(key_prefix)).collect()
+    }
+
+    /// Whether the client has released all its locks, but for nodes that do not answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.inner.engine.is_idle()
     }
 
     /// Starts to acquire a lock. The engine has the lock before anything is awaited, so dropping
@@ -260,17 +273,13 @@ impl Redlatch {
             return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
         }
         let context = self.context(resources.prefixed(&self.inner.key_prefix));
-        let proposal = self.proposal(&context, &options)?;
-        let now = clock::now();
-        let position = self.can_queue(&context, &options).then(|| context.queue_position(now));
-        let nonce = self.nonce()?;
-        let mut session = LockSession::new(options.config(self.inner.quorum)?);
-        session.set_queue_position(position);
-        session.acquire(now, nonce, proposal).map_err(|_| Error::Closed)?;
+        let has_fence = self.has_fence(&context, &options)?;
+        let (now, nonce) = (clock::now(), self.nonce()?);
+        let session = LockSession::new(options.config(self.inner.quorum)?);
         self.introduce(now, nonce);
 
         let (caller, granted) = oneshot::channel();
-        let waiter = position.map(|_| notifications.waiter(nonce, now));
+        let waiter = self.can_queue(&context, &options).then(|| notifications.waiter(nonce, now));
         let guard = self.drive(NewLock {
             resources,
             ttl: options.ttl,
@@ -278,7 +287,7 @@ impl Redlatch {
             context,
             session,
             metrics: LockMetrics::acquiring(metrics, now),
-            acquirer: Some((caller, waiter)),
+            acquirer: Some((Acquire { options, nonce, has_fence, since: now }, caller, waiter)),
         })?;
         Ok(async move {
             // The guard is part of this future from the start, so dropping the future drops the
@@ -294,20 +303,15 @@ impl Redlatch {
         options.can_wait() && context.wire(dialect).is_ok_and(|wire| wire.can_queue())
     }
 
-    /// The fence to propose, if there should be one.
-    fn proposal(
-        &self,
-        context: &LockContext,
-        options: &Options,
-    ) -> Result<Option<Proposal>, Error> {
+    /// Checks the resources, and returns whether their lock gets a fence.
+    fn has_fence(&self, context: &LockContext, options: &Options) -> Result<bool, Error> {
         context.wire(self.inner.dialect.with(Compare::Script))?;
-        match self.inner.dialect {
-            ClientDialect::Scripts(_) if options.has_fence() => {
-                context.resources.keys()?.check_fence_keys()?;
-                Ok(Some(Proposal::from_unix_micros(context.wall_micros())?))
-            }
-            ClientDialect::Scripts(_) | ClientDialect::Plain => Ok(None),
+        let has_fence =
+            options.has_fence() && matches!(self.inner.dialect, ClientDialect::Scripts(_));
+        if has_fence {
+            context.resources.keys()?.check_fence_keys()?;
         }
+        Ok(has_fence)
     }
 
     fn adopted(&self, parts: &LeaseParts, options: &Options) -> Result<NewLock, Error> {
@@ -345,10 +349,13 @@ impl Redlatch {
         let (status, seen) = watch::channel(Status::of(&session));
         let was_seen_over = Arc::new(AtomicBool::new(false));
         let view = LeaseView::new(fence, seen, was_seen_over.clone());
-        let mut lock = ManagedLock::new(context, session, status, was_seen_over, metrics);
-        if let Some((caller, waiter)) = acquirer {
-            lock = lock.with_acquirer(caller, waiter);
-        }
+        let lock = |id| {
+            let lock = ManagedLock::new(id, context, session, status, was_seen_over, metrics);
+            match acquirer {
+                Some((call, caller, waiter)) => lock.with_acquirer(call, caller, waiter),
+                None => lock,
+            }
+        };
         let engine = &self.inner.engine;
         let lock = engine.add(lock).ok_or(Error::Closed)?;
         Ok(Guard::new(resources, ttl, lock, view, engine.clone()))
@@ -424,7 +431,6 @@ impl Redlatch {
             dialect: *dialect,
             key_prefix: key_prefix.clone(),
             clock: clock.clone(),
-            is_wait_over: AtomicBool::new(false),
         })
     }
 }
@@ -439,7 +445,7 @@ struct NewLock {
     session: LockSession,
     metrics: LockMetrics,
     /// The caller that waits for the grant, and the lock's place among the waiters.
-    acquirer: Option<(Caller<Lease>, Option<Waiter>)>,
+    acquirer: Option<(Acquire, Caller<Lease>, Option<Waiter>)>,
 }
 
 impl std::fmt::Debug for Redlatch {

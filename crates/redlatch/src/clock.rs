@@ -1,24 +1,14 @@
-//! Reads clocks and sets timers. Nothing else in this crate does.
+//! Clocks and timers, from the [environment].
 
-use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
 use redlatch_core::Instant;
-use tokio::time::Sleep;
-#[cfg(not(feature = "clock-faults"))]
-pub(crate) use tokio::time::{sleep, timeout};
 
-#[cfg(feature = "clock-faults")]
-use crate::simulation;
-#[cfg(feature = "clock-faults")]
-pub(crate) use crate::simulation::{sleep, timeout};
+use crate::environment::{self, Sleep};
 
 /// The clock that the validity of locks is measured with.
 pub(crate) fn now() -> Instant {
-    #[cfg(feature = "clock-faults")]
-    return simulation::now().unwrap_or_else(crate::clock_faults::now);
-    #[cfg(not(feature = "clock-faults"))]
-    machine()
+    environment::with(|it| it.now())
 }
 
 /// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a
@@ -56,11 +46,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
 
 /// The wall clock: the time since 1970.
 pub(crate) fn wall() -> Duration {
-    #[cfg(feature = "clock-faults")]
-    if let Some(wall) = simulation::wall() {
-        return wall;
-    }
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    environment::with(|it| it.wall())
 }
 
 pub(crate) fn system_time() -> SystemTime {
@@ -72,45 +58,38 @@ pub(crate) fn until(at: Instant) -> Duration {
     at.saturating_duration_since(now())
 }
 
-/// The duration for a timer that ends at `at`.
-fn on_timers(at: Instant) -> Duration {
-    #[cfg(feature = "clock-faults")]
-    return crate::clock_faults::on_timers(until(at));
-    #[cfg(not(feature = "clock-faults"))]
-    until(at)
+pub(crate) fn sleep(duration: Duration) -> Sleep {
+    environment::with(|it| it.sleep(duration))
 }
+
+/// As that of tokio.
+pub(crate) async fn timeout<F: Future>(
+    duration: Duration,
+    future: F,
+) -> Result<F::Output, Elapsed> {
+    tokio::select! {
+        biased;
+        output = future => Ok(output),
+        () = sleep(duration) => Err(Elapsed),
+    }
+}
+
+/// The time of a [`timeout`] is over.
+#[derive(Debug)]
+pub(crate) struct Elapsed;
 
 /// A reusable timer for a loop that checks the clock whenever it wakes up. It may ring too early:
 /// that is cheaper than resetting it each time.
 #[derive(Default)]
-pub(crate) struct Alarm {
-    timer: Option<Pin<Box<Sleep>>>,
-    /// `None` if the timer is not set.
-    rings_at: Option<Instant>,
-}
+pub(crate) struct Alarm(Option<(Instant, Sleep)>);
 
 impl Alarm {
     /// Completes at `at` or earlier.
     pub(crate) async fn ring(&mut self, at: Option<Instant>) {
         let Some(at) = at else { return std::future::pending().await };
-        #[cfg(feature = "clock-faults")]
-        if let Some(timer) = simulation::timer(at) {
-            return timer.await;
-        }
-        if self.rings_at.is_none_or(|rings_at| at < rings_at) {
-            let sleep = on_timers(at).min(MAX_SLEEP);
-            match &mut self.timer {
-                Some(timer) => timer.as_mut().reset(tokio::time::Instant::now() + sleep),
-                None => self.timer = Some(Box::pin(tokio::time::sleep(sleep))),
-            }
-            self.rings_at = Some(at);
-        }
-        if let Some(timer) = &mut self.timer {
-            timer.as_mut().await;
-        }
-        self.rings_at = None;
+        self.0.take_if(|(rings_at, _)| at < *rings_at);
+        let (_, timer) = self.0.get_or_insert_with(|| (at, sleep(until(at))));
+        timer.await;
+        self.0 = None;
     }
 }
-
-/// The longest sleep. A timer cannot end in the distant future.
-const MAX_SLEEP: Duration = Duration::from_secs(24 * 60 * 60);

@@ -1,7 +1,7 @@
 //! Makes the clock of all clients in this process wrong, for tests: it can run fast or slow, or
 //! jump.
 //!
-//! Needs the feature `clock-faults`. Do not enable that in production.
+//! Needs the feature `clock-faults`. It changes nothing until one of these functions is called.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -23,6 +23,7 @@ use std::time::Duration;
 use redlatch_core::Instant;
 
 use crate::clock;
+use crate::environment::{Environment, OF_PROCESS, Sleep};
 
 const MILLION: i128 = 1_000_000;
 
@@ -40,6 +41,7 @@ static COURSE: Mutex<Course> =
 /// Lets the clock run faster by `ppm` parts per million from now on, or slower if that is negative.
 /// 0 is the normal rate; at -1,000,000 or less the clock stands still.
 pub fn run_at(ppm: i32) {
+    install();
     let mut course = course();
     let since = clock::machine();
     *course = Course { since, read: course.at(since), ppm: ppm.max(-1_000_000) };
@@ -47,6 +49,7 @@ pub fn run_at(ppm: i32) {
 
 /// Lets the clock jump forward, as if the machine had been suspended.
 pub fn jump(by: Duration) {
+    install();
     let mut course = course();
     course.read = course.read.saturating_add(by);
 }
@@ -60,6 +63,7 @@ static FOLLOWS_TOKIO: AtomicBool = AtomicBool::new(false);
 /// [`Builder::runtime`]: crate::Builder::runtime
 /// [`Builder::connection`]: crate::Builder::connection
 pub fn follow_tokio() {
+    install();
     FOLLOWS_TOKIO.store(true, Ordering::SeqCst);
 }
 
@@ -73,19 +77,25 @@ fn tokio_time() -> Option<Instant> {
     })
 }
 
-/// The time that clients read.
-pub(crate) fn now() -> Instant {
-    let machine = tokio_time().unwrap_or_else(clock::machine);
-    course().at(machine)
+/// The real system with a wrong clock.
+struct WrongClock;
+
+impl Environment for WrongClock {
+    fn now(&self) -> Instant {
+        let machine = tokio_time().unwrap_or_else(clock::machine);
+        course().at(machine)
+    }
+
+    fn sleep(&self, duration: Duration) -> Sleep {
+        match MILLION + i128::from(course().ppm) {
+            0 => Box::pin(std::future::pending()),
+            rate => Box::pin(tokio::time::sleep(scaled(duration, MILLION, rate))),
+        }
+    }
 }
 
-/// The duration of a timer that ends when the clock has advanced by `time`.
-pub(crate) fn on_timers(time: Duration) -> Duration {
-    let rate = MILLION + i128::from(course().ppm);
-    if rate == 0 {
-        return Duration::MAX;
-    }
-    scaled(time, MILLION, rate)
+fn install() {
+    OF_PROCESS.get_or_init(|| &WrongClock);
 }
 
 impl Course {

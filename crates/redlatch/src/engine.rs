@@ -1,10 +1,25 @@
 //! Drives all locks of a client.
 //!
-//! A call changes the [`State`] and then takes a [turn](State::turn), in which each node gets all
-//! commands in one write. Answers wake the [loop](run), which handles everything that has arrived
-//! and takes a turn as well. While many requests are pending, callers leave the turn to the loop,
-//! so that it sends larger batches.
+//! The way of one lock:
+//!
+//! 1. `Redlatch::acquire` [adds](Engine::add) a [`ManagedLock`], whose call enters the [`Backlog`].
+//! 2. A [turn](State::turn) hands the call to the lock's session, which decides everything. Its
+//!    commands go through [`request`] into the sockets, in one write for each node.
+//! 3. The task of each socket passes the answers to the [loop](run), as [`Message`]s.
+//! 4. The loop hands them to the session and takes a turn, in which the caller gets the event.
+//!
+//! A caller takes the turn itself if the loop sleeps and little is going on. Otherwise the loop
+//! does, which sends larger batches:
+//!
+//! ```text
+//!            a caller needs it              the runtime ends
+//!   Asleep ────────────────────▶ Awake ─────────────────────▶ Closed
+//!     ▲      a message, a timer    │
+//!     └────────────────────────────┘ after its turn
+//! ```
 
+mod backlog;
+mod context;
 mod lock;
 mod renewal;
 mod request;
@@ -20,9 +35,10 @@ use redlatch_types::{Error, Resources};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use self::lock::Outbox;
-pub(crate) use self::lock::{Caller, LockSession, ManagedLock, Status};
-pub(crate) use self::request::{ClientDialect, LockContext, command, unexpected};
+use self::backlog::{Backlog, Load};
+pub(crate) use self::context::{ClientDialect, LockContext, command, unexpected};
+pub(crate) use self::lock::{Acquire, Caller, LockSession, ManagedLock, Status};
+use self::request::Outbox;
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message};
 use crate::sync;
@@ -35,8 +51,6 @@ const MAX_DRAIN: Duration = Duration::from_secs(10);
 /// How often to compare the clock while there are locks. Timers stop while the machine is
 /// suspended, so this is how late a loss can be reported after that. (`is_valid` is right at once.)
 const CLOCK_CHECK: Duration = Duration::from_millis(250);
-/// With fewer pending requests, callers send their own commands: waking the loop would take longer.
-const FEW_REQUESTS: usize = 10;
 
 /// The engine runs on its own thread, or on a runtime of the application. On its own thread, it
 /// releases and renews locks even if the application's runtime is busy or gone.
@@ -69,17 +83,19 @@ struct State {
     /// Locks that are not lingering.
     active: usize,
     lingering: usize,
-    pending: usize,
-    /// The loop is about to take a turn.
-    is_loop_running: bool,
-    /// The loop was woken, and has not run yet.
-    is_woken: bool,
-    /// When the loop wakes up by itself.
-    wakes_at: Option<Instant>,
-    /// There was a lock since the loop last ran.
-    is_used: bool,
-    /// The runtime has ended.
-    is_closed: bool,
+    backlog: Backlog,
+    activity: Activity,
+}
+
+/// The state of the loop.
+#[derive(Clone, Copy)]
+enum Activity {
+    Asleep {
+        until: Option<Instant>,
+    },
+    /// It is about to take a turn.
+    Awake,
+    Closed,
 }
 
 pub(crate) fn inbox() -> (Inbox, mpsc::UnboundedReceiver<Message>) {
@@ -135,15 +151,11 @@ impl Engine {
             last_id: 0,
             changed: Vec::new(),
             timers: BTreeSet::new(),
-            outbox: Outbox { handle: handle.clone(), inbox, unsent: Vec::new() },
+            outbox: Outbox { handle: handle.clone(), inbox, unsent: Vec::new(), encoded: None },
             active: 0,
             lingering: 0,
-            pending: 0,
-            is_loop_running: false,
-            is_woken: false,
-            wakes_at: None,
-            is_used: false,
-            is_closed: false,
+            backlog: Backlog::default(),
+            activity: Activity::Asleep { until: None },
         };
         let shared = Arc::new(Shared {
             handle,
@@ -169,7 +181,6 @@ impl Engine {
         ))
     }
 
-    #[cfg(feature = "clock-faults")]
     pub(crate) fn is_idle(&self) -> bool {
         sync::lock(&self.shared.state).active == 0
     }
@@ -180,14 +191,17 @@ impl Engine {
     }
 
     /// Adds a lock. Returns `None` if the runtime has ended.
-    pub(crate) fn add(&self, mut lock: ManagedLock) -> Option<LockId> {
+    pub(crate) fn add(&self, create: impl FnOnce(LockId) -> ManagedLock) -> Option<LockId> {
         self.shared.change(|state| {
             state.last_id += 1;
             state.active += 1;
-            state.is_used = true;
             let id = state.last_id;
-            lock.id = id;
-            state.locks.insert(id, Box::new(lock));
+            let lock = Box::new(create(id));
+            match lock.line {
+                Some(line) => state.backlog.join(line, id),
+                None => state.backlog.push(id),
+            }
+            state.locks.insert(id, lock);
             state.changed.push(id);
             id
         })
@@ -196,30 +210,30 @@ impl Engine {
     /// Extends the lock. The channel closes if the lock is gone.
     pub(crate) fn extend(&self, id: LockId) -> oneshot::Receiver<Result<(), Error>> {
         let (caller, result) = oneshot::channel();
-        self.shared.change_lock(id, |lock, now| lock.extend(now, caller));
+        self.shared.change_lock(id, |lock| lock.extend(caller));
         result
     }
 
     /// Releases the lock. The channel closes if the lock is gone.
     pub(crate) fn release(&self, id: LockId) -> oneshot::Receiver<Result<(), Error>> {
         let (caller, result) = oneshot::channel();
-        self.shared.change_lock(id, |lock, now| lock.release(now, caller));
+        self.shared.change_lock(id, |lock| lock.release(Some(caller)));
         result
     }
 
     /// Releases the lock in the background.
     pub(crate) fn abandon(&self, id: LockId) {
-        self.shared.change_lock(id, ManagedLock::abandon);
+        self.shared.change_lock(id, |lock| lock.release(None));
     }
 
     /// Releases all locks in the background. Returns the resources of those that were held or
     /// being acquired.
     pub(crate) fn abandon_all(&self) -> Vec<Resources> {
         let abandoned = self.shared.change(|state| {
-            let now = clock::now();
             let mut abandoned = Vec::new();
             for (id, lock) in &mut state.locks {
-                if lock.abandon(now) {
+                if lock.release(None) {
+                    state.backlog.push(*id);
                     abandoned.push(lock.resources().clone());
                 }
                 state.changed.push(*id);
@@ -227,6 +241,15 @@ impl Engine {
             abandoned
         });
         abandoned.unwrap_or_default()
+    }
+
+    /// Returns the resources of the locks whose release no majority has confirmed.
+    pub(crate) fn unreleased(&self) -> Vec<Resources> {
+        let unreleased = self.shared.change(|state| {
+            let locks = state.locks.values().filter(|lock| lock.is_unreleased());
+            locks.map(|lock| lock.resources().clone()).collect()
+        });
+        unreleased.unwrap_or_default()
     }
 
     /// Whether a lock of this client is held on one of these resources.
@@ -239,7 +262,7 @@ impl Engine {
 
     /// Takes the lease out of the engine. Returns `None` if the lock is not held any more.
     pub(crate) fn hand_over(&self, id: LockId) -> Option<Lease> {
-        self.shared.change_lock(id, ManagedLock::hand_over)?
+        self.shared.change_lock(id, |lock| lock.hand_over(clock::now()))?
     }
 
     /// Runs `task` on the runtime of the engine, also if the result is dropped. Returns `None` if
@@ -270,15 +293,12 @@ impl Drop for Engine {
 
 impl Shared {
     /// Changes one lock. Returns `None` if it is gone.
-    fn change_lock<T>(
-        &self,
-        id: LockId,
-        change: impl FnOnce(&mut ManagedLock, Instant) -> T,
-    ) -> Option<T> {
+    fn change_lock<T>(&self, id: LockId, change: impl FnOnce(&mut ManagedLock) -> T) -> Option<T> {
         self.change(|state| {
-            let result = state.locks.get_mut(&id).map(|lock| change(lock, clock::now()));
-            state.changed.extend(result.is_some().then_some(id));
-            result
+            let result = state.locks.get_mut(&id).map(|lock| change(lock))?;
+            state.backlog.push(id);
+            state.changed.push(id);
+            Some(result)
         })?
     }
 
@@ -295,23 +315,20 @@ impl Shared {
             return None;
         }
         let mut state = sync::lock(&self.state);
-        if state.is_closed {
-            return None;
-        }
+        let until = match state.activity {
+            Activity::Closed => return None,
+            Activity::Awake => return Some(change(&mut state)),
+            Activity::Asleep { until } => until.unwrap_or(Instant::MAX),
+        };
         let result = change(&mut state);
-        if state.is_loop_running {
-            return Some(result);
-        }
-        let mut needs_loop = state.pending > FEW_REQUESTS;
-        if !needs_loop {
+        let needs_loop = state.backlog.is_busy() || {
             let _context = self.handle.enter();
             state.turn(self);
-            let next = state.timers.first().map(|(at, _)| *at);
-            needs_loop = next.is_some_and(|at| state.wakes_at.is_none_or(|wakes_at| at < wakes_at));
-        }
-        let must_wake = needs_loop && !std::mem::replace(&mut state.is_woken, true);
-        drop(state);
-        if must_wake {
+            state.timers.first().is_some_and(|(at, _)| *at < until)
+        };
+        if needs_loop {
+            state.activity = Activity::Awake;
+            drop(state);
             self.wake.notify_one();
         }
         Some(result)
@@ -359,14 +376,9 @@ impl Shared {
 impl State {
     fn handle(&mut self, message: Message) {
         let id = match message {
-            Message::Answered { lock, id, result } => {
+            Message::Request(lock, id, progress) => {
                 let Some(managed) = self.locks.get_mut(&lock) else { return };
-                managed.handle_answer(&id, result, &self.outbox);
-                lock
-            }
-            Message::Delivered { lock, id, result } => {
-                let Some(managed) = self.locks.get_mut(&lock) else { return };
-                managed.handle_delivered(&id, result);
+                managed.handle_progress(&id, progress, &mut self.outbox);
                 lock
             }
             Message::Notified { lock, node } => {
@@ -393,57 +405,77 @@ impl State {
         }
     }
 
-    /// Settles all locks that have changed, removes those that are over, and writes the commands to
-    /// the sockets.
+    /// Starts the calls for which there is room, settles all locks that have changed, and writes
+    /// their commands to the sockets.
     fn turn(&mut self, shared: &Shared) {
+        self.start_calls();
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort_unstable();
         changed.dedup();
-        for id in changed.drain(..) {
-            let Some(lock) = self.locks.get_mut(&id) else { continue };
-            lock.settle(self.active, &mut self.outbox);
-            let is_quiet = lock.session.is_quiet();
-            let mut is_over = is_quiet && lock.session.is_over();
-            if is_quiet && !lock.is_lingering {
-                lock.is_lingering = true;
-                is_over |= self.lingering >= MAX_LINGERING;
-                self.lingering += 1;
-                self.active -= 1;
-                if self.active == 0 {
-                    shared.idle.notify_waiters();
-                }
-            }
-            let timer = if is_over { None } else { lock.timeout() };
-            if timer != lock.timer {
-                if let Some(old) = std::mem::replace(&mut lock.timer, timer) {
-                    self.timers.remove(&(old, id));
-                }
-                self.timers.extend(timer.map(|at| (at, id)));
-            }
-            let pending = if is_over { 0 } else { lock.pending() };
-            self.pending = self.pending + pending - std::mem::replace(&mut lock.counted, pending);
-            if is_over {
-                self.lingering -= 1;
-                self.locks.remove(&id);
-            }
-        }
+        changed.drain(..).for_each(|id| self.settle(id));
         // Keeps the allocation.
         self.changed = changed;
+        // Answers have made room.
+        self.start_calls();
         for connection in self.outbox.unsent.drain(..) {
             if let Some(socket) = connection.socket() {
                 socket.flush();
             }
         }
+        if self.active == 0 {
+            shared.idle.notify_waiters();
+        }
     }
 
-    /// When the loop has to wake up. It keeps running for a while after the last lock, because that
-    /// is cheaper than waking it for the next one.
-    fn next_wake(&mut self) -> Option<Instant> {
-        let was_used = std::mem::replace(&mut self.is_used, !self.locks.is_empty());
+    fn start_calls(&mut self) {
+        while let Some(id) = self.backlog.pop() {
+            if let Some(lock) = self.locks.get_mut(&id) {
+                // A session keeps one event, which the call would replace.
+                lock.settle(self.active, &mut self.outbox);
+                lock.start(clock::now());
+                self.settle(id);
+            }
+        }
+    }
+
+    /// Carries out what the session of a lock asks for, and removes the lock if it is over.
+    fn settle(&mut self, id: LockId) {
+        let Some(lock) = self.locks.get_mut(&id) else { return };
+        lock.settle(self.active, &mut self.outbox);
+        if !lock.is_acquiring()
+            && let Some(line) = lock.line.take()
+        {
+            self.backlog.leave(line, id);
+        }
+        let is_quiet = lock.is_quiet();
+        let mut is_over = is_quiet && lock.session.is_over();
+        if is_quiet && !lock.is_lingering {
+            lock.is_lingering = true;
+            is_over |= self.lingering >= MAX_LINGERING && !lock.is_unreleased();
+            self.lingering += 1;
+            self.active -= 1;
+        }
+        let (timer, load) =
+            if is_over { (None, Load::None) } else { (lock.timeout(), lock.load()) };
+        if timer != lock.timer {
+            if let Some(old) = std::mem::replace(&mut lock.timer, timer) {
+                self.timers.remove(&(old, id));
+            }
+            self.timers.extend(timer.map(|at| (at, id)));
+        }
+        self.backlog.change_load(std::mem::replace(&mut lock.counted, load), load);
+        if is_over {
+            self.lingering -= 1;
+            self.locks.remove(&id);
+        }
+    }
+
+    /// When the loop has to wake up. It goes on for a while if it `was_used`, because that is
+    /// cheaper than waking it for the next lock.
+    fn next_wake(&self, was_used: bool) -> Option<Instant> {
         let check = clock::now().saturating_add(CLOCK_CHECK);
         let next = self.timers.first().map_or(check, |(at, _)| check.min(*at));
-        self.wakes_at = (was_used || self.is_used).then_some(next);
-        self.wakes_at
+        (was_used || !self.locks.is_empty()).then_some(next)
     }
 }
 
@@ -451,18 +483,18 @@ impl State {
 async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>) {
     let _close = CloseOnDrop(shared.clone());
     let mut alarm = clock::Alarm::default();
+    let mut until = None;
     loop {
-        let wakes_at = sync::lock(&shared.state).next_wake();
         let message = tokio::select! {
             biased;
             message = messages.recv() => message,
             () = shared.wake.notified() => None,
-            () = alarm.ring(wakes_at) => None,
+            () = alarm.ring(until) => None,
         };
+        let was_used = message.is_some();
         {
             let mut state = sync::lock(&shared.state);
-            state.is_loop_running = true;
-            state.is_woken = false;
+            state.activity = Activity::Awake;
             message.into_iter().for_each(|message| state.handle(message));
             while let Ok(message) = messages.try_recv() {
                 state.handle(message);
@@ -474,7 +506,8 @@ async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>
         tokio::task::yield_now().await;
         let mut state = sync::lock(&shared.state);
         state.turn(&shared);
-        state.is_loop_running = false;
+        until = state.next_wake(was_used);
+        state.activity = Activity::Asleep { until };
         if state.locks.is_empty() && !shared.has_owner.load(Ordering::SeqCst) {
             return;
         }
@@ -487,7 +520,7 @@ struct CloseOnDrop(Arc<Shared>);
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let mut state = sync::lock(&self.0.state);
-        state.is_closed = true;
+        state.activity = Activity::Closed;
         state.active = 0;
         state.locks.clear();
         self.0.idle.notify_waiters();

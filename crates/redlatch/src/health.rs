@@ -170,7 +170,7 @@ fn unverified(property: Property, command: &'static str, error: &NodeError) -> P
 
 async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> {
     let deadline = clock::now().saturating_add(TOTAL_TIMEOUT);
-    let ask = |connection, _| Prober { node, connection }.ask_all(trial);
+    let ask = |connection| Prober { node, connection }.ask_all(trial);
     let answers = clock::timeout(TOTAL_TIMEOUT, node.ask(deadline, ask)).await;
     answers.unwrap_or_else(|_| Err(timed_out()))
 }

@@ -179,7 +179,7 @@ async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     ask: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
-    let answer = node.ask(clock::now().saturating_add(TIMEOUT), |connection, _| ask(connection));
+    let answer = node.ask(clock::now().saturating_add(TIMEOUT), ask);
     let timeout = |_| Err(NodeError::new("no answer within 1 s"));
     clock::timeout(TIMEOUT, answer).await.unwrap_or_else(timeout)
 }

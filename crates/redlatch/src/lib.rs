@@ -59,8 +59,7 @@
 //! - `metrics`: counters, gauges and histograms for the `metrics` crate.
 //! - `serde`: serializes [`LeaseParts`].
 //! - `test-util`: `Redlatch::fake`, a client with nodes in memory for your unit tests.
-//! - `clock-faults`: wrong clocks and simulated machines, for tests of the protocol. Not for
-//!   production.
+//! - `clock-faults`: wrong clocks, for tests.
 //!
 //! # Types of other crates
 //!
@@ -80,6 +79,7 @@ mod clock;
 pub mod clock_faults;
 mod diagnostic;
 mod engine;
+pub mod environment;
 #[cfg(feature = "test-util")]
 pub mod fake;
 mod guard;
@@ -97,9 +97,6 @@ mod recorder;
 mod renamed;
 mod revoke;
 mod semaphore;
-#[cfg(feature = "clock-faults")]
-#[doc(hidden)]
-pub mod simulation;
 mod sync;
 mod trace;
 

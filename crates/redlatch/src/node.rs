@@ -7,11 +7,11 @@ mod error;
 pub(crate) mod inbox;
 pub(crate) mod lookup;
 mod reporter;
-mod script;
+pub(crate) mod script;
 mod server_info;
 mod shared_settings;
 mod socket;
-mod stream;
+pub(crate) mod stream;
 #[cfg(feature = "tls")]
 mod tls;
 mod url;
@@ -39,15 +39,13 @@ pub(crate) use self::endpoint::{Endpoint, connect_fn, display};
 pub(crate) use self::error::{NodeError, NodeErrorKind};
 use self::inbox::Inbox;
 pub(crate) use self::reporter::{Listener, Reporter};
-pub(crate) use self::script::{run_script, send_script};
+pub(crate) use self::script::run_script;
 pub(crate) use self::server_info::ServerInfo;
 pub(crate) use self::shared_settings::SharedSettings;
 #[cfg(fuzzing)]
 pub use self::socket::fuzz_answers;
 use self::socket::{Channel, MAX_IN_FLIGHT};
 pub(crate) use self::socket::{Recipient, Socket};
-#[cfg(feature = "clock-faults")]
-pub(crate) use self::stream::Stream;
 pub(crate) use self::url::Address;
 use crate::clock;
 use crate::diagnostic::Problem;
@@ -157,13 +155,6 @@ impl Connection {
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
         ServerInfo::ask(&*self.channel, self.server.as_deref()).await
     }
-}
-
-/// Whether a command may have been carried out before.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Try {
-    First,
-    Again,
 }
 
 impl Node {
@@ -277,32 +268,36 @@ impl Node {
     pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         deadline: Instant,
-        ask: impl Fn(Connection, Try) -> F,
+        ask: impl Fn(Connection) -> F,
     ) -> Result<T, NodeError> {
-        self.ask_again(None, deadline, ask).await
+        match ask(self.connect_by(deadline).await?).await {
+            Err(error) if error.kind == NodeErrorKind::Disconnected => {
+                ask(self.connection().await?).await
+            }
+            result => result,
+        }
     }
 
-    /// The same, if the node was asked already and `first` is the result.
-    pub(crate) async fn ask_again<T, F: Future<Output = Result<T, NodeError>>>(
+    /// Returns the connection. Tries twice if there is time: the first try may have begun while the
+    /// server was down.
+    pub(crate) async fn connect_by(
         self: &Arc<Self>,
-        first: Option<Result<T, NodeError>>,
         deadline: Instant,
-        ask: impl Fn(Connection, Try) -> F,
-    ) -> Result<T, NodeError> {
-        let first = match first {
-            Some(result) => Some(result),
-            None => match self.connection().await {
-                Ok(connection) => Some(ask(connection, Try::First).await),
-                Err(error) if clock::now() >= deadline => return Err(error),
-                Err(_) => None,
-            },
-        };
-        let next = match first {
-            Some(Err(error)) if error.kind == NodeErrorKind::Disconnected => Try::Again,
-            Some(result) => return result,
-            None => Try::First,
-        };
-        ask(self.connection().await?, next).await
+    ) -> Result<Connection, NodeError> {
+        match self.connection().await {
+            Err(_) if clock::now() < deadline => self.connection().await,
+            result => result,
+        }
+    }
+
+    /// Returns the connection, unless the server has closed it.
+    pub(crate) fn working_connection(&self) -> Option<Connection> {
+        let connection = self.connection_if_up()?;
+        if connection.socket().is_some_and(Socket::is_broken) {
+            self.disconnect(&connection, None);
+            return None;
+        }
+        Some(connection)
     }
 
     /// Sends one command. The caller decides how long it waits for the answer.
@@ -311,8 +306,20 @@ impl Node {
         connection: &Connection,
         command: redis::Cmd,
     ) -> redis::RedisResult<redis::Value> {
-        let _slot = Slot::take(&self.in_flight)?;
-        self.note_answer(connection, connection.channel.send(Arc::new(command)).await)
+        self.note_answer(connection, self.send_unnoted(connection, command).await)
+    }
+
+    /// The same, for a caller that [notes the answer](Self::note_answer) itself.
+    pub(crate) fn send_unnoted(
+        &self,
+        connection: &Connection,
+        command: redis::Cmd,
+    ) -> impl Future<Output = redis::RedisResult<redis::Value>> + use<> {
+        let (slot, channel) = (Slot::take(&self.in_flight), connection.channel.clone());
+        async move {
+            let _slot = slot?;
+            channel.send(Arc::new(command)).await
+        }
     }
 
     /// Notes what an answer says about the node and its connection.
@@ -332,6 +339,8 @@ impl Node {
             {
                 self.disconnect(connection, Some(error.into()));
             }
+            // It was not sent.
+            Err(error) if error.kind() == redis::ErrorKind::Client => {}
             Ok(_) | Err(_) => {
                 self.answered_at.store(clock::now().as_nanos(), Ordering::Relaxed);
                 self.metrics.answered();
@@ -525,8 +534,7 @@ impl Slot {
     fn take(in_flight: &Arc<AtomicUsize>) -> redis::RedisResult<Self> {
         if in_flight.fetch_add(1, Ordering::Relaxed) >= MAX_IN_FLIGHT {
             in_flight.fetch_sub(1, Ordering::Relaxed);
-            let text = "too many commands wait for an answer of this node";
-            return Err(redis::RedisError::from((redis::ErrorKind::Client, text)));
+            return Err(socket::full());
         }
         Ok(Self(in_flight.clone()))
     }

@@ -119,7 +119,7 @@ impl Notifications {
     /// Returns 16 bytes that are never used again (R3). The first half names this client to the
     /// nodes. The second half is a counter, so that consecutive nonces differ, and 40 random bits,
     /// so that the copies of a running virtual machine do not continue with the same nonces.
-    pub(crate) fn nonce(&self) -> Result<[u8; 16], getrandom::Error> {
+    pub(crate) fn nonce(&self) -> std::io::Result<[u8; 16]> {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
             Some(client) => *client,
@@ -361,12 +361,8 @@ impl Drop for OpenSubscription<'_> {
     }
 }
 
-fn random() -> Result<u64, getrandom::Error> {
-    #[cfg(feature = "clock-faults")]
-    if let Some(random) = crate::simulation::random() {
-        return Ok(random);
-    }
-    getrandom::u64()
+fn random() -> std::io::Result<u64> {
+    crate::environment::with(|it| it.random())
 }
 
 /// Parses a message, which is a nonce in hexadecimal digits, into its halves.

@@ -122,7 +122,7 @@ pub(crate) async fn replace_token(node: &Arc<Node>, resources: &Resources, token
     for name in resources.names() {
         let mut command = redis::cmd("SET");
         command.arg(name).arg(&token.to_hex()[..]).arg("XX").arg("KEEPTTL");
-        let send = node.ask(clock::now().saturating_add(TIMEOUT), |connection, _| {
+        let send = node.ask(clock::now().saturating_add(TIMEOUT), |connection| {
             let command = command.clone();
             async move { Ok(node.send(&connection, command).await?) }
         });

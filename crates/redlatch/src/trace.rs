@@ -33,8 +33,7 @@ impl Span {
 }
 
 pub(crate) fn event(resources: &Resources, event: &Event) {
-    #[cfg(feature = "clock-faults")]
-    crate::simulation::observe(event);
+    crate::environment::with(|it| it.observe(event));
     #[cfg(feature = "tracing")]
     match event {
         Event::Granted(lease) => {

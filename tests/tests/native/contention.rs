@@ -317,7 +317,10 @@ async fn a_connection_that_breaks_while_it_is_made_does_not_end_the_next() {
     let broken = proxy.inject(first, Fault::DropRequest(Then::Reset));
     listening(&redlatch, [&server]).await;
     redlatch.shutdown().await;
-    assert_eq!((broken.struck(), proxy.count("SUBSCRIBE")), (1, 2));
+    let subscribes = proxy.log().into_iter().filter(|command| command.is("SUBSCRIBE"));
+    let mut connections: Vec<_> = subscribes.map(|command| command.connection()).collect();
+    connections.dedup();
+    assert_eq!((broken.struck(), connections.len()), (1, 2));
 }
 
 /// A client that may not listen from now on: its connections are closed, and calls go nowhere.

@@ -4,6 +4,7 @@ mod addresses;
 mod api;
 mod attacks;
 mod blocking;
+mod bursts;
 mod cleanup;
 mod contention;
 mod dialects;

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redlatch_core::wire::{Answer, Dialect, Form};
 use redlatch_core::{
-    Cause, Command, CommandId, Event, Instant, Lease, Loss, NodeId, Op, Released, Reply, Session,
+    Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Proposal, Released, Reply, Response,
+    Session, Tally,
 };
-use redlatch_types::{Error, Resources, Vote, Votes};
-use tokio::runtime::Handle;
+use redlatch_types::{Error, Options, Resources, Vote, Votes};
 use tokio::sync::{oneshot, watch};
-use tokio::task::AbortHandle;
 
+use super::backlog::{self, Load};
+use super::context::LockContext;
 use super::renewal;
-use super::request::{self, FirstAnswer, LockContext};
+use super::request::{Outbox, Requests};
 use crate::clock;
-use crate::node::inbox::{Inbox, LockId, Message};
-use crate::node::{Connection, Node, NodeError, Recipient};
+use crate::node::NodeError;
+use crate::node::inbox::{LockId, Progress};
 use crate::notify::Waiter;
 use crate::recorder::{End, LockMetrics};
 use crate::trace;
@@ -70,7 +70,11 @@ pub(crate) struct ManagedLock {
     status: watch::Sender<Status>,
     /// Set when a guard has returned that its lease is over.
     was_seen_over: Arc<AtomicBool>,
-    pending: Vec<PendingRequest>,
+    /// The call that waits for its turn.
+    call: Option<Call>,
+    /// Whether the session was asked to release its lease.
+    is_released: bool,
+    requests: Requests,
     /// For each node with pending requests, the deadline of the first.
     answer_due: Vec<Option<Instant>>,
     /// When to renew for the first time, if that is before the session would do it.
@@ -79,67 +83,32 @@ pub(crate) struct ManagedLock {
     pub(crate) is_lingering: bool,
     /// When the engine handles the next timeout of this lock.
     pub(crate) timer: Option<Instant>,
-    /// The number of pending requests that the engine knows of.
-    pub(crate) counted: usize,
+    /// The load that the engine knows of.
+    pub(crate) counted: Load,
+    /// The line of waiters in which it stands.
+    pub(crate) line: Option<u64>,
     metrics: LockMetrics,
     span: trace::Span,
 }
 
-/// A command without an answer.
-struct PendingRequest {
-    id: CommandId,
-    op: Op,
-    deadline: Instant,
-    delivery: Delivery,
+/// A call of the application. The session gets it when the nodes have room for its commands, so
+/// that waiting on our side does not use up their time.
+pub(crate) enum Call {
+    Acquire(Acquire),
+    Extend,
+    Release,
 }
 
-enum Delivery {
-    /// Written to a socket, which stays open until the answer is there.
-    Socket { connection: Connection, dialect: Dialect },
-    /// Delivered by a task.
-    Task { _task: Task },
+pub(crate) struct Acquire {
+    pub(crate) options: Options,
+    pub(crate) nonce: [u8; 16],
+    pub(crate) has_fence: bool,
+    pub(crate) since: Instant,
 }
-
-/// Aborts the task when it is dropped.
-struct Task(AbortHandle);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Sends the commands of all locks.
-pub(crate) struct Outbox {
-    pub(crate) handle: Handle,
-    pub(crate) inbox: Inbox,
-    /// Connections with commands that were not written yet.
-    pub(crate) unsent: Vec<Connection>,
-}
-
-impl Outbox {
-    /// Starts a task that delivers `command`.
-    fn deliver(
-        &self,
-        lock: LockId,
-        context: Arc<LockContext>,
-        command: Command,
-        first: Option<FirstAnswer>,
-    ) -> Delivery {
-        let (inbox, id) = (self.inbox.clone(), command.id);
-        let task = self.handle.spawn(async move {
-            let result = request::deliver(context, command, first).await;
-            let _closed = inbox.send(Message::Delivered { lock, id, result });
-        });
-        Delivery::Task { _task: Task(task.abort_handle()) }
-    }
-}
-
-/// The latest command in its encoded form, which is the same for all nodes of one dialect.
-type Encoded = Option<(Op, Dialect, Vec<u8>)>;
 
 impl ManagedLock {
     pub(crate) fn new(
+        id: LockId,
         context: Arc<LockContext>,
         session: LockSession,
         status: watch::Sender<Status>,
@@ -148,7 +117,11 @@ impl ManagedLock {
     ) -> Self {
         let nodes = context.nodes.len();
         Self {
-            id: 0,
+            id,
+            call: None,
+            is_released: false,
+            line: None,
+            requests: Requests::new(id, context.clone()),
             span: trace::Span::of_lock(&context.resources),
             context,
             session,
@@ -158,18 +131,25 @@ impl ManagedLock {
             waiter: None,
             status,
             was_seen_over,
-            pending: Vec::with_capacity(nodes),
             answer_due: vec![None; nodes],
             renew_at: None,
             is_lingering: false,
             timer: None,
-            counted: 0,
+            counted: Load::None,
             metrics,
         }
     }
 
-    pub(crate) fn with_acquirer(self, acquirer: Caller<Lease>, waiter: Option<Waiter>) -> Self {
-        Self { acquirer: Some(acquirer), waiter, ..self }
+    pub(crate) fn with_acquirer(
+        self,
+        call: Acquire,
+        acquirer: Caller<Lease>,
+        waiter: Option<Waiter>,
+    ) -> Self {
+        // One that counts its attempts makes them in its own time.
+        let shares = call.options.can_wait() && call.options.attempts().is_none();
+        let line = shares.then(|| backlog::line_of(self.resources()));
+        Self { call: Some(Call::Acquire(call)), line, acquirer: Some(acquirer), waiter, ..self }
     }
 
     pub(crate) fn resources(&self) -> &Resources {
@@ -181,49 +161,110 @@ impl ManagedLock {
         self.session.lease().is_some() && self.resources().names().any(|name| name == resource)
     }
 
-    pub(crate) const fn pending(&self) -> usize {
-        self.pending.len()
+    /// The work that the nodes have with this lock. Silent ones do not count: they hold up no lock.
+    pub(crate) fn load(&self) -> Load {
+        let nodes = self.context.nodes.iter().zip(&self.answer_due);
+        match nodes.filter(|(node, due)| due.is_some() && !node.is_silent()).count() {
+            0 => Load::None,
+            asked if 2 * asked < self.answer_due.len() => Load::Minority,
+            _ => Load::Majority,
+        }
+    }
+
+    pub(crate) const fn is_acquiring(&self) -> bool {
+        self.acquirer.is_some()
+    }
+
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.call.is_none() && self.session.is_quiet()
+    }
+
+    /// Whether it was to be released, and no majority has confirmed that.
+    pub(crate) fn is_unreleased(&self) -> bool {
+        let confirmed = || self.session.responses().filter(|it| *it == Response::Accepted).count();
+        matches!(self.call, Some(Call::Release))
+            || self.is_released && confirmed() < self.session.config().quorum().majority()
     }
 
     // Calls of the owner.
 
-    pub(crate) fn extend(&mut self, now: Instant, caller: Caller<()>) {
-        match self.session.extend(now) {
-            Ok(()) => self.extenders.push(caller),
-            Err(_) => {
-                let error = self.lost_error();
-                respond(caller, Err(error));
+    pub(crate) fn extend(&mut self, caller: Caller<()>) {
+        self.extenders.push(caller);
+        self.call.get_or_insert(Call::Extend);
+    }
+
+    /// Releases the lock, or gives up to acquire it. There is no caller if its guard, or the future
+    /// that would have returned one, was dropped. Returns `false` if that changes nothing.
+    pub(crate) fn release(&mut self, caller: Option<Caller<()>>) -> bool {
+        self.releaser = caller.or(self.releaser.take());
+        match self.call.replace(Call::Release) {
+            Some(Call::Release) => false,
+            Some(Call::Acquire(_)) => {
+                self.call = None;
+                self.metrics
+                    .event(&Event::Failed { cause: Cause::Cancelled, tally: Tally::default() });
+                self.end_acquire(Err(Error::Closed));
+                true
+            }
+            Some(Call::Extend) | None if self.session.lease().is_some() => true,
+            // An acquire must not be granted in the meantime.
+            Some(Call::Extend) | None => {
+                let was_acquiring = self.is_acquiring();
+                self.start(clock::now());
+                was_acquiring
             }
         }
     }
 
-    pub(crate) fn release(&mut self, now: Instant, caller: Caller<()>) {
-        if self.give_up(now) {
-            self.releaser = Some(caller);
-        } else {
+    /// Hands the waiting call to the session.
+    pub(crate) fn start(&mut self, now: Instant) {
+        let is_refused = match self.call.take() {
+            None => false,
+            Some(Call::Acquire(call)) => {
+                if let Err(error) = self.start_acquire(now, call) {
+                    self.end_acquire(Err(error));
+                }
+                false
+            }
+            Some(Call::Extend) => self.session.extend(now).is_err(),
+            Some(Call::Release) => !self.start_release(now),
+        };
+        if is_refused {
             let error = self.lost_error();
-            respond(caller, Err(error));
+            for caller in self.extenders.drain(..).chain(self.releaser.take()) {
+                respond(caller, Err(error.clone()));
+            }
         }
     }
 
-    /// Releases the lock in the background, because its guard, or the future that would have
-    /// returned one, was dropped. Returns `false` if it was neither held nor being acquired.
-    pub(crate) fn abandon(&mut self, now: Instant) -> bool {
-        #[cfg(feature = "clock-faults")]
-        if crate::simulation::Bug::ForgottenRelease.is_planted() {
-            return false;
-        }
-        self.give_up(now)
+    fn start_acquire(&mut self, now: Instant, call: Acquire) -> Result<(), Error> {
+        let Acquire { options, nonce, has_fence, since } = call;
+        let options = options.after(now.saturating_duration_since(since));
+        let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));
+        let position = self.waiter.is_some().then(|| self.context.queue_position(since));
+        self.session = Session::new(options.config(self.session.config().quorum())?);
+        self.session.set_queue_position(position);
+        self.session.acquire(now, nonce, proposal.transpose()?).map_err(|_| Error::Closed)
     }
 
-    fn give_up(&mut self, now: Instant) -> bool {
-        let is_given_up = self.session.release(now).is_ok();
-        if is_given_up {
-            self.update_status();
-            self.metrics.ended(End::Released);
-            self.end_wait();
+    /// Returns `false` if there is nothing to release.
+    fn start_release(&mut self, now: Instant) -> bool {
+        let is_held = self.session.lease().is_some();
+        if self.session.release(now).is_err() {
+            return self.is_released && !self.session.is_quiet();
         }
-        is_given_up
+        self.is_released = is_held;
+        self.update_status();
+        self.metrics.ended(End::Released);
+        self.end_wait();
+        true
+    }
+
+    /// When an acquire that waits for its turn has just the time for one attempt.
+    fn start_by(&self) -> Option<Instant> {
+        let Some(Call::Acquire(Acquire { options, since, .. })) = &self.call else { return None };
+        let wait = if options.max_wait().is_zero() { Options::WAIT } else { options.max_wait() };
+        Some(since.saturating_add(wait - self.session.config().node_timeout().min(wait / 2)))
     }
 
     /// Takes the lease out of the engine. Its next owner extends and releases it.
@@ -245,52 +286,18 @@ impl ManagedLock {
 
     // Messages from nodes.
 
-    /// Handles the answer to a command that was written to a socket.
-    pub(crate) fn handle_answer(
+    pub(crate) fn handle_progress(
         &mut self,
         id: &CommandId,
-        result: redis::RedisResult<redis::Value>,
-        outbox: &Outbox,
+        progress: Progress,
+        outbox: &mut Outbox,
     ) {
-        let Some(PendingRequest { op, deadline, delivery, .. }) = self.take_pending(id) else {
-            return;
-        };
-        let (Delivery::Socket { connection, dialect }, Some(node)) = (delivery, self.node(id))
-        else {
-            return;
-        };
-        let result = node.note_answer(&connection, result);
-        match self.context.decode(dialect, id, &op, result) {
-            Ok(Answer::Reply(reply)) if reply != Reply::Unknown => {
-                self.handle_result(id, &op, Ok(reply));
-            }
-            answer => {
-                let first = Some(FirstAnswer { connection, answer });
-                let command = Command { id: *id, op, deadline };
-                let delivery = outbox.deliver(self.id, self.context.clone(), command, first);
-                self.pending.push(PendingRequest { id: *id, op, deadline, delivery });
-            }
-        }
-    }
-
-    /// Handles the result of a command that a task delivered.
-    pub(crate) fn handle_delivered(&mut self, id: &CommandId, result: Result<Reply, NodeError>) {
-        if let Some(PendingRequest { op, .. }) = self.take_pending(id) {
-            self.handle_result(id, &op, result);
-        }
-    }
-
-    fn take_pending(&mut self, id: &CommandId) -> Option<PendingRequest> {
-        let index = self.pending.iter().position(|request| request.id == *id)?;
-        Some(self.pending.swap_remove(index))
-    }
-
-    fn handle_result(&mut self, id: &CommandId, op: &Op, result: Result<Reply, NodeError>) {
+        let Some((op, result)) = self.requests.advance(id, progress, outbox) else { return };
         let now = clock::now();
         if let Some(due) = self.answer_due.get_mut(id.node().index()) {
             *due = None;
         }
-        self.metrics.answered(now, id, op, result.as_ref().unwrap_or(&Reply::Unknown));
+        self.metrics.answered(now, id, &op, result.as_ref().unwrap_or(&Reply::Unknown));
         if self.waiter.is_some() {
             let nodes = (0..).map_while(NodeId::new).zip(&*self.context.nodes);
             let silent = nodes.filter(|(_, node)| node.is_silent()).map(|(id, _)| id);
@@ -318,6 +325,9 @@ impl ManagedLock {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if self.start_by().is_some_and(|at| now >= at) {
+            self.start(now);
+        }
         for (node, due) in self.context.nodes.iter().zip(&mut self.answer_due) {
             if due.take_if(|due| now >= *due).is_some() {
                 node.note_silence();
@@ -333,7 +343,10 @@ impl ManagedLock {
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub(crate) fn timeout(&self) -> Option<Instant> {
         let first_answer = self.answer_due.iter().flatten().min().copied();
-        [self.renew_at, first_answer, self.session.poll_timeout()].into_iter().flatten().min()
+        [self.start_by(), self.renew_at, first_answer, self.session.poll_timeout()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     // Output.
@@ -343,49 +356,13 @@ impl ManagedLock {
     pub(crate) fn settle(&mut self, active: usize, outbox: &mut Outbox) {
         // R12: the guard shows the end of the lease before the first node is asked to release it.
         self.handle_events(active);
-        self.send_commands(outbox);
-    }
-
-    fn send_commands(&mut self, outbox: &mut Outbox) {
-        let mut encoded = None;
         while let Some(command) = self.session.poll_command() {
-            let Command { id, op, deadline } = command;
-            if let Some(due) = self.answer_due.get_mut(id.node().index()) {
-                due.get_or_insert(deadline);
+            if let Some(due) = self.answer_due.get_mut(command.id.node().index()) {
+                due.get_or_insert(command.deadline);
             }
             self.metrics.sent(&command);
-            let delivery = self.write(&id, &op, &mut encoded, outbox);
-            let delivery = delivery
-                .unwrap_or_else(|| outbox.deliver(self.id, self.context.clone(), command, None));
-            self.pending.push(PendingRequest { id, op, deadline, delivery });
+            self.requests.start(command, outbox);
         }
-    }
-
-    /// Writes the command to the socket of its node, if there is one that works.
-    fn write(
-        &self,
-        id: &CommandId,
-        op: &Op,
-        encoded: &mut Encoded,
-        outbox: &mut Outbox,
-    ) -> Option<Delivery> {
-        let connection = self.node(id)?.connection_if_up()?;
-        let socket = connection.socket()?;
-        let dialect = self.context.dialect.with(connection.compare);
-        if encoded.as_ref().is_none_or(|(last, of, _)| last != op || *of != dialect) {
-            let command = self.context.encode(dialect, op, Form::Sha1).ok()?;
-            *encoded = Some((*op, dialect, command.get_packed_command()));
-        }
-        let (_, _, bytes) = encoded.as_ref()?;
-        if !socket.queue(bytes, Recipient::Lock(self.id, *id)) {
-            return None;
-        }
-        outbox.unsent.push(connection.clone());
-        Some(Delivery::Socket { connection, dialect })
-    }
-
-    fn node(&self, id: &CommandId) -> Option<&Arc<Node>> {
-        self.context.nodes.get(id.node().index())
     }
 
     fn handle_events(&mut self, active: usize) {
@@ -407,19 +384,7 @@ impl ManagedLock {
         self.status.send_if_modified(|status| {
             // No guard reads the status while this runs.
             is_over = is_held && self.was_seen_over.load(Ordering::SeqCst);
-            if is_over {
-                return false;
-            }
-            let earlier = std::mem::replace(status, current);
-            let has_changed = earlier != current;
-            #[cfg(feature = "clock-faults")]
-            if has_changed
-                && let (Status::Held { .. }, Status::Held { lease, .. }) = (earlier, status)
-                && crate::simulation::Bug::LateRenewal.is_planted()
-            {
-                lease.valid_until = clock::now().saturating_add(self.session.config().validity());
-            }
-            has_changed
+            !is_over && std::mem::replace(status, current) != current
         });
         if is_over {
             // R11: the lease was extended after a guard had seen its end.
@@ -481,7 +446,7 @@ impl ManagedLock {
     }
 
     fn end_wait(&mut self) {
-        self.context.is_wait_over.store(true, Ordering::Relaxed);
+        self.requests.end_wait();
         self.waiter = None;
     }
 

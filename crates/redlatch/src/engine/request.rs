@@ -1,191 +1,227 @@
-//! Encodes commands, and delivers those that cannot simply be written to a socket.
+//! Carries the commands of one lock to the nodes, and their answers back.
+//!
+//! ```text
+//!            no connection             Progress::Connected
+//!   send ──────────────────▶ Connecting ──────────────────┐
+//!    ▲ └──────────────────────────────────────────────────┴─▶ Sent
+//!    │                                                         │ Progress::Answered
+//!    └── the script is missing, or the connection broke ◀──────┴─▶ the session
+//! ```
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use redlatch_core::wire::{
-    Answer, Args, Compare, Dialect, Form, Value, Wire, WireError, node_time,
-};
-use redlatch_core::{Command, CommandId, Instant, NodeClock, Op, QueuePosition, Reply};
-use redlatch_types::Resources;
+use redlatch_core::wire::{Answer, Dialect, Form};
+use redlatch_core::{Command, CommandId, Op, Reply};
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 
+use super::context::{ClientDialect, LockContext, unexpected};
 use crate::clock;
-use crate::node::{Connection, Node, NodeError, Try, run_script, send_script, value};
-use crate::sync::lock;
+use crate::node::inbox::{Inbox, LockId, Message, Progress};
+use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, script};
 
-/// What all commands of a lock need.
-pub(crate) struct LockContext {
-    pub(crate) nodes: Arc<[Arc<Node>]>,
-    /// With the client's key prefix.
-    pub(crate) resources: Resources,
-    pub(crate) dialect: ClientDialect,
-    /// Names the application to the restart guard.
-    pub(crate) key_prefix: Arc<[u8]>,
-    pub(crate) clock: Arc<Mutex<NodeClock>>,
-    /// Set when the lock does not wait in the queues of the nodes any more.
-    pub(crate) is_wait_over: AtomicBool,
+/// Sends the commands of all locks.
+pub(crate) struct Outbox {
+    pub(crate) handle: Handle,
+    pub(crate) inbox: Inbox,
+    /// Connections with commands that were not written yet.
+    pub(crate) unsent: Vec<Connection>,
+    /// The latest command in its encoded form, which is the same for all nodes of one dialect.
+    pub(crate) encoded: Option<(LockId, Op, Dialect, Vec<u8>)>,
 }
 
-impl LockContext {
-    pub(crate) fn wire(&self, dialect: Dialect) -> Result<Wire<'_>, WireError> {
-        Ok(Wire::new(self.resources.keys()?, dialect)?.of_application(&self.key_prefix))
-    }
-
-    pub(crate) fn encode(
-        &self,
-        dialect: Dialect,
-        op: &Op,
-        form: Form,
-    ) -> Result<redis::Cmd, WireError> {
-        let wire = self.wire(dialect)?;
-        let mut buffer = vec![0; wire.buffer_len()];
-        Ok(command(&wire.encode(op, form, &mut buffer)?))
-    }
-
-    /// The wall clock, corrected by those of the nodes.
-    pub(crate) fn wall_micros(&self) -> u64 {
-        lock(&self.clock).correct(clock::micros(clock::wall()))
-    }
-
-    /// The position of a waiter in the queues of the nodes.
-    pub(crate) fn queue_position(&self, waiting_since: Instant) -> QueuePosition {
-        let waited = clock::micros(clock::now().saturating_duration_since(waiting_since));
-        QueuePosition::since_millis(self.wall_micros().saturating_sub(waited) / 1_000)
-    }
-
-    /// Decodes the answer to a command. Corrects the client's clock if the node includes its time.
-    pub(crate) fn decode(
-        &self,
-        dialect: Dialect,
-        id: &CommandId,
-        op: &Op,
-        answer: redis::RedisResult<redis::Value>,
-    ) -> redis::RedisResult<Answer> {
-        value::decode(answer, |value| {
-            self.observe_clock(id, value);
-            dialect.decode(op, value)
-        })
-    }
-
-    fn observe_clock(&self, id: &CommandId, answer: &Value<'_>) {
-        if let Some(time) = node_time(answer) {
-            let round_trip = clock::now().saturating_duration_since(id.sent());
-            let then = clock::wall().saturating_sub(round_trip / 2);
-            lock(&self.clock).observe(id.node(), clock::micros(then), time);
-        }
-    }
-
-    /// A release that was held up must not put its waiter into a queue after the wait is over
-    /// (R18).
-    fn without_stale_position(&self, op: &Op) -> Op {
-        if let Op::Release { token, position: Some(_) } = *op
-            && self.is_wait_over.load(Ordering::Relaxed)
-        {
-            return Op::Release { token, position: None };
-        }
-        *op
-    }
-}
-
-/// The dialect of a client. Details of the plain dialect depend on the server.
-#[derive(Clone, Copy)]
-pub(crate) enum ClientDialect {
-    Scripts(Dialect),
-    Plain,
-}
-
-impl ClientDialect {
-    pub(crate) const fn with(self, compare: Compare) -> Dialect {
-        match self {
-            Self::Scripts(dialect) => dialect,
-            Self::Plain => Dialect::Plain { compare },
-        }
-    }
-}
-
-/// The answer to a command that was written to a socket, and could not be used.
-pub(crate) struct FirstAnswer {
-    pub(crate) connection: Connection,
-    pub(crate) answer: redis::RedisResult<Answer>,
-}
-
-/// Sends one command and returns the reply, however late. Connects if necessary, sends the script
-/// if the node does not have it, and tries again if the connection breaks. Continues from `first`
-/// if there is one.
-pub(crate) async fn deliver(
+/// The commands of one lock that have no answer yet.
+pub(crate) struct Requests {
+    lock: LockId,
     context: Arc<LockContext>,
+    pending: Vec<Request>,
+}
+
+struct Request {
     command: Command,
-    first: Option<FirstAnswer>,
-) -> Result<Reply, NodeError> {
-    let Some(node) = context.nodes.get(command.id.node().index()) else {
-        return Err(NodeError::new("there is no such node"));
-    };
-    let first = match first {
-        None => None,
-        Some(FirstAnswer { connection, answer: Ok(Answer::ScriptMissing) }) => {
-            Some(send(&context, node, &connection, &command, Form::Text).await)
+    form: Script,
+    /// `None` while it is being made. It stays open until the answer is there.
+    connection: Option<Connection>,
+    /// A connection broke after the command was sent, so the node may have run it.
+    is_repeated: bool,
+    task: Option<Task>,
+}
+
+/// The ways to name a script, in the order in which they are tried.
+enum Script {
+    Hash,
+    Text,
+    /// By the hash of an earlier release, after this error.
+    Earlier(NodeError),
+}
+
+/// Aborts the task when it is dropped.
+struct Task(AbortHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Requests {
+    pub(crate) fn new(lock: LockId, context: Arc<LockContext>) -> Self {
+        Self { lock, pending: Vec::with_capacity(context.nodes.len()), context }
+    }
+
+    pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) {
+        let form = Script::Hash;
+        self.send(
+            Request { command, form, connection: None, is_repeated: false, task: None },
+            outbox,
+        );
+    }
+
+    /// Takes the next step of a command. Returns its result if there is none.
+    pub(crate) fn advance(
+        &mut self,
+        id: &CommandId,
+        progress: Progress,
+        outbox: &mut Outbox,
+    ) -> Option<(Op, Result<Reply, NodeError>)> {
+        let index = self.pending.iter().position(|request| request.command.id == *id)?;
+        let mut request = self.pending.swap_remove(index);
+        let result = match progress {
+            Progress::Connected(connection) => request.connected(connection),
+            Progress::Answered(answer) => request.answered(&self.context, answer),
+            Progress::Failed(error) => Some(Err(error)),
+        };
+        if let Some(result) = result {
+            return Some((request.command.op, result));
         }
-        Some(FirstAnswer { answer: Ok(Answer::Reply(_)), .. }) => Some(Err(unexpected())),
-        Some(FirstAnswer { answer: Err(error), .. }) => Some(Err(error.into())),
-    };
-    let send = |connection, again| send_in_time(&context, node, connection, again, &command);
-    node.ask_again(first, command.deadline, send).await
+        self.send(request, outbox);
+        None
+    }
+
+    /// A release that was held up must not put its waiter into a queue after the wait (R18).
+    pub(crate) fn end_wait(&mut self) {
+        for request in &mut self.pending {
+            if let Op::Release { position, .. } = &mut request.command.op {
+                *position = None;
+            }
+        }
+    }
+
+    /// Sends the command, or connects first. The next step arrives as a message, also an error.
+    fn send(&mut self, mut request: Request, outbox: &mut Outbox) {
+        let (lock, id) = (self.lock, request.command.id);
+        request.task = self.try_send(&mut request, outbox).unwrap_or_else(|error| {
+            let _closed = outbox.inbox.send(Message::Request(lock, id, Progress::Failed(error)));
+            None
+        });
+        self.pending.push(request);
+    }
+
+    fn try_send(
+        &self,
+        request: &mut Request,
+        outbox: &mut Outbox,
+    ) -> Result<Option<Task>, NodeError> {
+        let (lock, Command { id, op, deadline }) = (self.lock, request.command);
+        let node = self.context.nodes.get(id.node().index()).ok_or_else(unexpected)?;
+        request.connection = request.connection.take().or_else(|| node.working_connection());
+        let Some(connection) = request.connection.clone() else {
+            let node = node.clone();
+            return Ok(outbox.spawn(lock, id, async move {
+                node.connect_by(deadline).await.map_or_else(Progress::Failed, Progress::Connected)
+            }));
+        };
+        let dialect = self.context.dialect.with(connection.compare);
+        let Some(socket) = connection.socket() else {
+            let answer = node.send_unnoted(&connection, request.encode(&self.context, dialect)?);
+            return Ok(outbox.spawn(lock, id, async { Progress::Answered(answer.await) }));
+        };
+        let is_usual = matches!(request.form, Script::Hash);
+        let bytes = match outbox.encoded.take() {
+            Some(last) if is_usual && (last.0, last.1, last.2) == (lock, op, dialect) => last.3,
+            Some(_) | None => request.encode(&self.context, dialect)?.get_packed_command(),
+        };
+        socket.queue(&bytes, Recipient::Lock(lock, id));
+        outbox.encoded = is_usual.then_some((lock, op, dialect, bytes));
+        outbox.unsent.push(connection);
+        Ok(None)
+    }
 }
 
-async fn send_in_time(
-    context: &LockContext,
-    node: &Node,
-    connection: Connection,
-    again: Try,
-    command: &Command,
-) -> Result<Reply, NodeError> {
-    // Connecting may have taken so long that the client does not wait for the lock any more.
-    if clock::now() >= command.deadline && !matches!(command.op, Op::Release { .. }) {
-        return Err(NodeError::new("not connected in time"));
+/// Each step returns the result of the command, or `None` if it has to be sent.
+impl Request {
+    fn connected(&mut self, connection: Connection) -> Option<Result<Reply, NodeError>> {
+        self.connection = Some(connection);
+        let is_useless =
+            clock::now() >= self.command.deadline && !matches!(self.command.op, Op::Release { .. });
+        is_useless.then(|| Err(NodeError::new("not connected in time")))
     }
-    let reply = send(context, node, &connection, command, Form::Sha1).await?;
-    if again == Try::First || !matches!(reply, Reply::Rejected { .. }) {
-        return Ok(reply);
+
+    fn answered(
+        &mut self,
+        context: &LockContext,
+        answer: redis::RedisResult<redis::Value>,
+    ) -> Option<Result<Reply, NodeError>> {
+        let Command { id, op, .. } = self.command;
+        let (Some(node), Some(connection)) =
+            (context.nodes.get(id.node().index()), &self.connection)
+        else {
+            return Some(Err(unexpected()));
+        };
+        let answer = node.note_answer(connection, answer);
+        let answer = context.decode(context.dialect.with(connection.compare), &id, &op, answer);
+        match (answer.map_err(NodeError::from), &self.form) {
+            (Ok(Answer::ScriptMissing), Script::Hash) => self.form = Script::Text,
+            (Ok(Answer::ScriptMissing), Script::Earlier(error)) => return Some(Err(error.clone())),
+            (Ok(Answer::ScriptMissing | Answer::Reply(Reply::Unknown)), _) => {
+                return Some(Err(unexpected()));
+            }
+            (Ok(Answer::Reply(reply)), _) => return Some(self.interpret(context.dialect, reply)),
+            (Err(error), Script::Text) if error.kind == NodeErrorKind::Forbidden => {
+                self.form = Script::Earlier(error.explained(script::MISSING));
+            }
+            (Err(error), _) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
+                (self.is_repeated, self.connection, self.form) = (true, None, Script::Hash);
+            }
+            (Err(error), _) => return Some(Err(error)),
+        }
+        None
     }
-    // The first try may have set the key that this one found, or deleted the one that it missed.
-    match (context.dialect, command.op) {
-        (ClientDialect::Plain, Op::Acquire { .. }) => Err(NodeError::new("the connection broke")),
-        (_, Op::Release { position: None, .. }) => Ok(Reply::Accepted { fence: None }),
-        (_, _) => Ok(reply),
+
+    /// The first try may have set the key that a second one finds, or deleted the one that it
+    /// misses.
+    fn interpret(&self, dialect: ClientDialect, reply: Reply) -> Result<Reply, NodeError> {
+        let is_doubtful = self.is_repeated && matches!(reply, Reply::Rejected { .. });
+        match (dialect, self.command.op) {
+            (ClientDialect::Plain, Op::Acquire { .. }) if is_doubtful => {
+                Err(NodeError::new("the connection broke"))
+            }
+            (_, Op::Release { .. }) if is_doubtful => Ok(Reply::Accepted { fence: None }),
+            (_, _) => Ok(reply),
+        }
+    }
+
+    fn encode(&self, context: &LockContext, dialect: Dialect) -> Result<redis::Cmd, NodeError> {
+        let encode = |form| context.encode(dialect, &self.command.op, form).map_err(NodeError::new);
+        match &self.form {
+            Script::Hash => encode(Form::Sha1),
+            Script::Text => encode(Form::Text),
+            Script::Earlier(error) => {
+                script::of_earlier_release(&encode(Form::Text)?).ok_or_else(|| error.clone())
+            }
+        }
     }
 }
 
-/// Sends the command, beginning with this form.
-async fn send(
-    context: &LockContext,
-    node: &Node,
-    connection: &Connection,
-    Command { id, op, .. }: &Command,
-    form: Form,
-) -> Result<Reply, NodeError> {
-    let dialect = context.dialect.with(connection.compare);
-    let encode = |form| context.encode(dialect, &context.without_stale_position(op), form);
-    let value = match form {
-        Form::Sha1 => run_script(node, connection, encode).await?,
-        Form::Text => send_script(node, connection, encode(form).map_err(NodeError::new)?).await?,
-    };
-    match context.decode(dialect, id, op, Ok(value))? {
-        Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err(unexpected()),
-        Answer::Reply(reply) => Ok(reply),
+impl Outbox {
+    fn spawn(
+        &self,
+        lock: LockId,
+        id: CommandId,
+        step: impl Future<Output = Progress> + Send + 'static,
+    ) -> Option<Task> {
+        let inbox = self.inbox.clone();
+        let task = async move { drop(inbox.send(Message::Request(lock, id, step.await))) };
+        Some(Task(self.handle.spawn(task).abort_handle()))
     }
-}
-
-/// The error for an answer that no command of ours has.
-pub(crate) fn unexpected() -> NodeError {
-    NodeError::new("unexpected answer")
-}
-
-/// Creates a command of redis-rs.
-pub(crate) fn command(args: &Args<'_>) -> redis::Cmd {
-    let args = args.as_slice();
-    let mut command = redis::Cmd::with_capacity(args.len(), args.iter().map(|arg| arg.len()).sum());
-    for arg in args {
-        command.arg(*arg);
-    }
-    command
 }

@@ -199,8 +199,7 @@ impl Connector {
         &self,
         address: &ConnectionAddr,
     ) -> redis::RedisResult<Option<Arc<dyn Stream>>> {
-        #[cfg(feature = "clock-faults")]
-        if let Some(stream) = crate::simulation::connect(address) {
+        if let Some(stream) = crate::environment::with(|it| it.connect(&super::display(address))) {
             return Ok(Some(stream));
         }
         match address {

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
-use super::inbox::{Inbox, LockId, Message};
+use super::inbox::{Inbox, LockId, Message, Progress};
 use super::stream::Stream;
 use crate::sync::lock;
 
@@ -128,16 +128,22 @@ impl Socket {
         Ok(Self(Arc::new(Handle { shared, task })))
     }
 
-    /// Adds a command to the next write. Returns `false` if the connection is broken or too many
-    /// commands wait for answers.
-    pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) -> bool {
-        let mut queue = lock(&self.0.shared.queue);
-        let has_room = !queue.is_broken && queue.waiting.len() < MAX_IN_FLIGHT;
-        if has_room {
+    /// Adds a command to the next write. The recipient gets its answer, or why there is none.
+    pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) {
+        let shared = &self.0.shared;
+        let mut queue = lock(&shared.queue);
+        if queue.is_broken {
+            shared.deliver(recipient, Err(broken()));
+        } else if queue.waiting.len() >= MAX_IN_FLIGHT {
+            shared.deliver(recipient, Err(full()));
+        } else {
             queue.unsent.extend_from_slice(command);
             queue.waiting.push_back(recipient);
         }
-        has_room
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        lock(&self.0.shared.queue).is_broken
     }
 
     /// Sends the queued commands. The task sends later what the system does not take now.
@@ -210,7 +216,7 @@ impl Shared {
             input.bytes.resize(input.len + READ_SIZE, 0);
         }
         match self.stream.try_read(&mut input.bytes[input.len..]) {
-            Ok(0) => return Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
+            Ok(0) => return Err(broken()),
             Ok(read) => input.len += read,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -222,10 +228,6 @@ impl Shared {
             // Pushes do not answer a command.
             if matches!(value, Value::Push { .. }) {
                 continue;
-            }
-            #[cfg(feature = "clock-faults")]
-            if crate::simulation::Bug::SwappedAnswers.is_planted() {
-                lock(&self.queue).waiting.rotate_right(1);
             }
             let Some(recipient) = lock(&self.queue).waiting.pop_front() else {
                 return Err(unexpected("an answer without a command"));
@@ -244,7 +246,7 @@ impl Shared {
         // The recipient may be gone.
         match recipient {
             Recipient::Lock(lock, id) => {
-                let _gone = self.inbox.send(Message::Answered { lock, id, result });
+                let _gone = self.inbox.send(Message::Request(lock, id, Progress::Answered(result)));
             }
             Recipient::Query(sender) => {
                 let _gone = sender.send(result);
@@ -301,6 +303,15 @@ pub fn fuzz_answers(mut bytes: &[u8]) {
     }
 }
 
+fn broken() -> redis::RedisError {
+    io::Error::from(io::ErrorKind::BrokenPipe).into()
+}
+
+/// The error of a command for which a node that hangs has no room. The connection stays.
+pub(super) fn full() -> redis::RedisError {
+    (redis::ErrorKind::Client, "too many commands wait for an answer of this node").into()
+}
+
 fn unexpected(what: &'static str) -> redis::RedisError {
     redis::RedisError::from((redis::ErrorKind::Parse, what))
 }
@@ -308,13 +319,12 @@ fn unexpected(what: &'static str) -> redis::RedisError {
 impl Channel for Socket {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let (sender, answer) = oneshot::channel();
-        let is_sent = self.queue(&command.get_packed_command(), Recipient::Query(sender));
+        self.queue(&command.get_packed_command(), Recipient::Query(sender));
         self.flush();
         // Keeps the connection open until the answer is there.
         let this = self.clone();
         Box::pin(async move {
-            let broken = || io::Error::from(io::ErrorKind::BrokenPipe).into();
-            let answer = if is_sent { answer.await.ok() } else { None };
+            let answer = answer.await.ok();
             drop(this);
             answer.unwrap_or_else(|| Err(broken()))
         })

@@ -9,11 +9,20 @@ use tokio::net::TcpStream;
 use tokio::net::UnixStream;
 
 /// A byte stream to a server. Reads and writes never wait, and can be made from any thread.
-pub(crate) trait Stream: Send + Sync + 'static {
+pub trait Stream: Send + Sync + 'static {
+    /// Returns how many bytes it has read: 0 at the end.
+    ///
+    /// # Errors
+    /// `WouldBlock` if there are none yet.
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize>;
     /// Returns how many of the bytes it has taken. See [`has_unsent`](Self::has_unsent).
+    ///
+    /// # Errors
+    /// `WouldBlock` if there is no room.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
+    /// Waits until there may be something to read.
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+    /// Waits until there may be room to write.
     fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
     /// Whether it keeps bytes that the system has not taken yet. The next write sends them first.

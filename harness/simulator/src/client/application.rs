@@ -3,13 +3,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use redlatch::simulation::Machine;
 use redlatch::{Error, Guard, Options, Redlatch};
 use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released, Tally, Token};
 
-use super::Command;
 use super::connection::Connections;
+use super::machine::Machine;
+use super::{Bug, Command};
 use crate::sim::Outbox;
 
 /// What every client locks. The simulator knows which resource that is.
@@ -22,6 +23,12 @@ pub(super) struct Application {
     doing: Doing,
     /// The token of the latest grant.
     token: Option<Token>,
+    bug: Option<Bug>,
+    validity: Duration,
+    /// With [`Bug::ForgottenRelease`], the calls that should have been dropped.
+    forgotten: Vec<Call<Result<Guard, Error>>>,
+    /// With [`Bug::LateRenewal`], the wrong end of the lease.
+    renewed_until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -45,6 +52,10 @@ enum Doing {
 }
 
 impl Application {
+    pub(super) fn new(bug: Option<Bug>, validity: Duration) -> Self {
+        Self { bug, validity, ..Self::default() }
+    }
+
     pub(super) fn acquire(&mut self, redlatch: Redlatch, options: Options) {
         let guard = Box::pin(async move { redlatch.acquire(RESOURCE, options).await });
         self.doing = Doing::Acquiring { guard, has_failed: false };
@@ -62,7 +73,7 @@ impl Application {
         let lease = self.lease(now);
         match std::mem::take(&mut self.doing) {
             Doing::Acquiring { guard, has_failed } => {
-                drop(guard);
+                self.forgotten.extend((self.bug == Some(Bug::ForgottenRelease)).then_some(guard));
                 if !has_failed {
                     out.tell(Event::Failed { cause: Cause::Cancelled, tally: NONE });
                 }
@@ -97,6 +108,10 @@ impl Application {
             match (event, &mut self.doing) {
                 (Event::Granted(lease), _) => {
                     self.token = connections.tokens.translate(&lease.token);
+                    self.renewed_until = None;
+                }
+                (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
+                    self.renewed_until = Some(now.saturating_add(self.validity));
                 }
                 // Until the client has subscribed, no notification begins the next attempt, but the
                 // subscription does.
@@ -180,7 +195,11 @@ impl Application {
         let remaining = guard.remaining();
         let token = self.token.filter(|_| !remaining.is_zero())?;
         let fence = guard.fence().and_then(Fence::new);
-        Some(Lease { token, fence, valid_until: now.saturating_add(remaining) })
+        Some(Lease {
+            token,
+            fence,
+            valid_until: self.renewed_until.unwrap_or(now.saturating_add(remaining)),
+        })
     }
 
     fn expired(&self, now: Instant) -> Option<Lease> {

@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use redlatch::simulation::{self, Machine};
 use redlatch_core::{Instant, Op, Reply, Token};
 use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation};
 
-use super::{Command, Kind};
+use super::machine::{self, Machine};
+use super::{Bug, Command, Kind};
 use crate::sim::Outbox;
 
 /// After so long without a command, a server closes a connection, unless the client has subscribed
@@ -19,6 +19,9 @@ const MAX_IDLE: Duration = Duration::from_secs(60);
 pub(super) struct Connections {
     /// How many nodes are a majority.
     majority: u32,
+    bug: Option<Bug>,
+    /// The latest answer to an acquire, for that bug.
+    latest: Option<Vec<u8>>,
     open: Vec<Connection>,
     /// How many there were.
     count: u32,
@@ -30,7 +33,7 @@ pub(super) struct Connections {
 struct Connection {
     number: u32,
     node: usize,
-    client: simulation::Connection,
+    client: machine::Connection,
     /// Bytes that are not a complete command yet.
     input: Vec<u8>,
     /// Commands whose answers the client has not got.
@@ -47,8 +50,8 @@ struct Connection {
 type Answer = Vec<u8>;
 
 impl Connections {
-    pub(super) fn new(majority: usize) -> Self {
-        Self { majority: majority as u32, ..Self::default() }
+    pub(super) fn new(majority: usize, bug: Option<Bug>) -> Self {
+        Self { majority: majority as u32, bug, ..Self::default() }
     }
 
     /// Closes connections that the client has not used for a while.
@@ -125,6 +128,12 @@ impl Connections {
         if is_closed || command.number > connection.first {
             return drop(self.open.remove(index));
         }
+        let answer = match (self.bug, command.kind) {
+            (Some(Bug::SwappedAnswers), Kind::Lock(Op::Acquire { .. })) => {
+                self.latest.replace(answer.clone()).unwrap_or(answer)
+            }
+            _ => answer,
+        };
         connection.client.send(&answer);
         // Only the answer to `SUBSCRIBE` names the channel.
         connection.is_subscribed |= answer.windows(8).any(|part| part == b":notify:");

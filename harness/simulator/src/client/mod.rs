@@ -17,6 +17,7 @@
 
 mod application;
 mod connection;
+mod machine;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -27,7 +28,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use redlatch::simulation::{self, Machine};
 use redlatch::{Options, Redlatch};
 use redlatch_core::{Config, Instant, Lease, Op, Reply, Token};
 use redlatch_node::{Cell, Notify, WallMillis, correct_proposal};
@@ -35,12 +35,27 @@ use tokio::runtime::Runtime;
 
 use self::application::Application;
 use self::connection::Connections;
+use self::machine::Machine;
 use crate::history::Asked;
 use crate::plan::Plan;
 use crate::sim::dice::mix;
 use crate::sim::{Client, Environment, Input, Node, Outbox, Request, System};
 
-pub use redlatch::simulation::Bug;
+/// Something that is wrong with clients on purpose: a harness has to find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// A lock is not released if its caller drops the future that would return it.
+    ForgottenRelease,
+    /// A renewed lease counts from when the nodes answered, not from when they were asked.
+    LateRenewal,
+    /// A command gets the answer to the one before it.
+    SwappedAnswers,
+}
+
+impl Bug {
+    /// Every bug.
+    pub const ALL: [Self; 3] = [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers];
+}
 
 /// The client for Rust, and the model of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -199,8 +214,8 @@ struct Process {
 
 impl NativeClient {
     fn new(config: &Config, bug: Option<Bug>) -> Self {
-        let machine = Machine::with_bug(bug);
-        let process = machine.enter(|| Process::start(config));
+        let machine = Machine::default();
+        let process = machine.enter(|| Process::start(config, bug));
         let retry = config.retry();
         let (min_delay, max_delay) = retry.delays();
         let mut options = Options::new(config.ttl().as_duration())
@@ -218,7 +233,7 @@ impl NativeClient {
             now: Instant::ZERO,
             wall_ahead: 0,
             process: Some(process),
-            connections: Connections::new(config.quorum().majority()),
+            connections: Connections::new(config.quorum().majority(), bug),
             lease: None,
             options,
         }
@@ -307,7 +322,7 @@ impl Client for NativeClient {
     }
 
     fn is_quiet(&self) -> bool {
-        let is_quiet = |process: &Process| simulation::is_idle(&process.redlatch);
+        let is_quiet = |process: &Process| process.redlatch.is_idle();
         self.is_idle() && self.process.as_ref().is_none_or(is_quiet)
     }
 }
@@ -326,7 +341,7 @@ impl fmt::Debug for NativeClient {
 }
 
 impl Process {
-    fn start(config: &Config) -> Self {
+    fn start(config: &Config, bug: Option<Bug>) -> Self {
         let parked = Arc::new(Parked::default());
         let on_park = parked.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -339,7 +354,7 @@ impl Process {
             .runtime(runtime.handle().clone())
             .build()
             .expect("the settings are valid");
-        Self { application: Application::default(), redlatch, runtime, parked }
+        Self { application: Application::new(bug, config.validity()), redlatch, runtime, parked }
     }
 
     /// Runs all tasks until each waits for something.

@@ -191,7 +191,10 @@ fn nodes_have_to_be_added_one_at_a_time() {
             plan.shape.clients = 4;
             plan.shape.older = Some(Older { nodes, ttl_ms: 50 });
             // Majorities that miss each other do not order fences either.
-            plan.shape.fenced &= nodes == 4;
+            if nodes == 3 {
+                plan.shape.fenced = false;
+                plan.shape.resource = redlatch_simulator::plan::ResourceMode::Unfenced;
+            }
         }
     };
     assert!(!covered(Profile::Synchronous, rollout(4)).contains(Situation::TwoHolders));

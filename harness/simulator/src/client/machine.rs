@@ -1,60 +1,29 @@
-//! Simulated machines for clients: for Redlatch's own harness, which runs this crate in simulated
-//! time. Anything here may change in any release.
+//! Simulated machines for clients.
 //!
 //! A client on a simulated [`Machine`] is the normal client: its engine, tasks, sockets and
 //! parsers. Only what the system provides is simulated: clocks, timers, random numbers, and
 //! connections.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use redis::ConnectionAddr;
+use redlatch::environment::{self, Environment, Sleep, Stream};
 use redlatch_core::{Event, Instant};
-
-use crate::client::Redlatch;
-use crate::node::{Stream, display};
-use crate::sync::lock;
 
 /// How often clients may read the clock until it has to show another time.
 const MAX_READS: u32 = 100_000;
 
-thread_local! {
-    static MACHINE: RefCell<Option<Machine>> = const { RefCell::new(None) };
-}
-
 /// What a client sees of the machine that it runs on.
 #[derive(Clone, Default)]
-pub struct Machine(Arc<Mutex<State>>);
-
-/// Something that is wrong with clients on purpose: a harness has to find it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    /// A lock is not released if its caller drops the future that would return it.
-    ForgottenRelease,
-    /// A renewed lease counts from when the nodes answered, not from when they were asked.
-    LateRenewal,
-    /// The latest command on a connection gets the next answer.
-    SwappedAnswers,
-}
-
-impl Bug {
-    /// Every bug.
-    pub const ALL: [Self; 3] = [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers];
-
-    pub(crate) fn is_planted(self) -> bool {
-        read(|state| state.bug == Some(self)).unwrap_or_default()
-    }
-}
+pub(super) struct Machine(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    bug: Option<Bug>,
     now: Instant,
     /// How often clients have read it.
     reads: u32,
@@ -70,26 +39,13 @@ struct State {
 type TimerId = (Instant, u64);
 
 impl Machine {
-    /// Creates a machine on which clients have this bug.
-    #[must_use]
-    pub fn with_bug(bug: Option<Bug>) -> Self {
-        Self(Arc::new(Mutex::new(State { bug, ..State::default() })))
-    }
-
     /// Calls `f`. Until it returns, clients on this thread run on this machine.
-    pub fn enter<T>(&self, f: impl FnOnce() -> T) -> T {
-        struct Leave(Option<Machine>);
-        impl Drop for Leave {
-            fn drop(&mut self) {
-                MACHINE.set(self.0.take());
-            }
-        }
-        let _leave = Leave(MACHINE.replace(Some(self.clone())));
-        f()
+    pub(super) fn enter<T>(&self, f: impl FnOnce() -> T) -> T {
+        environment::enter(Arc::new(self.clone()), f)
     }
 
     /// Sets the clock that measures validity, and the wall clock. Ends the timers that are due.
-    pub fn set_time(&self, now: Instant, wall: Duration) {
+    pub(super) fn set_time(&self, now: Instant, wall: Duration) {
         let mut state = lock(&self.0);
         state.now = now;
         state.reads = 0;
@@ -101,101 +57,62 @@ impl Machine {
     }
 
     /// Returns when the next timer ends.
-    #[must_use]
-    pub fn next_timer(&self) -> Option<Instant> {
+    pub(super) fn next_timer(&self) -> Option<Instant> {
         lock(&self.0).timers.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Sets the number that clients get as a random one.
-    pub fn set_random(&self, random: u64) {
+    pub(super) fn set_random(&self, random: u64) {
         lock(&self.0).random = random;
     }
 
     /// Returns the connections that clients have opened since the last call.
-    #[must_use]
-    pub fn take_opened(&self) -> Vec<Connection> {
+    pub(super) fn take_opened(&self) -> Vec<Connection> {
         std::mem::take(&mut lock(&self.0).opened)
     }
 
     /// Returns what the state machines of locks have reported since the last call.
-    #[must_use]
-    pub fn take_events(&self) -> Vec<Event> {
+    pub(super) fn take_events(&self) -> Vec<Event> {
         std::mem::take(&mut lock(&self.0).events)
     }
 }
 
-/// Returns whether the client has released all its locks, but for nodes that do not answer.
-#[must_use]
-pub fn is_idle(redlatch: &Redlatch) -> bool {
-    redlatch.inner.engine.is_idle()
-}
-
-/// The machine of this thread, if it is simulated.
-fn current() -> Option<Machine> {
-    MACHINE.with_borrow(Clone::clone)
-}
-
-fn read<T>(read: impl FnOnce(&mut State) -> T) -> Option<T> {
-    MACHINE.with_borrow(|machine| machine.as_ref().map(|machine| read(&mut lock(&machine.0))))
-}
-
-pub(crate) fn now() -> Option<Instant> {
-    read(|state| {
+impl Environment for Machine {
+    fn now(&self) -> Instant {
+        let mut state = lock(&self.0);
         state.reads += 1;
         assert!(state.reads < MAX_READS, "the client waits in a busy loop");
         state.now
-    })
-}
+    }
 
-pub(crate) fn wall() -> Option<Duration> {
-    read(|state| state.wall)
-}
+    fn wall(&self) -> Duration {
+        lock(&self.0).wall
+    }
 
-pub(crate) fn random() -> Option<u64> {
-    read(|state| state.random)
-}
+    fn sleep(&self, duration: Duration) -> Sleep {
+        Box::pin(Timer { machine: self.clone(), at: self.now().saturating_add(duration), id: None })
+    }
 
-pub(crate) fn observe(event: &Event) {
-    read(|state| state.events.push(*event));
-}
+    fn connect(&self, address: &str) -> Option<Arc<dyn Stream>> {
+        let pipe = Arc::new(Mutex::new(Pipe { room: usize::MAX, ..Pipe::default() }));
+        lock(&self.0).opened.push(Connection { address: address.to_owned(), pipe: pipe.clone() });
+        Some(Arc::new(ClientEnd(pipe)))
+    }
 
-pub(crate) fn connect(address: &ConnectionAddr) -> Option<Arc<dyn Stream>> {
-    let pipe = Arc::new(Mutex::new(Pipe { room: usize::MAX, ..Pipe::default() }));
-    let connection = Connection { address: display(address), pipe: pipe.clone() };
-    read(|state| state.opened.push(connection))?;
-    Some(Arc::new(ClientEnd(pipe)))
-}
+    fn random(&self) -> io::Result<u64> {
+        Ok(lock(&self.0).random)
+    }
 
-/// Returns a timer that ends at `at`, if the machine of this thread is simulated.
-pub(crate) fn timer(at: Instant) -> Option<Timer> {
-    current().map(|machine| Timer { machine, at, id: None })
-}
-
-/// As that of tokio.
-pub(crate) async fn sleep(duration: Duration) {
-    match now().and_then(|now| timer(now.saturating_add(duration))) {
-        Some(timer) => timer.await,
-        None => tokio::time::sleep(duration).await,
+    fn observe(&self, event: &Event) {
+        lock(&self.0).events.push(*event);
     }
 }
 
-/// As that of tokio.
-pub(crate) async fn timeout<F: Future>(
-    duration: Duration,
-    future: F,
-) -> Result<F::Output, Elapsed> {
-    tokio::select! {
-        biased;
-        output = future => Ok(output),
-        () = sleep(duration) => Err(Elapsed),
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The time of a [`timeout`] is over.
-#[derive(Debug)]
-pub(crate) struct Elapsed;
-
-pub(crate) struct Timer {
+struct Timer {
     machine: Machine,
     at: Instant,
     /// `None` until it is first polled.
@@ -230,7 +147,7 @@ impl Drop for Timer {
 }
 
 /// The server's end of a connection.
-pub struct Connection {
+pub(super) struct Connection {
     address: String,
     pipe: Arc<Mutex<Pipe>>,
 }
@@ -248,13 +165,12 @@ struct Pipe {
 
 impl Connection {
     /// The address that the client connected to, as `HOST:PORT`.
-    #[must_use]
-    pub fn address(&self) -> &str {
+    pub(super) fn address(&self) -> &str {
         &self.address
     }
 
     /// Returns what the client has sent, and makes room for so many more bytes.
-    pub fn receive(&self, room: usize) -> Vec<u8> {
+    pub(super) fn receive(&self, room: usize) -> Vec<u8> {
         let mut pipe = lock(&self.pipe);
         pipe.room = room;
         pipe.writer.take().into_iter().for_each(Waker::wake);
@@ -262,15 +178,14 @@ impl Connection {
     }
 
     /// Sends bytes to the client.
-    pub fn send(&self, bytes: &[u8]) {
+    pub(super) fn send(&self, bytes: &[u8]) {
         let mut pipe = lock(&self.pipe);
         pipe.to_client.extend_from_slice(bytes);
         pipe.reader.take().into_iter().for_each(Waker::wake);
     }
 
     /// Returns whether the client has closed its end.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         Arc::strong_count(&self.pipe) == 1
     }
 }

@@ -1,0 +1,105 @@
+//! Encodes the commands of a lock, and decodes their answers.
+
+use std::sync::{Arc, Mutex};
+
+use redlatch_core::wire::{
+    Answer, Args, Compare, Dialect, Form, Value, Wire, WireError, node_time,
+};
+use redlatch_core::{CommandId, Instant, NodeClock, Op, QueuePosition};
+use redlatch_types::Resources;
+
+use crate::clock;
+use crate::node::{Node, NodeError, value};
+use crate::sync::lock;
+
+/// What all commands of a lock need.
+pub(crate) struct LockContext {
+    pub(crate) nodes: Arc<[Arc<Node>]>,
+    /// With the client's key prefix.
+    pub(crate) resources: Resources,
+    pub(crate) dialect: ClientDialect,
+    /// Names the application to the restart guard.
+    pub(crate) key_prefix: Arc<[u8]>,
+    pub(crate) clock: Arc<Mutex<NodeClock>>,
+}
+
+impl LockContext {
+    pub(crate) fn wire(&self, dialect: Dialect) -> Result<Wire<'_>, WireError> {
+        Ok(Wire::new(self.resources.keys()?, dialect)?.of_application(&self.key_prefix))
+    }
+
+    pub(crate) fn encode(
+        &self,
+        dialect: Dialect,
+        op: &Op,
+        form: Form,
+    ) -> Result<redis::Cmd, WireError> {
+        let wire = self.wire(dialect)?;
+        let mut buffer = vec![0; wire.buffer_len()];
+        Ok(command(&wire.encode(op, form, &mut buffer)?))
+    }
+
+    /// The wall clock, corrected by those of the nodes.
+    pub(crate) fn wall_micros(&self) -> u64 {
+        lock(&self.clock).correct(clock::micros(clock::wall()))
+    }
+
+    /// The position of a waiter in the queues of the nodes.
+    pub(crate) fn queue_position(&self, waiting_since: Instant) -> QueuePosition {
+        let waited = clock::micros(clock::now().saturating_duration_since(waiting_since));
+        QueuePosition::since_millis(self.wall_micros().saturating_sub(waited) / 1_000)
+    }
+
+    /// Decodes the answer to a command. Corrects the client's clock if the node includes its time.
+    pub(crate) fn decode(
+        &self,
+        dialect: Dialect,
+        id: &CommandId,
+        op: &Op,
+        answer: redis::RedisResult<redis::Value>,
+    ) -> redis::RedisResult<Answer> {
+        value::decode(answer, |value| {
+            self.observe_clock(id, value);
+            dialect.decode(op, value)
+        })
+    }
+
+    fn observe_clock(&self, id: &CommandId, answer: &Value<'_>) {
+        if let Some(time) = node_time(answer) {
+            let round_trip = clock::now().saturating_duration_since(id.sent());
+            let then = clock::wall().saturating_sub(round_trip / 2);
+            lock(&self.clock).observe(id.node(), clock::micros(then), time);
+        }
+    }
+}
+
+/// The dialect of a client. Details of the plain dialect depend on the server.
+#[derive(Clone, Copy)]
+pub(crate) enum ClientDialect {
+    Scripts(Dialect),
+    Plain,
+}
+
+impl ClientDialect {
+    pub(crate) const fn with(self, compare: Compare) -> Dialect {
+        match self {
+            Self::Scripts(dialect) => dialect,
+            Self::Plain => Dialect::Plain { compare },
+        }
+    }
+}
+
+/// The error for an answer that no command of ours has.
+pub(crate) fn unexpected() -> NodeError {
+    NodeError::new("unexpected answer")
+}
+
+/// Creates a command of redis-rs.
+pub(crate) fn command(args: &Args<'_>) -> redis::Cmd {
+    let args = args.as_slice();
+    let mut command = redis::Cmd::with_capacity(args.len(), args.iter().map(|arg| arg.len()).sum());
+    for arg in args {
+        command.arg(*arg);
+    }
+    command
+}

@@ -1,0 +1,83 @@
+//! Everything that clients get from the system: clocks, timers, connections and random numbers.
+//!
+//! Programs need nothing of this. A simulator implements [`Environment`], creates a client with
+//! [`Builder::runtime`](crate::Builder::runtime), and drives both within [`enter`].
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use redlatch_core::{Event, Instant};
+
+pub use crate::node::stream::Stream;
+
+/// A timer.
+pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
+/// The system as clients see it. Each method is that of the real one unless it is replaced.
+pub trait Environment: Send + Sync {
+    /// Reads the clock that measures validity. It counts suspended time, and never goes back.
+    fn now(&self) -> Instant {
+        crate::clock::machine()
+    }
+
+    /// Reads the wall clock: the time since 1970.
+    fn wall(&self) -> Duration {
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    }
+
+    /// Completes when [`now`](Self::now) has advanced by `duration`.
+    fn sleep(&self, duration: Duration) -> Sleep {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    /// Opens a stream to `HOST:PORT` or a path. With `None`, the client opens a socket.
+    fn connect(&self, _address: &str) -> Option<Arc<dyn Stream>> {
+        None
+    }
+
+    /// Draws a number that no other client can guess.
+    ///
+    /// # Errors
+    /// If the system has no random bytes.
+    fn random(&self) -> io::Result<u64> {
+        getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// Gets each event of each lock.
+    fn observe(&self, _event: &Event) {}
+}
+
+/// Calls `f`. Until it returns, clients on this thread run in `environment`.
+pub fn enter<T>(environment: Arc<dyn Environment>, f: impl FnOnce() -> T) -> T {
+    struct Leave(Option<Arc<dyn Environment>>);
+    impl Drop for Leave {
+        fn drop(&mut self) {
+            ENTERED.set(self.0.take());
+        }
+    }
+    let _leave = Leave(ENTERED.replace(Some(environment)));
+    f()
+}
+
+thread_local! {
+    static ENTERED: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
+}
+
+/// Replaces the real system on all threads that have entered no environment.
+pub(crate) static OF_PROCESS: OnceLock<&dyn Environment> = OnceLock::new();
+
+struct System;
+
+impl Environment for System {}
+
+/// Calls `f` with the environment of this thread.
+pub(crate) fn with<T>(f: impl FnOnce(&dyn Environment) -> T) -> T {
+    // A guard in another thread-local may be dropped after this one.
+    match ENTERED.try_with(|entered| entered.borrow().clone()) {
+        Ok(Some(entered)) => f(&*entered),
+        Ok(None) | Err(_) => f(OF_PROCESS.get().copied().unwrap_or(&System)),
+    }
+}
