@@ -134,7 +134,7 @@ impl Redlock {
         self.bugs.contains(&bug)
     }
 
-    pub(crate) async fn acquire(
+    pub(crate) fn acquire(
         &mut self,
         resource: &str,
         ttl: Duration,
@@ -161,7 +161,8 @@ impl Redlock {
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
             // Different for each client, so that they do not split the votes again and again.
-            tokio::time::sleep(Duration::from_millis(1 + now_ns() / 1_000 % RETRY_MS)).await;
+            // A timed wait of the standard library, which a faked clock would keep from ending.
+            thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % RETRY_MS));
         }
     }
 

@@ -43,7 +43,7 @@ impl Client for Redlock {
         wait: Duration,
         _events: Events,
     ) -> Result<Granted<Lock>, Failure> {
-        match Self::acquire(self, resource, ttl, wait).await {
+        match Self::acquire(self, resource, ttl, wait) {
             Ok((lock, valid, fence)) => Ok(Granted { lock, valid, fence }),
             Err(lock::Failure::Contended) => {
                 Err(Failure::new("contended", "another client has the lock"))

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::count;
-use redlatch_harness::live::judge::Finding;
+use redlatch_harness::live::judge::{Finding, Problem};
 #[cfg(feature = "containers")]
 use redlatch_harness::live::node::Containers;
 use redlatch_harness::live::node::{Ability, Backend, External, Processes};
@@ -356,6 +356,8 @@ struct Runs<'a> {
     /// Runs in which something went wrong that the client does not promise to prevent, and nothing
     /// else.
     skipped: usize,
+    /// The scenarios among them in which a key was left behind.
+    keys_left: Vec<String>,
     failed: usize,
     unknown: usize,
     /// The command that shows the first failure again.
@@ -371,6 +373,7 @@ impl<'a> Runs<'a> {
             suite: Suite { name: "live".to_owned(), outcomes: Vec::new() },
             passed: 0,
             skipped: 0,
+            keys_left: Vec::new(),
             failed: 0,
             unknown: 0,
             replay: None,
@@ -393,6 +396,10 @@ impl<'a> Runs<'a> {
             }
         };
         *number += 1;
+        let is_key_left = run.warnings.iter().any(|finding| finding.problem == Problem::KeyLeft);
+        if is_key_left && !is_strict && !self.keys_left.contains(&run.plan.scenario) {
+            self.keys_left.push(run.plan.scenario.clone());
+        }
         let counts = run.judgement.counts;
         say!(
             "{verdict:<8}{:<21} seed {:#x}  {:.1} s  {}, {}, {}, {}, {}",
@@ -452,6 +459,13 @@ impl<'a> Runs<'a> {
             return Err(error);
         }
         let Self { passed, skipped, failed, unknown, .. } = self;
+        if !self.keys_left.is_empty() {
+            say!(
+                "\nWARNING  the client left keys behind in {}. They block others until they \
+                 expire. To fail on this, claim `cleanup` in the adapter, or use --strict.\n",
+                self.keys_left.join(", ")
+            );
+        }
         let runs = count(made, "run");
         say!("{runs}: {passed} passed, {skipped} skipped, {failed} failed, {unknown} unknown");
         if let Some(replay) = self.replay {

@@ -129,7 +129,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// What came of looking at a record.
+/// The outcome of looking at a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
     /// What is wrong, in order of time.

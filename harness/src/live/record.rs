@@ -80,11 +80,11 @@ pub struct Acquire {
     pub resource: usize,
     /// When it was asked for.
     pub asked: Duration,
-    /// What came of it.
+    /// The outcome.
     pub end: End,
 }
 
-/// What came of an acquire.
+/// The outcome of an acquire.
 #[derive(Clone, Debug, PartialEq)]
 pub enum End {
     /// The lock was granted.

@@ -10,11 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::adapter::{Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Options};
+use super::adapter::{
+    Ability, Adapter, AdapterCommand, AdapterError, CLIENT_RATE, Hello, Init, Options,
+};
 use super::inject::{self, Field};
 use super::judge::{self, Finding, Judgement, Problem};
 use super::network::Network;
-use super::node::clock::client_environment;
 use super::node::{Ability as NodeAbility, Backend, Fsync, Node, NodeError};
 use super::observe::{Guard, Sighting, Watch};
 use super::plan::Plan;
@@ -48,6 +49,8 @@ const MAX_FOLLOW: Duration = Duration::from_secs(5);
 const MIN_STALL: Duration = Duration::from_millis(12);
 /// In a run with fewer grants there was nothing to see.
 const MIN_GRANTS: usize = 6;
+/// How many faults a finding names.
+const MAX_NAMED: usize = 3;
 
 /// What a plan is carried out with.
 #[derive(Debug)]
@@ -60,7 +63,7 @@ pub struct Setup {
     pub prefix: String,
 }
 
-/// What came of it.
+/// The outcome.
 #[derive(Debug)]
 pub struct Run {
     /// What was carried out.
@@ -295,9 +298,9 @@ impl Stage<'_> {
             let mut command = self.setup.adapter.clone();
             let rate = self.plan.client_rate(client);
             if rate != 0 {
-                let no_clock = "clients need libfaketime for clocks that run at another rate";
-                let clock = client_environment(rate);
-                command.environment.extend(clock.ok_or_else(|| RunError::Plan(no_clock.into()))?);
+                // The worker stretches each lease as that clock would. Under libfaketime, timed waits
+                // on a futex, such as those of Rust's standard library, would never end.
+                command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
             }
             let init = Init { nodes, client: name, options };
             starting.push(tokio::spawn(
@@ -419,6 +422,7 @@ fn finish(scenario: &Scenario, plan: &Plan, outcome: Outcome, elapsed: Duration)
     let judgement = judge::judge(&record);
     let findings =
         judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
+    let findings = findings.map(|finding| with_circumstances(finding, plan, &record, &workers));
     let (violations, warnings): (Vec<Finding>, Vec<Finding>) =
         findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
     let unknown = match outcome.cold {
@@ -452,6 +456,37 @@ fn finish(scenario: &Scenario, plan: &Plan, outcome: Outcome, elapsed: Duration)
         ..Case::default()
     };
     Run { plan: plan.clone(), hello, judgement, violations, warnings, unknown, case }
+}
+
+/// Adds what explains a finding, for the report and the timeline: the faults that had begun, and
+/// what the client said.
+fn with_circumstances(
+    mut finding: Finding,
+    plan: &Plan,
+    record: &Record,
+    workers: &[Worker],
+) -> Finding {
+    let faults = plan.faults.iter().zip(&record.faults);
+    let begun = faults.filter(|(_, came)| came.began.is_some_and(|began| began <= finding.at));
+    let mut begun: Vec<_> = begun.map(|(fault, _)| fault.to_string()).collect();
+    if begun.len() > MAX_NAMED {
+        let more = begun.split_off(MAX_NAMED).len();
+        begun.push(format!("and {more} more"));
+    }
+    let mut parts = vec![finding.story];
+    parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
+    let concerned = || {
+        workers
+            .iter()
+            .filter(|it| finding.client.is_none_or(|client| usize::from(client) == it.client))
+    };
+    // The lock that another client had a moment ago does not explain two holders.
+    if !matches!(finding.problem, Problem::Violated | Problem::LateWrite) {
+        parts.extend(concerned().find_map(|worker| worker.last_error(finding.at)));
+    }
+    parts.extend(concerned().find_map(Worker::last_stderr));
+    finding.story = parts.join(". ");
+    finding
 }
 
 fn shape(plan: &Plan, record: &Record, resources: usize) -> Shape {

@@ -156,7 +156,6 @@ pub fn markdown(card: &Scorecard) -> String {
     out.push_str(NOTES);
     problems(&mut out);
     clients(card, &mut out);
-    failures(card, &mut out);
     let _ = writeln!(
         out,
         "\n## Run it yourself\n\n`redlatch-harness live --scenario NAME --adapter CLIENT --pictures` runs one cell and writes its \
@@ -211,34 +210,6 @@ fn clients(card: &Scorecard, out: &mut String) {
 }
 
 /// What went wrong in one run of each cell, folded away.
-fn failures(card: &Scorecard, out: &mut String) {
-    let _ = writeln!(out, "\n## Details\n");
-    for client in &card.clients {
-        let cells: Vec<&Cell> =
-            client.cells.iter().filter(|cell| cell.told().next().is_some()).collect();
-        if cells.is_empty() {
-            continue;
-        }
-        let summary = format!("{}: {}", client.name(), count(cells.len(), "failed scenario"));
-        let _ = writeln!(out, "<details>\n<summary>{summary}</summary>\n");
-        for cell in cells {
-            let seen: Vec<String> = cell
-                .told()
-                .map(|found| format!("{} in {} of {} runs", found.problem, found.seen, cell.runs))
-                .collect();
-            let story = cell.told().next().map_or("", |first| &first.story).replace('\n', " ");
-            let (scenario, seen) = (&cell.scenario, seen.join(", "));
-            let story = story.trim_end_matches('.');
-            let _ = writeln!(
-                out,
-                "- **{scenario}**: {seen}. Example: {story}. Repeat it: `{}`",
-                cell.replay
-            );
-        }
-        let _ = writeln!(out, "\n</details>\n");
-    }
-}
-
 /// What [`json`] wrote.
 ///
 /// # Errors

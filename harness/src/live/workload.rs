@@ -178,6 +178,8 @@ pub(super) struct Worker {
     /// Why it does not work any more: it hangs, or it died without being killed.
     pub(super) broken: Option<String>,
     is_warm: bool,
+    /// The operations that failed: when, which, and why.
+    errors: Vec<(Duration, &'static str, String)>,
 }
 
 /// The worker does not go on.
@@ -205,6 +207,7 @@ impl Worker {
             is_killed: false,
             broken: None,
             is_warm: false,
+            errors: Vec::new(),
         }
     }
 
@@ -231,6 +234,18 @@ impl Worker {
     /// Whether it can still be asked for something.
     pub(super) const fn is_well(&self) -> bool {
         !self.is_killed && self.broken.is_none()
+    }
+
+    /// Tells of its latest operation that had failed by then.
+    pub(super) fn last_error(&self, by: Duration) -> Option<String> {
+        let (at, operation, text) = self.errors.iter().rfind(|(at, ..)| *at <= by)?;
+        Some(format!("c{}'s {operation} failed at {} ms: \"{text}\"", self.client, at.as_millis()))
+    }
+
+    /// Quotes the last line of its standard error.
+    pub(super) fn last_stderr(&self) -> Option<String> {
+        let line: String = self.adapter.errors().trim().lines().last()?.chars().take(300).collect();
+        Some(format!("c{}'s stderr ends with \"{line}\"", self.client))
     }
 
     /// Client 0, where it works differently.
@@ -340,6 +355,7 @@ impl Worker {
             Ok(Answer { read, outcome: Err(failure), .. }) => {
                 let (at, kind, text) = (self.since(read), failure.kind, failure.text);
                 self.note(at, What::Failed);
+                self.errors.push((at, "acquire", text.clone()));
                 (End::Rejected { at, kind, text }, Ok(None))
             }
             Err(error) => {
@@ -450,6 +466,7 @@ impl Worker {
         let Answer { sent, read, outcome } =
             answer.map_err(|error| self.failed(&error, "extension", hold))?;
         let (asked, at) = (self.since(sent), self.since(read));
+        self.errors.extend(outcome.as_ref().err().map(|it| (at, "extension", it.text.clone())));
         let until = outcome.ok().map(|valid| at + self.true_time(valid));
         hold.extensions.push(Extension { asked, at, until, knew: None });
         self.note(asked, What::Extend);
@@ -473,6 +490,7 @@ impl Worker {
             answer.map_err(|error| self.failed(&error, "release", hold))?;
         let (at, confirmed) = (self.since(read), outcome.is_ok());
         hold.released = Some((at, confirmed));
+        self.errors.extend(outcome.err().map(|failure| (at, "release", failure.text)));
         self.note(at, What::Released { confirmed });
         Ok(())
     }

@@ -66,14 +66,8 @@ const PLANTED: [(&str, &str, Problem); 27] = [
 
 #[test]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
-    let _alone = alone();
-    let mut adapter = adapter("toy");
-    adapter.argv.truncate(1);
-    adapter.argv.push("endless-validity".to_owned());
-    let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "day".to_owned() };
     // Here, many locks are held until they have expired.
-    let plan = Scenario::named("slow-link").expect("a scenario").plan(1, SIZES);
-    let run = run(&setup, &plan).expect("a run that ends");
+    let run = run_toy("slow-link", &["endless-validity"]);
     assert!(!run.judgement.findings.is_empty());
 }
 
@@ -130,4 +124,25 @@ fn orphans_convict_a_flock_that_closes_its_file() {
         let wrapper = ["flock", flag, &file.path().to_string_lossy()].map(str::to_owned);
         assert_eq!(orphans(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
     }
+}
+
+fn run_toy(scenario: &str, bugs: &[&str]) -> redlatch_harness::live::run::Run {
+    let _alone = alone();
+    let mut adapter = adapter("toy");
+    adapter.argv.splice(1.., bugs.iter().map(|bug| (*bug).to_owned()));
+    let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "toy".to_owned() };
+    run(&setup, &Scenario::named(scenario).expect("a scenario").plan(1, SIZES)).expect("a run")
+}
+
+#[test]
+fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
+    let run = run_toy("clock-drift", &[]);
+    assert!(run.judgement.counts.grants > 0);
+    assert!(run.violations.iter().all(|it| it.problem != Problem::Hung), "{:?}", run.violations);
+}
+
+#[test]
+fn a_failure_names_the_fault_and_quotes_the_client() {
+    let story = run_toy("node-hung", &["all-nodes"]).case.violation.expect("no lock").story;
+    assert!(story.contains("Faults: n0") && story.contains(" failed at "), "{story}");
 }

@@ -12,7 +12,7 @@ use crate::plan::{Plan, Profile};
 use crate::sim::{Campaign, Counterexample, Failure, check_only};
 use crate::system::System;
 
-/// What came of looking for a planted bug.
+/// The outcome of looking for a planted bug.
 #[derive(Clone, Debug)]
 pub enum Verdict {
     /// An invariant did not hold.

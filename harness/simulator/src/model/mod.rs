@@ -42,12 +42,12 @@ mod bounds;
 mod client;
 mod dissect;
 mod explore;
+mod interner;
 mod known;
 mod node;
 mod presets;
 mod space;
 mod story;
-mod table;
 
 pub use bounds::{
     Bounds, BoundsError, FOR_GOOD, Fences, Keep, MAX_CLIENTS, MAX_NODES, MODELLED, Reductions, Time,

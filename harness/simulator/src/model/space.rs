@@ -11,8 +11,8 @@ use rustc_hash::FxHashMap;
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, MAX_GRANTS, MAX_NODES, Time};
 use super::client::{Act, ClientState, Effects, Rules, client_of, nonce};
 use super::dissect::{digest, mix};
+use super::interner::Interner;
 use super::node::NodeState;
-use super::table::Table;
 use crate::check::{Coverage, Invariant, Situation};
 use crate::system::{ModelClient, ModelNode, System};
 
@@ -32,10 +32,10 @@ pub(crate) struct Space<M, C> {
     is_timed: bool,
     /// Each an order of the clients.
     namings: Vec<[u8; MAX_CLIENTS]>,
-    clients: Table<Box<[u64]>, ClientEntry<M>>,
-    nodes: Table<Box<[u64]>, NodeEntry<C>>,
-    ops: Table<Op, Op>,
-    replies: Table<Reply, Reply>,
+    clients: Interner<Box<[u64]>, ClientEntry<M>>,
+    nodes: Interner<Box<[u64]>, NodeEntry<C>>,
+    ops: Interner<Op, Op>,
+    replies: Interner<Reply, Reply>,
 }
 
 /// One state, by the numbers of its parts.
@@ -161,10 +161,10 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             is_timed: bounds.time != Time::Untimed,
             bounds: bounds.clone(),
             namings,
-            clients: Table::new(),
-            nodes: Table::new(),
-            ops: Table::new(),
-            replies: Table::new(),
+            clients: Interner::new(),
+            nodes: Interner::new(),
+            ops: Interner::new(),
+            replies: Interner::new(),
         })
     }
 

@@ -25,13 +25,13 @@ pub struct Outcome {
     pub name: String,
     /// How long it took.
     pub elapsed: Duration,
-    /// What came of it.
+    /// The outcome.
     pub told: CaseResult,
     /// Files about it.
     pub attachments: Vec<PathBuf>,
 }
 
-/// What came of a scenario.
+/// The outcome of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CaseResult {
     /// Nothing was violated.

@@ -83,7 +83,7 @@ impl Workers {
     }
 }
 
-/// What came of it.
+/// The outcome.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Measured {
     /// Sections in a second.

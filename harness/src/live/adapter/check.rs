@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{AdapterCommand, AdapterError};
 use nodes::Nodes;
 
-/// What came of one rule.
+/// The outcome of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
     /// It is kept.

@@ -18,3 +18,6 @@ pub use manifest::{AdapterCommand, Install, ManifestError, adapters, folder};
 pub use process::{Adapter, AdapterError, Answer, Loss};
 pub use protocol::{Ability, Failure, FailureKind, Grant, Handle, Hello, Init, Options, VERSION};
 pub use redact::redact;
+
+/// The variable that has the rate of a client's clock, for clients that can set their own.
+pub(super) const CLIENT_RATE: &str = "REDLATCH_HARNESS_CLOCK_PPM";

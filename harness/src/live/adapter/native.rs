@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redlatch::{Error, Guard, Redlatch};
 
-use crate::live::node::clock::CLIENT_RATE;
+use crate::live::adapter::CLIENT_RATE;
 
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 

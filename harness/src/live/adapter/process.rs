@@ -18,7 +18,6 @@ use super::protocol::{
     Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Line, Op, Request, VERSION, to_ms,
 };
 use super::redact::redact;
-use crate::live::node::clock::{CLIENT_RATE, forget_shared_memory};
 use crate::live::process::Process;
 
 /// No line of the protocol is longer; what is, is not of the protocol.
@@ -74,7 +73,7 @@ pub struct Answer<T> {
     pub sent: Instant,
     /// When the reply had been read. What was in it was so a moment earlier.
     pub read: Instant,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Result<T, Failure>,
 }
 
@@ -155,11 +154,8 @@ impl Adapter {
         patience: Duration,
     ) -> Result<(Self, Hello), AdapterError> {
         let mut adapter = Self::spawn(command)?;
-        let hello = adapter.init(init, patience).await;
-        if command.environment.contains_key(CLIENT_RATE) {
-            forget_shared_memory(adapter.process.id());
-        }
-        Ok((adapter, hello?))
+        let hello = adapter.init(init, patience).await?;
+        Ok((adapter, hello))
     }
 
     /// Starts the process alone.

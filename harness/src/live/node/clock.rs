@@ -84,22 +84,6 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
     ]
 }
 
-/// The variable that has the rate of a client's clock, for clients whose clock the library cannot
-/// change.
-pub(in crate::live) const CLIENT_RATE: &str = "REDLATCH_HARNESS_CLOCK_PPM";
-
-/// The settings by which all clocks of a client run at another rate from its start, also those that
-/// measure leases; none if this machine does not have the library.
-pub(in crate::live) fn client_environment(rate_ppm: i32) -> Option<[(String, String); 3]> {
-    let rate = 1.0 + f64::from(rate_ppm) / 1e6;
-    let settings = [
-        ("LD_PRELOAD", preload()?),
-        ("FAKETIME", format!("+0 x{rate:.6}")),
-        (CLIENT_RATE, rate_ppm.to_string()),
-    ];
-    Some(settings.map(|(name, value)| (name.to_owned(), value)))
-}
-
 /// What to preload on this machine, where it has the library.
 ///
 /// The C library comes right behind it: a server with the system's jemalloc would hang otherwise,

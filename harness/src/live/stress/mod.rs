@@ -239,7 +239,7 @@ impl fmt::Display for Memory {
     }
 }
 
-/// What came of it.
+/// The outcome.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// What the clients did.

@@ -1,4 +1,4 @@
-//! Things that are kept once and named by a number, shared between threads.
+//! An interner that threads share.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -16,13 +16,13 @@ const PARTS: usize = 22;
 
 /// Values by key, each with a number by which it is found again without a lock.
 #[derive(Debug)]
-pub(crate) struct Table<K, V> {
+pub(crate) struct Interner<K, V> {
     shards: Vec<Mutex<HashMap<K, u32, FxBuildHasher>>>,
     parts: [OnceLock<Box<[OnceLock<V>]>>; PARTS],
     len: AtomicU32,
 }
 
-impl<K: Hash + Eq, V> Table<K, V> {
+impl<K: Hash + Eq, V> Interner<K, V> {
     pub(crate) fn new() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
