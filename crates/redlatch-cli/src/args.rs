@@ -40,6 +40,7 @@ file: --config, else $REDLATCH_CONFIG, else ~/.config/redlatch.toml
   restart_guard = \"1m\"
   key_prefix = \"lock:\"
   anonymous = false
+  accept_other_nodes = false
   plain = false
   fence = true
 
@@ -412,6 +413,9 @@ pub(crate) struct NodeFlags {
     /// Hide the name of this host from those who ask who holds the lock
     #[arg(long)]
     pub(crate) anonymous: bool,
+    /// Take locks although other clients of these nodes have a different list of nodes
+    #[arg(long)]
+    pub(crate) accept_other_nodes: bool,
     /// Lock by SET NX instead of scripts: one resource, no fence, no restart guard
     #[arg(long)]
     pub(crate) plain: bool,

@@ -32,6 +32,7 @@ pub(crate) struct Settings {
     restart_guard: Option<Duration>,
     key_prefix: Option<String>,
     anonymous: Option<bool>,
+    accept_other_nodes: Option<bool>,
     plain: Option<bool>,
     fence: Option<bool>,
 }
@@ -65,6 +66,10 @@ impl Settings {
             restart_guard: flags.restart_guard.or(file.restart_guard),
             key_prefix: flags.key_prefix.clone().or(file.key_prefix),
             anonymous: flags.anonymous.then_some(true).or(file.anonymous),
+            accept_other_nodes: flags
+                .accept_other_nodes
+                .then_some(true)
+                .or(file.accept_other_nodes),
             plain: flags.plain.then_some(true).or(file.plain),
             ..file
         })
@@ -138,6 +143,9 @@ impl Settings {
         }
         if let Some(max_ttl) = self.restart_guard {
             builder = builder.restart_guard(max_ttl);
+        }
+        if self.accept_other_nodes == Some(true) {
+            builder = builder.accept_other_nodes();
         }
         if self.anonymous == Some(true) {
             builder = builder.anonymous();
@@ -275,13 +283,15 @@ impl Settings {
             "node_timeout" => self.node_timeout = Some(duration(key, value)?),
             "restart_guard" => self.restart_guard = Some(duration(key, value)?),
             "key_prefix" => self.key_prefix = Some(string(key, value)?),
+            "accept_other_nodes" => self.accept_other_nodes = Some(boolean(key, value)?),
             "anonymous" => self.anonymous = Some(boolean(key, value)?),
             "plain" => self.plain = Some(boolean(key, value)?),
             "fence" => self.fence = Some(boolean(key, value)?),
             unknown => {
                 return Err(format!(
                     "unknown key `{unknown}`; there are nodes, ttl, wait, max_hold, grace, \
-                     node_timeout, restart_guard, key_prefix, anonymous, plain, and fence"
+                     node_timeout, restart_guard, key_prefix, anonymous, accept_other_nodes, \
+                     plain, and fence"
                 ));
             }
         }

@@ -152,6 +152,7 @@ mod event;
 mod hold;
 mod inspection;
 mod lease;
+pub mod lists;
 mod lock;
 mod queue;
 mod quorum;

@@ -33,3 +33,11 @@ pub fn dialect(
         (None, None) => Ok(Dialect::Plain { compare: Compare::Script }),
     }
 }
+
+/// The key in which nodes keep the settings of the clients with this prefix.
+#[doc(hidden)]
+#[must_use]
+pub fn settings_key(key_prefix: &[u8]) -> Vec<u8> {
+    let colon: &[u8] = if key_prefix.is_empty() { b"" } else { b":" };
+    [b"redlatch:settings", colon, key_prefix].concat()
+}

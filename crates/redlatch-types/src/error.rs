@@ -4,8 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::lists::Conflict;
 use redlatch_core::wire::{KeyState, KeysError, WireError};
-use redlatch_core::{Cause, ConfigError, Loss, ProposalError, QuorumError, Response, TtlError};
+use redlatch_core::{
+    Cause, ConfigError, Loss, NodeId, ProposalError, QuorumError, Response, TtlError,
+};
 
 use crate::holder::Holder;
 use crate::human::Human;
@@ -106,6 +109,18 @@ pub enum Error {
         /// What there is.
         found: Found,
     },
+    /// Another client has nodes so different that both could hold the lock. No lock was taken.
+    #[non_exhaustive]
+    OtherNodes {
+        /// The name of that client, if it has told one.
+        client: Option<String>,
+        /// How many nodes it has.
+        nodes: usize,
+        /// The names of those that both have.
+        common: Vec<Arc<str>>,
+        /// How long its list counts if it takes no more locks.
+        remaining: Duration,
+    },
     /// The client was closed by `Redlatch::shutdown`.
     Closed,
     /// An argument or an option is invalid. No node was asked.
@@ -132,6 +147,8 @@ pub enum InvalidInput {
         /// The name.
         name: Arc<str>,
     },
+    /// The nodes with these names turn out to be one server.
+    SameServer(Arc<str>, Arc<str>),
     /// Options of the client contradict each other.
     Options(&'static str),
     /// The ttl is out of range.
@@ -208,6 +225,7 @@ impl Error {
             Self::DeadlineExceeded { votes, .. } => votes.as_ref(),
             Self::Lost { .. }
             | Self::NotALock { .. }
+            | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
             | Self::System(_) => None,
@@ -232,6 +250,7 @@ impl Error {
             | Self::AtRisk { .. }
             | Self::Unconfirmed { .. }
             | Self::NotALock { .. }
+            | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
             | Self::System(_) => false,
@@ -254,6 +273,22 @@ impl Error {
         }
     }
 
+    /// Explains why a client with the nodes of these names takes no lock.
+    #[doc(hidden)]
+    pub fn of_conflict(conflict: Conflict<'_>, name: impl Fn(NodeId) -> Arc<str>) -> Self {
+        match conflict {
+            Conflict::SameServer(one, other) => {
+                InvalidInput::SameServer(name(one), name(other)).into()
+            }
+            Conflict::OtherList { client, nodes, common, remaining } => {
+                let client = redact(&String::from_utf8_lossy(client).replace('_', " "));
+                let (client, common) =
+                    (Some(client).filter(|it| !it.is_empty()), common.iter().map(name).collect());
+                Self::OtherNodes { client, nodes, common, remaining }
+            }
+        }
+    }
+
     /// The same error, about other resources.
     #[doc(hidden)]
     pub fn about(mut self, others: &Resources) -> Self {
@@ -267,7 +302,7 @@ impl Error {
             | Self::AtRisk { resources, .. }
             | Self::Unconfirmed { resources, .. }
             | Self::NotALock { resources, .. } => *resources = others.clone(),
-            Self::Closed | Self::Invalid(_) | Self::System(_) => {}
+            Self::OtherNodes { .. } | Self::Closed | Self::Invalid(_) | Self::System(_) => {}
         }
         self
     }
@@ -334,6 +369,15 @@ impl fmt::Display for Error {
                      ({votes})"
                 )
             }
+            Self::OtherNodes { client, nodes, common, remaining } => write!(
+                f,
+                "no lock is taken: {} has another list of nodes ({nodes} in all; in common: {}), so \
+                 both could hold one lock. Give all clients the same nodes, or each application a \
+                 key prefix. If that client has stopped, wait for {}",
+                client.as_deref().unwrap_or("another client"),
+                common.join(", "),
+                Human(*remaining)
+            ),
             Self::Closed => f.write_str("the client was closed"),
             Self::Invalid(input) => input.fmt(f),
             Self::System(error) => f.write_str(error),
@@ -357,6 +401,11 @@ impl fmt::Display for InvalidInput {
             Self::DuplicateNode { name } => write!(
                 f,
                 "node {name} is listed twice; a majority needs independent servers, so list each one once"
+            ),
+            Self::SameServer(one, other) => write!(
+                f,
+                "node {other} is the same server as {one}; a majority needs independent servers, so \
+                 list each one once"
             ),
             Self::Options(reason) => f.write_str(reason),
             Self::Ttl(error) => error.fmt(f),

@@ -15,7 +15,7 @@ mod options;
 mod redact;
 mod resources;
 
-pub use dialect::dialect;
+pub use dialect::{dialect, settings_key};
 pub use error::{Error, Found, InvalidInput, Place, Vote, Votes};
 pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redlatch_core::{NodeClock, Quorum};
-use redlatch_types::{Error, InvalidInput, dialect};
+use redlatch_types::{Error, InvalidInput, dialect, settings_key};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
@@ -53,6 +53,7 @@ pub struct Builder {
     nodes: Vec<Result<Address, String>>,
     connect_timeout: Duration,
     is_plain: bool,
+    accepts_other_nodes: bool,
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
@@ -71,6 +72,7 @@ impl Builder {
             nodes: Vec::new(),
             connect_timeout: Self::CONNECT_TIMEOUT,
             is_plain: false,
+            accepts_other_nodes: false,
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
@@ -226,6 +228,12 @@ impl Builder {
         Self { client_name: Some(name.into()), ..self }
     }
 
+    /// Takes locks without comparing the list of nodes with those of other clients. This is for
+    /// clients that share a node by chance, and never a lock.
+    pub fn accept_other_nodes(self) -> Self {
+        Self { accepts_other_nodes: true, ..self }
+    }
+
     /// Does not tell others the name of this client.
     pub fn anonymous(self) -> Self {
         Self { client_name: None, ..self }
@@ -289,16 +297,29 @@ impl Builder {
         let metrics = ClientMetrics::new(nodes.iter().map(|node| node.metrics.clone()).collect());
         let nodes: Arc<[Arc<Node>]> = nodes.into();
         let key_prefix: Arc<[u8]> = self.key_prefix.into();
+        let notifications = Notifications::new(nodes.clone(), inbox.clone());
+        let engine = match self.runtime {
+            Some(runtime) => Engine::start_on(runtime, inbox, messages),
+            None => Engine::start(inbox, messages)?,
+        };
+        let settings = SharedSettings {
+            nodes: nodes.clone(),
+            quorum,
+            key: settings_key(&key_prefix),
+            restart_guard: self.restart_guard.unwrap_or_default(),
+            client_name: self.client_name.clone().unwrap_or_default(),
+            accepts_other_nodes: self.accepts_other_nodes,
+            is_plain: self.is_plain,
+            runtime: engine.runtime(),
+            schedule: Mutex::default(),
+        };
         Ok(Inner {
-            notifications: Notifications::new(nodes.clone(), inbox.clone()),
-            engine: match self.runtime {
-                Some(runtime) => Engine::start_on(runtime, inbox, messages),
-                None => Engine::start(inbox, messages)?,
-            },
+            notifications,
+            engine,
             nodes,
             quorum,
             dialect,
-            settings: Arc::new(SharedSettings::new(&key_prefix, self.restart_guard)),
+            settings: Arc::new(settings),
             names: Arc::new(ClientNames::new(key_prefix.clone(), self.client_name)),
             key_prefix,
             clock: Arc::new(Mutex::new(NodeClock::new(quorum))),

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join;
 use redlatch_core::wire::{Compare, Dialect, WireError};
 use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Quorum};
 use redlatch_types::{Error, Holder, Inspection, InvalidInput, Options, Resources};
@@ -251,8 +250,7 @@ impl Redlatch {
         self.inner.engine.is_idle()
     }
 
-    /// Starts to acquire a lock. The engine has the lock before anything is awaited, so dropping
-    /// the future at any point releases it.
+    /// Checks the arguments, and returns the future that acquires the lock.
     pub(crate) fn start(
         &self,
         resources: Resources,
@@ -280,7 +278,8 @@ impl Redlatch {
 
         let (caller, granted) = oneshot::channel();
         let waiter = self.can_queue(&context, &options).then(|| notifications.waiter(nonce, now));
-        let guard = self.drive(NewLock {
+        let (verdict, deadline) = (self.inner.settings.register(options.ttl), options.deadline());
+        let new = NewLock {
             resources,
             ttl: options.ttl,
             fence: None,
@@ -288,10 +287,21 @@ impl Redlatch {
             session,
             metrics: LockMetrics::acquiring(metrics, now),
             acquirer: Some((Acquire { options, nonce, has_fence, since: now }, caller, waiter)),
-        })?;
+        };
+        let this = self.clone();
         Ok(async move {
-            // The guard is part of this future from the start, so dropping the future drops the
-            // guard.
+            if let Some(verdict) = verdict {
+                let verdict =
+                    this.spawn(clock::timeout(deadline.unwrap_or(Duration::MAX), verdict));
+                let late =
+                    |_| Error::DeadlineExceeded { resources: new.resources.clone(), votes: None };
+                verdict.await?.map_err(late)??;
+                if this.inner.is_closed.load(Ordering::Relaxed) {
+                    return Err(Error::Closed);
+                }
+            }
+            // The guard is part of this future, so dropping the future releases the lock.
+            let guard = this.drive(new)?;
             let lease = granted.await.unwrap_or(Err(Error::Closed))?;
             Ok(guard.with_fence(lease.fence))
         })
@@ -361,15 +371,14 @@ impl Redlatch {
         Ok(Guard::new(resources, ttl, lock, view, engine.clone()))
     }
 
-    /// Writes the name and the settings of this client to the nodes, once an hour. No lock waits
+    /// Writes the name of this client to the nodes, once an hour. No lock waits
     /// for this.
     fn introduce(&self, now: Instant, nonce: [u8; 16]) {
-        let Inner { settings, names, .. } = &*self.inner;
-        if settings.must_write(now) {
-            let (settings, names) = (settings.clone(), names.clone());
-            self.in_background(move |nodes| async move {
-                join(settings.write(&nodes), names.write(&nodes, client_of(nonce))).await;
-            });
+        if self.inner.names.must_write(now) {
+            let names = self.inner.names.clone();
+            self.in_background(
+                move |nodes| async move { names.write(&nodes, client_of(nonce)).await },
+            );
         }
     }
 
@@ -431,6 +440,7 @@ impl Redlatch {
             dialect: *dialect,
             key_prefix: key_prefix.clone(),
             clock: clock.clone(),
+            settings: self.inner.settings.clone(),
         })
     }
 }

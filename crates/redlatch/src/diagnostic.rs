@@ -332,10 +332,11 @@ impl Problem {
             Self::OtherNodes { ours, theirs, common } => warning(
                 "other_nodes",
                 format!(
-                    "was used by a client with other nodes (it has {theirs}, this client has {ours}, and they share \
-                     {common}): while both run, two clients can hold one lock"
+                    "is used by a client with other nodes (it has {theirs}, this client has {ours}, and they share \
+                     {common}): both could hold one lock, so this list is refused"
                 ),
-                "give all clients the same nodes, and change the list by one node at a time (see the guide)",
+                "give all clients the same nodes, or each application a key prefix; in a move, \
+                 wait until the list before the last step has expired (see the guide)",
             ),
             Self::OtherRestartGuard { ours, theirs } => warning(
                 "other_restart_guard",

@@ -181,6 +181,10 @@ impl Engine {
         ))
     }
 
+    pub(crate) fn runtime(&self) -> Handle {
+        self.shared.handle.clone()
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         sync::lock(&self.shared.state).active == 0
     }

@@ -82,8 +82,7 @@ pub(crate) async fn check(
     let (nodes, has_restart_guard) = (context.nodes.clone(), settings.has_restart_guard());
     let trial = Trial { context, token: Token::new(nonce, 1), has_restart_guard };
     let ask = |node| ask_all(node, &trial);
-    let (results, differences) =
-        join(join_all(nodes.iter().map(ask)), settings.compare(&nodes)).await;
+    let (results, differences) = join(join_all(nodes.iter().map(ask)), settings.compare()).await;
     let mut report = HealthReport { nodes: Vec::new(), diagnostics: Vec::new() };
     for (index, (node, answers)) in nodes.iter().zip(&results).enumerate() {
         let mut problems = match answers {

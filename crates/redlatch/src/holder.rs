@@ -3,23 +3,38 @@
 //! Every token begins with the id of its client, and each client writes its name under this id to
 //! the nodes: once an hour, not for each lock.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use redlatch_core::Instant;
 use redlatch_core::wire::CLIENT_NAME_RETENTION;
 use redlatch_types::redact;
 
 use crate::node::{Node, lookup};
+use crate::sync::lock;
 
 /// Writes and reads the names of clients.
 pub(crate) struct ClientNames {
     key_prefix: Arc<[u8]>,
     /// `None` for an anonymous client.
     own: Option<String>,
+    /// When to write it again.
+    due: Mutex<Instant>,
 }
 
 impl ClientNames {
     pub(crate) const fn new(key_prefix: Arc<[u8]>, own: Option<String>) -> Self {
-        Self { key_prefix, own }
+        Self { key_prefix, own, due: Mutex::new(Instant::ZERO) }
+    }
+
+    /// Returns `true` once an hour, beginning with the first call.
+    pub(crate) fn must_write(&self, now: Instant) -> bool {
+        let mut due = lock(&self.due);
+        let is_due = now >= *due;
+        if is_due {
+            *due = now.saturating_add(Duration::from_secs(3_600));
+        }
+        is_due
     }
 
     /// Writes the name of this client to all nodes.

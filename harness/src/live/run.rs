@@ -298,8 +298,8 @@ impl Stage<'_> {
             let mut command = self.setup.adapter.clone();
             let rate = self.plan.client_rate(client);
             if rate != 0 {
-                // The worker stretches each lease as that clock would. Under libfaketime, timed waits
-                // on a futex, such as those of Rust's standard library, would never end.
+                // The worker stretches each lease as that clock would. Under libfaketime, timed
+                // waits on a futex, such as those of Rust's standard library, would never end.
                 command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
             }
             let init = Init { nodes, client: name, options };
@@ -475,11 +475,8 @@ fn with_circumstances(
     }
     let mut parts = vec![finding.story];
     parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
-    let concerned = || {
-        workers
-            .iter()
-            .filter(|it| finding.client.is_none_or(|client| usize::from(client) == it.client))
-    };
+    let concerned =
+        || workers.iter().filter(|it| finding.client.is_none_or(|client| client == it.client));
     // The lock that another client had a moment ago does not explain two holders.
     if !matches!(finding.problem, Problem::Violated | Problem::LateWrite) {
         parts.extend(concerned().find_map(|worker| worker.last_error(finding.at)));

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::adapter::Ability;
-use super::count;
 use super::judge::Problem;
 use super::scenario::{Breaks, SCENARIOS, Scenario};
 

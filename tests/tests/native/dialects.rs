@@ -212,14 +212,13 @@ async fn on_newer_servers_the_plain_dialect_runs_no_script() {
 async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let cluster = Kind::Usual.cluster();
     let version = cluster[0].query::<String>(&["INFO", "server"]);
-    let redlatch = plain(&cluster);
+    let redlatch = builder(&cluster).plain().accept_other_nodes().build().expect("a client");
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     eventually("all nodes have the token", async || all_hold(&cluster, "job")).await;
     assert_eq!(scripts_run(&cluster), 6, "each connection tries EVALSHA and EVAL once");
-    eventually(
-        "each node got one SET for the lock, one for the client's name and one for its settings",
-        async || cluster.iter().all(|node| calls(node, "set") == 3),
-    )
+    eventually("each node got one SET for the lock and one for the client's name", async || {
+        cluster.iter().all(|node| calls(node, "set") == 2)
+    })
     .await;
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");

@@ -771,7 +771,9 @@ impl Ailing {
         let well = RedisServer::start();
         load_scripts(&well);
         let proxy = FaultProxy::start(&well);
-        let redlatch = Redlatch::new([&proxy.url(), &self.url]).expect("a client");
+        // A server may reject the name of the client with another error.
+        let builder = Redlatch::builder().anonymous().node(proxy.url()).node(&self.url);
+        let redlatch = builder.build().expect("a client");
         // Both servers are the test's own, so the name may be short: an error that repeats
         // arguments has room for the token then.
         let resource = "r".to_owned();

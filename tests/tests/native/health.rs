@@ -166,11 +166,11 @@ async fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
         });
         let ours: Vec<_> = ours.map(|it| (it.node.expect("a node"), it.problem)).collect();
         let first: Arc<str> = "0 of 3".into();
-        let nodes = Problem::OtherNodes { ours: 3, theirs: 4, common: 2 };
+        let nodes = Problem::OtherNodes { ours: 3, theirs: 3, common: 2 };
         let guard = Problem::OtherRestartGuard { ours: FOREVER, theirs: Duration::ZERO };
         assert_eq!(ours, [(first.clone(), nodes), (first, guard)]);
     }
-    lock(&client(&[0, 1, 4], builder())).await.expect("a release");
+    client(&[0, 1, 4], builder()).acquire("job", options()).await.expect_err("another list");
     listener.wait_for("other_nodes").await;
 }
 

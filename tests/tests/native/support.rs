@@ -6,7 +6,7 @@ use std::process;
 use std::time::Duration;
 
 use redlatch::{Options, Redlatch};
-use redlatch_core::wire::{SCRIPTS, Script};
+use redlatch_core::wire::{Script, all_scripts};
 use redlatch_tests::{
     Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then,
     eventually,
@@ -90,7 +90,7 @@ impl Nodes {
 }
 
 pub(crate) fn load_scripts(server: &RedisServer) {
-    for script in SCRIPTS {
+    for script in all_scripts() {
         server.command(&["SCRIPT", "LOAD", script.text]);
     }
 }

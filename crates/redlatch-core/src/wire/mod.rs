@@ -34,7 +34,8 @@ pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, MARKER, QUARANTINE};
 use keys::{FENCE, QUEUE};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script, all_scripts,
+    LISTS, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
+    all_scripts,
 };
 
 use crate::command::{Op, Reply};
@@ -553,7 +554,7 @@ fn millis(left: i64) -> Option<Duration> {
 }
 
 /// FNV-1a: equal tokens have equal fingerprints, and a fingerprint does not tell the token.
-fn fingerprint(token: &[u8]) -> u64 {
+pub(crate) fn fingerprint(token: &[u8]) -> u64 {
     token.iter().fold(0xCBF2_9CE4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3)
     })

@@ -64,6 +64,9 @@ pub const INSPECT_SEVERAL: Script =
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
+/// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
+pub const LISTS: Script = script!("lists.lua", "255146c6e5dca5a58f300e7749813855d19c6c53");
+
 /// [`RELEASE`] as commit 45a02a2 has it, with the same arguments. Nodes whose users may not send
 /// scripts have only this one until scripts are loaded again, and need it for those clients.
 pub const RELEASE_45A02A2: Script =
@@ -71,7 +74,7 @@ pub const RELEASE_45A02A2: Script =
 
 /// Every script that a client of any release calls, for `SCRIPT LOAD`.
 pub fn all_scripts() -> impl Iterator<Item = Script> {
-    SCRIPTS.into_iter().chain([RELEASE_45A02A2])
+    SCRIPTS.into_iter().chain([LISTS, RELEASE_45A02A2])
 }
 
 /// The scripts of exclusive locks. See also [`all_scripts`].

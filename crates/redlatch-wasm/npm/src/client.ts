@@ -1,8 +1,9 @@
-import { onAbort } from "./abort.js";
+import { onAbort, unlessAborted } from "./abort.js";
 import { systemTime } from "./clock.js";
 import { createCore, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
 import { Lines } from "./line.js";
+import { register } from "./lists.js";
 import { Lock } from "./lock.js";
 import {
     ASK_MS,
@@ -59,6 +60,7 @@ export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 export interface Extras {
     readonly isSingleAttempt?: boolean;
     readonly isRenewed?: boolean;
+    readonly spent?: number;
     /** Names for messages, where they are not those that are locked. */
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
@@ -79,11 +81,19 @@ export class Client {
     readonly #canQueue: boolean;
     readonly #lines = new Lines();
     #handOvers = 0;
+    #comparison: Promise<void> | undefined;
     #context: Context | undefined;
 
     /** @internal */
     constructor(nodes: Iterable<Node>, options: ClientOptions, loadModule: ModuleLoader) {
-        checkOptions(options, ["plain", "restartGuard", "fenceRetention", "keyPrefix", "clock"]);
+        checkOptions(options, [
+            "plain",
+            "restartGuard",
+            "fenceRetention",
+            "keyPrefix",
+            "acceptOtherNodes",
+            "clock",
+        ]);
         const list = listOf(nodes);
         this.#nodes = named(list);
         this.#isHttp = list.some((node) => node.isHttp);
@@ -208,17 +218,20 @@ export class Client {
         // A call that counts its attempts makes them itself.
         const turn = canWait && !maxAttempts ? this.#lines.enter(key, wait, signal) : undefined;
         const isBehind = turn && this.#lines.hasMore(key);
-        if (isBehind) loop.detach();
+        const isFirst = !this.#options.acceptOtherNodes && context.core.must_compare();
+        if (isBehind || isFirst) loop.detach();
         const leave = (await turn) ?? (() => {});
         try {
-            if (isBehind) {
+            if (isFirst && !signal?.aborted)
+                await unlessAborted(this.#register(context, ttl), signal);
+            if (isBehind || isFirst) {
                 const left = Math.max(since + wait - clock.performance(), 0);
                 loop = this.#loop(
                     context,
                     names,
                     ttl,
                     { ...options, wait: Math.min(left, wait) },
-                    extras,
+                    { ...extras, spent: isFirst ? 2 * this.#nodes.length : 0 },
                 );
             }
             await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
@@ -231,6 +244,15 @@ export class Client {
         if (this.#canQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
         else loop.afterHold(leave);
         return loop;
+    }
+
+    /** Calls share a comparison where they can. */
+    #register(context: Context, ttl: number): Promise<void> {
+        if (hasIsolatedRequests()) this.#comparison = undefined;
+        this.#comparison ??= register(context, ttl, this.#options.restartGuard).finally(() => {
+            this.#comparison = undefined;
+        });
+        return this.#comparison;
     }
 
     /** Takes over a lease, which ends after `remaining` ms. @internal */
@@ -261,7 +283,13 @@ export class Client {
             cleansUpFirst = false,
             observer,
         } = extras;
-        const request: Request = { isHttp: this.#isHttp, ttl, isSingleAttempt, isRenewed };
+        const request: Request = {
+            isHttp: this.#isHttp,
+            spent: extras.spent ?? 0,
+            ttl,
+            isSingleAttempt,
+            isRenewed,
+        };
         const settings = settingsOf(request, this.#options, options);
         return new LockLoop(context, settings, names, {
             resources: label,
@@ -289,6 +317,11 @@ export class Client {
             const id = crypto.getRandomValues(new Uint8Array(8));
             // Another call may have got here first.
             this.#context ??= {
+                renewList: (ttl) => {
+                    // A conflict stops the next lock.
+                    if (!this.#options.acceptOtherNodes)
+                        this.#register(this.#context as Context, ttl).catch(() => {});
+                },
                 clock,
                 notifications: new Notifications(this.#nodes),
                 core: createCore(clock, this.#nodes.length),

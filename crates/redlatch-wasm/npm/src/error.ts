@@ -56,6 +56,11 @@ export class ContendedError extends AcquireError {
     }
 }
 
+/** Another client has nodes so different that both could hold the lock. */
+export class OtherNodesError extends AcquireError {
+    override readonly name = "OtherNodesError";
+}
+
 /** Too few nodes answered. */
 export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
@@ -268,6 +273,7 @@ function voteText({ node, vote, remaining, error }: Vote): string {
     return `${node} ${vote === "silent" ? "not waited for" : vote}${more ? ` (${more})` : ""}`;
 }
 
-function duration(ms: number): string {
+/** @internal */
+export function duration(ms: number): string {
     return ms < 1000 ? `${Math.ceil(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }

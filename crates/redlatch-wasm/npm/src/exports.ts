@@ -10,6 +10,7 @@ export {
     LostError,
     NoQuorumError,
     NodeError,
+    OtherNodesError,
     QuarantinedError,
     RedlatchError,
     TooLateError,

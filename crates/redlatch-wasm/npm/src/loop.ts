@@ -26,6 +26,10 @@ import type { Settings } from "./options.js";
 /** What all locks of a client share. @internal */
 export interface Context {
     readonly core: Core;
+    /** Keeps the list of nodes registered for a lock with this ttl. */
+    renewList(ttl: number): void;
+    /** The name that was announced. */
+    name?: string;
     readonly clock: TimeSource;
     readonly notifications: Notifications;
     readonly nodes: readonly (Node & { readonly name: string })[];
@@ -111,7 +115,7 @@ class Round {
     }
 }
 
-function overdue(): NodeError {
+export function overdue(): NodeError {
     return new NodeError("no answer in time", "ETIMEDOUT");
 }
 
@@ -138,6 +142,7 @@ export class LockLoop {
     readonly #context: Context;
     readonly #options: LoopOptions;
     readonly #isRenewed: boolean;
+    readonly #ttl: number;
     /** The number of the lock in the module, until nothing is left to be done. */
     #lock: number | undefined;
     #isHeld = false;
@@ -173,6 +178,7 @@ export class LockLoop {
     ) {
         this.#context = context;
         this.#options = options;
+        this.#ttl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
         const list = new Float64Array(Setting.KeyPrefix + 1).fill(NaN);
         for (const [setting, value] of Object.entries(settings)) list[Number(setting)] = value;
@@ -452,6 +458,7 @@ export class LockLoop {
         this.fence = fence;
         this.token = token;
         this.#publish("acquired");
+        this.#context.renewList(this.#ttl);
         this.#acquiring?.resolve();
     }
 
@@ -490,6 +497,7 @@ export class LockLoop {
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
             case EventKind.Extended:
+                this.#context.renewList(this.#ttl);
                 this.#isAtRisk = false;
                 for (const extension of this.#extensions.splice(0)) extension.resolve();
                 return;
@@ -713,7 +721,11 @@ export function askAll(
 /**
  * Sends a copy of the arguments, which are the node's to change. Whatever it throws is a rejection.
  */
-function send(node: Node, args: readonly string[], options: { signal: Signal }): Promise<Reply> {
+export function send(
+    node: Node,
+    args: readonly string[],
+    options: { signal: Signal },
+): Promise<Reply> {
     return new Promise((resolve) => resolve(node.send([...args], options)));
 }
 

@@ -28,6 +28,11 @@ export interface ClientOptions {
      * respect the locks.
      */
     readonly keyPrefix?: string;
+    /**
+     * Takes locks without comparing the list of nodes with those of other clients. This is for
+     * clients that share a node by chance, and never a lock.
+     */
+    readonly acceptOtherNodes?: boolean;
     /** Where to read the time, for tests. */
     readonly clock?: TimeSource;
 }
@@ -98,6 +103,8 @@ export function checkOptions(options: object, known: readonly string[]): void {
 /** What a lock is asked for with, besides its options. @internal */
 export interface Request {
     readonly isHttp: boolean;
+    /** How many commands the call has sent already. */
+    readonly spent: number;
     readonly ttl: number;
     readonly isSingleAttempt: boolean;
     readonly isRenewed: boolean;
@@ -108,7 +115,7 @@ export type Settings = { [setting in Setting]?: number };
 
 /** @internal */
 export function settingsOf(
-    { isHttp, ttl, isSingleAttempt, isRenewed }: Request,
+    { isHttp, spent, ttl, isSingleAttempt, isRenewed }: Request,
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
@@ -134,7 +141,7 @@ export function settingsOf(
     }
     if (drift !== undefined)
         settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
-    if (isHttp) settings[Setting.IsHttp] = 1;
+    if (isHttp) settings[Setting.IsHttp] = spent;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
     if (client.fenceRetention !== undefined)

@@ -135,7 +135,7 @@ export default class Redlock extends EventEmitter {
 
     constructor(
         clients: Iterable<RedisClient | Cluster4>,
-        settings: Partial<Settings> = {},
+        settings: Partial<Settings> & { acceptOtherNodes?: boolean } = {},
         scripts?: object,
     ) {
         super();
@@ -151,7 +151,11 @@ export default class Redlock extends EventEmitter {
             throw new Error("Redlock must be instantiated with at least one redis client.");
         }
         this.settings = merge(defaults, settings);
-        this.#client = new Client([...this.clients].map(nodeOf), {}, loadModule);
+        this.#client = new Client(
+            [...this.clients].map(nodeOf),
+            { acceptOtherNodes: settings.acceptOtherNodes === true },
+            loadModule,
+        );
     }
 
     /** Runs `quit` on all clients. */

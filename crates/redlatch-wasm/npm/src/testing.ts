@@ -14,7 +14,7 @@ export class FakeRedlatch extends Redlatch {
 
     constructor() {
         const node = new MemoryNode();
-        super([node]);
+        super([node], { acceptOtherNodes: true });
         this.#node = node;
     }
 

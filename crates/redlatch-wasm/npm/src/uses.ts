@@ -73,7 +73,7 @@ export async function once<T>(
     const context = await redlatch.ready();
     // Over HTTP, an attempt and a look cost each node three of the 40 requests.
     const maxAttempts = Math.max(
-        Math.floor((40 / context.nodes.length - 1) / 3),
+        Math.floor((40 / context.nodes.length - 3) / 3),
         Math.ceil(wait / 5000),
         1,
     );
@@ -288,6 +288,7 @@ export class Semaphore {
  */
 export async function announce(redlatch: Client, name: string): Promise<void> {
     const context = await redlatch.ready();
+    context.name = name;
     await askAll(context, [
         "SET",
         nameKey(context.keyPrefix, hex(context.id)),

@@ -367,7 +367,7 @@ suite("what comes late", () => {
             new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason))));
         const error = await rejection(new Redlatch(nodes).tryAcquire(resource(), 1000, { nodeTimeout: 50 }));
         assert.ok(error instanceof NoQuorumError);
-        await until("all are given up", () => sent.slice(0, 3).every(({ signal }) => signal.aborted));
+        await until("all are given up", () => sent.slice(0, 6).every(({ signal }) => signal.aborted));
         assert.ok(sent[0].signal.reason instanceof NodeError);
     });
 });

@@ -78,7 +78,7 @@ suite("requests", () => {
             const { nodes, sent } = httpNodes(() => ({ status, error: "Unauthorized" }));
             const error = await rejection(new Redlatch(nodes).acquire("report", 60_000));
             assert.ok(error instanceof NoQuorumError && error.message.includes(`HTTP ${status}`), `${error}`);
-            assert.ok(sent.requests <= 6, `${sent.requests}`);
+            assert.ok(sent.requests <= 9, `${sent.requests} for the lists, an acquire and its release`);
         });
     }
 });
@@ -132,7 +132,7 @@ test("events tell what happens to a lock", async () => {
     const fence = 1_790_000_000_000_000;
     const [granted, done, taken, gone] = [[1, fence], [1], [0, 500, fence, 1], [0]];
     const answers = [granted, done, granted, taken, done, gone, done];
-    const redlatch = new Redlatch([{ send: async () => answers.shift() }]);
+    const redlatch = new Redlatch([{ send: async () => answers.shift() }], { acceptOtherNodes: true });
     const lock = await redlatch.acquire("report", 1000);
     await lock.release();
     const lost = await redlatch.acquire("other", 1000);

@@ -1,7 +1,7 @@
 // The drop-in face beside node-redlock itself, on real servers.
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import { after, before, suite, test } from "node:test";
+import { after, before, beforeEach, suite, test } from "node:test";
 import { Cluster, Redis } from "ioredis";
 import Redis4 from "ioredis-4";
 import { Cluster as Cluster5, Redis as Redis5 } from "ioredis-5-8";
@@ -48,6 +48,9 @@ function rejection(promise) {
 before(async () => {
     for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port()));
 });
+
+// Each test has its own list of nodes.
+beforeEach(() => Promise.all(servers.map(({ client }) => client.del("redlatch:settings"))));
 
 after(async () => {
     for (const redis of clients) redis.disconnect();

@@ -32,6 +32,7 @@ impl Redlatch {
             nodes: Vec::new(),
             is_http: false,
             is_plain: false,
+            accepts_other_nodes: false,
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
@@ -47,6 +48,7 @@ pub struct Builder {
     nodes: Vec<(Arc<str>, Box<dyn AnyNode>)>,
     is_http: bool,
     is_plain: bool,
+    accepts_other_nodes: bool,
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
@@ -101,6 +103,12 @@ impl Builder {
         Self { runtime: Box::new(runtime), ..self }
     }
 
+    /// Takes locks without comparing the list of nodes with those of other clients. This is for
+    /// clients that share a node by chance, and never a lock.
+    pub fn accept_other_nodes(self) -> Self {
+        Self { accepts_other_nodes: true, ..self }
+    }
+
     /// Creates the client. It asks the nodes for nothing before it is used.
     ///
     /// # Errors
@@ -125,6 +133,7 @@ impl Builder {
                 wait_until: self.wait_until,
                 clock: Clock::new(quorum),
                 id: Cell::new(None),
+                lists: (!self.accepts_other_nodes).then(Default::default),
             }),
         })
     }

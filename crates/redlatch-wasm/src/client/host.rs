@@ -168,6 +168,9 @@ impl driver::Host for Host {
     fn report(driver: &Rc<Driver<Self>>, event: Event) {
         let host = &driver.host;
         let resources = || host.resources.clone();
+        if let Event::Granted(_) | Event::Extended(_) = event {
+            host.client.renew_list(driver.session().config().ttl().as_duration());
+        }
         let left = |until: Instant| until.saturating_duration_since(host.now());
         match event {
             Event::Granted(lease) => {

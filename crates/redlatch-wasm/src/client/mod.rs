@@ -5,16 +5,18 @@ mod guard;
 mod host;
 mod inspect;
 mod javascript;
+mod lists;
 mod runtime;
 mod uses;
 
 use std::boxed::Box;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
+use redlatch_core::lists::Schedule;
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Instant, Proposal, Quorum, Session};
 use redlatch_types::{Error, InvalidInput, Options, Resources};
@@ -47,6 +49,8 @@ struct Inner {
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
     clock: Clock,
+    /// `None` if the client does not compare its nodes with those of others.
+    lists: Option<RefCell<Schedule>>,
     /// The first half of all nonces.
     id: Cell<Option<[u8; 8]>>,
 }
@@ -62,7 +66,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into())?.await
+        self.start(resources.into(), &options.into()).await
     }
 
     /// Acquires the lock on `resources` if it is free.
@@ -74,7 +78,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into().once())?.await
+        self.start(resources.into(), &options.into().once()).await
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
@@ -94,13 +98,9 @@ impl Redlatch {
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
-    /// Starts to acquire a lock. The guard is part of the future from the start, so dropping the
+    /// The guard is part of the future, so dropping the
     /// future releases the lock.
-    fn start(
-        &self,
-        resources: Resources,
-        options: &Options,
-    ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
+    async fn start(&self, resources: Resources, options: &Options) -> Result<Guard, Error> {
         let inner = &self.inner;
         if let Dialect::Scripts { restart_guard: Some(max_ttl), .. } = inner.dialect
             && options.ttl > max_ttl.as_duration()
@@ -108,6 +108,8 @@ impl Redlatch {
             return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
         }
         let target = inner.target(&resources)?;
+        let mut config = options.config(inner.quorum)?;
+        let spent = inner.compare_lists(options.ttl).await?;
         let proposal = match inner.dialect {
             Dialect::Scripts { .. } if options.has_fence() => {
                 target.check_fence()?;
@@ -116,11 +118,11 @@ impl Redlatch {
             }
             Dialect::Scripts { .. } | Dialect::Plain { .. } => None,
         };
-        let mut config = options.config(inner.quorum)?;
         let mut max_commands = u32::MAX;
         if inner.is_http && !options.has_delays() {
             let nodes = inner.nodes.len() as u32;
-            let (retry, commands) = requests::spread(options.max_wait(), nodes, options.attempts());
+            let (retry, commands) =
+                requests::spread(options.max_wait(), nodes, options.attempts(), spent);
             (config, max_commands) = (config.with_retry(retry), commands);
         }
         let mut session = Session::new(config);
@@ -132,10 +134,8 @@ impl Redlatch {
         let (granted, grant) = oneshot::channel();
         let host = Host::new(inner.clone(), resources, Some(granted));
         let guard = Guard::new(Driver::new(host, target, session));
-        Ok(async move {
-            grant.await.unwrap_or(Err(Error::Closed))?;
-            Ok(guard)
-        })
+        grant.await.unwrap_or(Err(Error::Closed))?;
+        Ok(guard)
     }
 }
 

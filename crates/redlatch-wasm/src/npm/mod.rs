@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
+use redlatch_core::lists::{Comparison, Conflict, Registration, Schedule};
 use redlatch_core::wire::{Dialect, KeyState, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeSet,
@@ -62,6 +63,9 @@ extern "C" {
     fn granted(this: &Loop, fence: f64, token: &str);
     #[wasm_bindgen(method)]
     fn event(this: &Loop, event: u32, time: f64);
+    /// These nodes, as bits, are one server; or those in common with a client that has `theirs`.
+    #[wasm_bindgen(method)]
+    fn conflict(this: &Loop, nodes: u32, theirs: usize, remaining: f64, client: &str);
     #[wasm_bindgen(method, js_name = wakeAfter)]
     fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method)]
@@ -77,6 +81,7 @@ struct Client {
     source: TimeSource,
     quorum: Quorum,
     clock: Clock,
+    lists: RefCell<Schedule>,
     /// Nodes that have not answered since they were overdue.
     silent: Cell<NodeSet>,
     /// The names for the next lock.
@@ -119,6 +124,7 @@ impl Core {
             clock: Clock::new(quorum),
             silent: Cell::new(NodeSet::EMPTY),
             names: RefCell::default(),
+            lists: RefCell::default(),
             locks: RefCell::default(),
             free: RefCell::default(),
         }))
@@ -249,6 +255,51 @@ impl Core {
         Invalid::number(target.wire().map_err(Into::into))
     }
 
+    /// As [`Schedule::must_wait`].
+    pub fn must_compare(&self) -> bool {
+        self.0.lists.borrow().must_wait(self.0.now())
+    }
+
+    /// As [`Schedule::poll`]; negative if nothing is due.
+    pub fn poll_lists(&self, ttl: f64) -> f64 {
+        or_negative(self.0.lists.borrow_mut().poll(self.0.now(), duration(ttl)))
+    }
+
+    /// As [`Schedule::finish`].
+    pub fn compared(&self, is_agreed: bool) {
+        self.0.lists.borrow_mut().finish(is_agreed);
+    }
+
+    /// Judges a round of a [`Comparison`]. The key, the client's name, the addresses of the nodes
+    /// and their answers were named. Passes on the conflict, or the next command of each node.
+    pub fn compare(&self, this: &Loop, random: f64, restart_guard: f64, keep: f64) {
+        let (texts, nodes) = (self.0.names.take(), self.0.quorum.nodes());
+        let [key, client, rest @ ..] = &*texts else { return };
+        let Some((names, answers)) = rest.split_at_checked(nodes.len()) else { return };
+        let mut comparison =
+            Comparison::new(self.0.quorum, names.iter().map(|it| &**it), random.to_bits());
+        let own =
+            Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
+        let bit = |node: NodeId| 1 << node.index();
+        match comparison.judge(answers) {
+            Some(Conflict::SameServer(one, other)) => {
+                this.conflict(bit(one) | bit(other), 0, 0.0, "")
+            }
+            Some(Conflict::OtherList { client, nodes, common, remaining }) => {
+                this.conflict(common.iter().map(bit).sum(), nodes, millis(remaining), text(client));
+            }
+            None => {
+                for node in nodes {
+                    let registration = (!answers.is_empty()).then_some(&own);
+                    let mut is_first = true;
+                    comparison.encode(key, node, registration, &mut |arg| {
+                        this.arg(text(arg), core::mem::take(&mut is_first))
+                    });
+                }
+            }
+        }
+    }
+
     /// For how long a lock is held, as far as its nodes say: 0 if it is free, negative if they do
     /// not agree. Each node has two numbers: one that stands for the token in its key, which is 0
     /// without a key and negative without an answer; and for how long the key lives.
@@ -292,9 +343,13 @@ fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a>
 
 fn pass(this: &Loop, args: &[&[u8]]) {
     for (index, arg) in args.iter().enumerate() {
-        // Names came from JavaScript as UTF-8, and everything else is ASCII.
-        this.arg(str::from_utf8(arg).unwrap_or_default(), index == 0);
+        this.arg(text(arg), index == 0);
     }
+}
+
+/// Names came from JavaScript as UTF-8, and everything else is ASCII.
+fn text(bytes: &[u8]) -> &str {
+    str::from_utf8(bytes).unwrap_or_default()
 }
 
 impl Client {

@@ -9,7 +9,7 @@ use redlatch_core::{CommandId, Instant, NodeClock, Op, QueuePosition};
 use redlatch_types::Resources;
 
 use crate::clock;
-use crate::node::{Node, NodeError, value};
+use crate::node::{Node, NodeError, SharedSettings, value};
 use crate::sync::lock;
 
 /// What all commands of a lock need.
@@ -21,6 +21,7 @@ pub(crate) struct LockContext {
     /// Names the application to the restart guard.
     pub(crate) key_prefix: Arc<[u8]>,
     pub(crate) clock: Arc<Mutex<NodeClock>>,
+    pub(crate) settings: Arc<SharedSettings>,
 }
 
 impl LockContext {

@@ -393,6 +393,9 @@ impl ManagedLock {
     }
 
     fn report(&mut self, event: Event, active: usize) {
+        if let Event::Granted(_) | Event::Extended(_) = event {
+            self.context.settings.register(self.session.config().ttl().as_duration());
+        }
         match event {
             Event::Granted(lease) => {
                 if active >= renewal::MIN_LOCKS {

@@ -1,147 +1,176 @@
-//! Settings that all clients of an application must share: the nodes and the restart guard.
-//!
-//! When a client takes its first lock, and then once an hour, it writes its settings to all nodes,
-//! and compares them with those of the previous client.
-//!
-//! Machines may have different names for a node, and its `run_id` changes with each restart. So the
-//! settings on a node also have an id of the node, which all clients keep: a hash of the name that
-//! the first client had for it.
+//! Compares the client's nodes and restart guard with those of other clients, as
+//! [`redlatch_core::lists`] says.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use redlatch_core::{Instant, Quorum};
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use redlatch_core::lists::{self, Comparison, Conflict, Registration, Schedule};
+use redlatch_core::wire::{Compare, Form, LISTS};
+use redlatch_core::{NodeId, NodeSet, Quorum};
+use redlatch_types::{Error, InvalidInput};
+use tokio::runtime::Handle;
 
-use super::Node;
-use super::lookup::{ask, ask_all};
+use super::{Connection, Node, NodeError, NodeErrorKind, run_script};
 use crate::diagnostic::Problem;
-
-/// How long a node keeps the settings of a client.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// How often a client writes its settings.
-const INTERVAL: Duration = Duration::from_secs(3_600);
+use crate::sync::lock;
+use crate::{clock, environment};
 
 pub(crate) struct SharedSettings {
-    key: Vec<u8>,
+    pub(crate) nodes: Arc<[Arc<Node>]>,
+    pub(crate) quorum: Quorum,
+    pub(crate) key: Vec<u8>,
     /// Zero if there is none.
-    restart_guard: Duration,
-    /// When they were last written, in nanoseconds of our clock; zero if never.
-    written_at: AtomicU64,
+    pub(crate) restart_guard: Duration,
+    pub(crate) client_name: String,
+    pub(crate) accepts_other_nodes: bool,
+    pub(crate) is_plain: bool,
+    pub(crate) runtime: Handle,
+    /// With the comparison that is under way.
+    pub(crate) schedule: Mutex<(Schedule, Option<Verdict>)>,
+}
+
+type Verdict = Shared<BoxFuture<'static, Result<(), Error>>>;
+
+/// The answers to one round.
+struct Round {
+    /// Empty where there is none.
+    texts: Vec<Vec<u8>>,
+    /// The nodes that answered, if only with an error.
+    reached: NodeSet,
+    same_server: Option<InvalidInput>,
 }
 
 impl SharedSettings {
-    pub(crate) fn new(key_prefix: &[u8], restart_guard: Option<Duration>) -> Self {
-        let mut key = b"redlatch:settings".to_vec();
-        if !key_prefix.is_empty() {
-            key.push(b':');
-            key.extend(key_prefix);
-        }
-        let restart_guard = restart_guard.unwrap_or_default();
-        Self { key, restart_guard, written_at: AtomicU64::new(0) }
-    }
-
     pub(crate) const fn has_restart_guard(&self) -> bool {
         !self.restart_guard.is_zero()
     }
 
-    /// Returns `true` once an hour, beginning with the first call.
-    pub(crate) fn must_write(&self, now: Instant) -> bool {
-        let (last, now) = (self.written_at.load(Ordering::Relaxed), now.as_nanos().max(1));
-        let is_due = last == 0 || u128::from(now.saturating_sub(last)) >= INTERVAL.as_nanos();
-        // Another thread may be faster.
-        let swap =
-            || self.written_at.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed);
-        is_due && swap().is_ok()
-    }
-
-    /// Writes the settings to all nodes, and reports how they differ from those of the previous
-    /// client.
-    pub(crate) async fn write(&self, nodes: &[Arc<Node>]) {
-        let ids = ids(nodes, &self.read(nodes).await);
-        let known: Vec<_> = ids.iter().flatten().map(|id| format!("{id:x}")).collect();
-        let (count, known, guard) = (nodes.len(), known.join(","), self.restart_guard.as_millis());
-        let replace = async |node: &Arc<Node>, id: Option<u64>| {
-            let id = id?;
-            let mut command = redis::cmd("SET");
-            command.arg(&self.key);
-            command.arg(format!("id={id:x} nodes={count} ids={known} restart_guard_ms={guard}"));
-            command.arg("EX").arg(RETENTION.as_secs()).arg("GET");
-            ask(node, command).await
-        };
-        let previous = join_all(nodes.iter().zip(&ids).map(|(node, id)| replace(node, *id))).await;
-        for (index, problem) in self.differences(&ids, &previous) {
-            nodes[index].report(problem);
+    /// Keeps the list registered for a lock with this ttl. Returns what a new lock has to wait for.
+    pub(crate) fn register(self: &Arc<Self>, ttl: Duration) -> Option<Verdict> {
+        if self.accepts_other_nodes {
+            return None;
         }
+        let (now, (schedule, running)) = (clock::now(), &mut *lock(&self.schedule));
+        if running.is_none()
+            && let Some(keep) = schedule.poll(now, ttl)
+        {
+            let this = self.clone();
+            let task = self.runtime.spawn(async move {
+                let result = this.agree(keep).await;
+                let (schedule, running) = &mut *lock(&this.schedule);
+                schedule.finish(result == Ok(true));
+                *running = None;
+                result.map(drop)
+            });
+            *running = Some(task.map(|it| it.unwrap_or(Err(Error::Closed))).boxed().shared());
+        }
+        running.clone().filter(|_| schedule.must_wait(now))
     }
 
-    /// Returns how the settings differ from those of the previous client, with the index of a node
-    /// that it used.
-    pub(crate) async fn compare(&self, nodes: &[Arc<Node>]) -> Vec<(usize, Problem)> {
-        let previous = self.read(nodes).await;
-        self.differences(&ids(nodes, &previous), &previous)
+    /// Returns whether most nodes took part.
+    async fn agree(&self, keep: Duration) -> Result<bool, Error> {
+        let restart_guard_ms = clock::micros(self.restart_guard) / 1_000;
+        let own = Registration { restart_guard_ms, client: self.client_name.as_bytes(), keep };
+        let (mut comparison, mut nodes) = (self.comparison(), self.quorum.nodes());
+        for registration in [None, Some(&own)] {
+            let round = self
+                .ask(nodes, |node, arg| comparison.encode(&self.key, node, registration, arg))
+                .await;
+            let conflict = comparison.judge(&round.texts);
+            for (node, problem) in self.problems(conflict, &round) {
+                self.nodes[node].report(problem);
+            }
+            let name = |node: NodeId| self.nodes[node.index()].name().clone();
+            let error = conflict.map(|conflict| Error::of_conflict(conflict, name));
+            round.same_server.map(Error::from).or(error).map_or(Ok(()), Err)?;
+            nodes = round.reached;
+            if nodes.len() < self.quorum.majority() || round.texts.iter().all(Vec::is_empty) {
+                break;
+            }
+        }
+        Ok(nodes.len() >= self.quorum.majority())
     }
 
-    /// Returns the settings on each node: empty if there are none, `None` without an answer.
-    async fn read(&self, nodes: &[Arc<Node>]) -> Vec<Option<String>> {
-        let mut command = redis::cmd("GET");
-        command.arg(&self.key);
-        ask_all(nodes, &command).await
+    /// Returns how the settings differ from those of other clients, with a node that shows it.
+    pub(crate) async fn compare(&self) -> Vec<(usize, Problem)> {
+        let mut comparison = self.comparison();
+        let round = self
+            .ask(self.quorum.nodes(), |node, arg| comparison.encode_read(&self.key, node, arg))
+            .await;
+        self.problems(comparison.judge(&round.texts), &round)
     }
 
-    fn differences(
-        &self,
-        ids: &[Option<u64>],
-        previous: &[Option<String>],
-    ) -> Vec<(usize, Problem)> {
-        let find = |difference: &dyn Fn(&str) -> Option<Problem>| {
-            let mut settings = previous.iter().enumerate();
-            settings.find_map(|(index, settings)| Some((index, difference(settings.as_deref()?)?)))
-        };
-        let differences =
-            [find(&|settings| other_nodes(ids, settings)), find(&|it| self.other_guard(it))];
-        differences.into_iter().flatten().collect()
+    fn comparison(&self) -> Comparison {
+        let random = environment::with(|it| it.random()).unwrap_or_default();
+        Comparison::new(self.quorum, self.nodes.iter().map(|it| it.name().as_bytes()), random)
     }
 
-    fn other_guard(&self, settings: &str) -> Option<Problem> {
+    fn problems(&self, conflict: Option<Conflict<'_>>, round: &Round) -> Vec<(usize, Problem)> {
+        let mut problems = Vec::new();
+        if let Some(Conflict::OtherList { nodes: theirs, common, .. }) = conflict {
+            let problem =
+                Problem::OtherNodes { ours: self.nodes.len(), theirs, common: common.len() };
+            problems.push((common.iter().next().map_or(0, NodeId::index), problem));
+        }
         let ours = self.restart_guard;
-        let theirs = Duration::from_millis(value(settings, "restart_guard_ms=")?.parse().ok()?);
-        (ours != theirs).then_some(Problem::OtherRestartGuard { ours, theirs })
+        problems.extend(round.texts.iter().enumerate().find_map(|(node, text)| {
+            let theirs = lists::restart_guard(text).filter(|theirs| *theirs != ours)?;
+            Some((node, Problem::OtherRestartGuard { ours, theirs }))
+        }));
+        problems
+    }
+
+    async fn ask(&self, nodes: NodeSet, encode: impl Fn(NodeId, &mut dyn FnMut(&[u8]))) -> Round {
+        let ask = |id: NodeId| {
+            let mut args = Vec::new();
+            encode(id, &mut |arg| args.push(arg.to_vec()));
+            ask(&self.nodes[id.index()], self.is_plain, args).map(move |answer| (id, answer))
+        };
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
+        let texts = vec![Vec::new(); self.nodes.len()];
+        let mut round = Round { texts, reached: NodeSet::EMPTY, same_server: None };
+        let mut deadline = clock::now().saturating_add(lists::TIMEOUT);
+        while let Ok(Some((id, answer))) =
+            clock::timeout(clock::until(deadline), answers.next()).await
+        {
+            match answer {
+                Ok(text) => {
+                    round.texts[id.index()] = text;
+                    round.reached.insert(id);
+                }
+                Err(NodeError { kind: NodeErrorKind::SameServer(other), .. }) => {
+                    let name = self.nodes[id.index()].name().clone();
+                    round.same_server = Some(InvalidInput::SameServer(other, name));
+                }
+                Err(_) => {}
+            }
+            if 2 * answers.len() < self.nodes.len() {
+                deadline = deadline.min(clock::now().saturating_add(lists::GRACE));
+            }
+        }
+        round
     }
 }
 
-/// Compares our nodes with those of another client. Nodes with unknown ids count as the same.
-fn other_nodes(ids: &[Option<u64>], settings: &str) -> Option<Problem> {
-    let (ours, theirs) = (ids.len(), value(settings, "nodes=")?.parse::<usize>().ok()?);
-    let their_ids: Vec<_> = value(settings, "ids=")?.split(',').map(parse_id).collect();
-    let known = ids.iter().flatten().filter(|id| their_ids.contains(&Some(**id))).count();
-    let unknown =
-        ids.iter().filter(|id| id.is_none()).count() + theirs.saturating_sub(their_ids.len());
-    let common = (known + unknown).min(ours).min(theirs);
-    let is_safe = Quorum::of(ours).ok()?.meets(Quorum::of(theirs).ok()?, common);
-    (!is_safe).then_some(Problem::OtherNodes { ours, theirs, common })
-}
-
-/// Returns the id of each node that has answered.
-fn ids(nodes: &[Arc<Node>], settings: &[Option<String>]) -> Vec<Option<u64>> {
-    let id = |(node, settings): (&Arc<Node>, &Option<String>)| {
-        let id = value(settings.as_ref()?, "id=").and_then(parse_id);
-        Some(id.unwrap_or_else(|| hash(node.name())))
+/// Fails only if the node cannot be reached. Its user may lack the right to the settings.
+async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
+    let encode = |form| match form {
+        Form::Sha1 => Ok(redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone()),
+        Form::Text => Ok(redis::Cmd::new().arg(&args).clone()),
     };
-    nodes.iter().zip(settings).map(id).collect()
-}
-
-fn parse_id(text: &str) -> Option<u64> {
-    u64::from_str_radix(text, 16).ok()
-}
-
-/// FNV-1a, because all versions of the client must agree.
-fn hash(name: &str) -> u64 {
-    let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, add)
-}
-
-fn value<'a>(settings: &'a str, name: &str) -> Option<&'a str> {
-    settings.split(' ').find_map(|setting| setting.strip_prefix(name))
+    let run = async |connection: Connection| {
+        // There, the plain dialect promises to run no script.
+        if is_plain && connection.compare != Compare::Script {
+            return Ok(Vec::new());
+        }
+        match run_script(node, &connection, encode).await {
+            Ok(redis::Value::BulkString(text)) => Ok(text),
+            Err(error) if error.kind == NodeErrorKind::Disconnected => Err(error),
+            Ok(_) | Err(_) => Ok(Vec::new()),
+        }
+    };
+    node.ask(clock::now(), run).await
 }

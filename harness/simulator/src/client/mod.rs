@@ -351,6 +351,8 @@ impl Process {
         let nodes = 0..config.quorum().nodes().len();
         let redlatch = nodes
             .fold(Redlatch::builder(), |builder, node| builder.node(format!("redis://n{node}")))
+            // The simulated nodes keep no settings.
+            .accept_other_nodes()
             .runtime(runtime.handle().clone())
             .build()
             .expect("the settings are valid");

@@ -102,13 +102,13 @@ async fn a_managed_connection_finds_its_restarted_server_again() {
     guard.release().await.expect("a release");
 }
 
-/// A majority of servers, not of names.
+/// A majority of servers, not of names, also for a client that refuses no list.
 #[tokio::test]
 async fn one_server_under_two_names_counts_once_and_is_told() {
     let cluster = Cluster::start(2);
     let (port, url) = (cluster[0].port(), cluster[0].url());
     let twice = |other: String| {
-        let builder = Redlatch::builder().connect_timeout(PATIENCE);
+        let builder = Redlatch::builder().connect_timeout(PATIENCE).accept_other_nodes();
         builder.node(&url).node(other)
     };
     for alias in [format!("redis://localhost:{port}"), cluster[0].unix_url()] {

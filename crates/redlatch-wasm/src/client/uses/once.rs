@@ -39,7 +39,8 @@ impl Redlatch {
         let wait = options.max_wait();
         if self.inner.is_http {
             // Each look asks every node once more.
-            let affordable = requests::attempts(wait, self.inner.nodes.len() as u32, 3);
+            let nodes = self.inner.nodes.len() as u32;
+            let affordable = requests::attempts(wait, nodes, 3, 2 * nodes);
             let attempts = options.attempts().unwrap_or(affordable);
             (options, interval) = (options.max_attempts(attempts), wait / attempts.get());
         }

@@ -1,0 +1,287 @@
+//! Keeps clients with different lists of nodes from holding one lock.
+//!
+//! Two such lists nearly always share a node, so clients register theirs on the nodes. A driver
+//! [asks](Comparison::encode) all nodes and [judges](Comparison::judge) the answers. Unless there
+//! is a conflict, it does both once more, which registers its list. [`Schedule`] says when.
+
+use core::time::Duration;
+
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::time::Instant;
+use crate::wire::{LISTS, fingerprint};
+
+/// How long a driver waits for a majority to answer. Without answers, nothing is refused.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it then waits for the others, of which one may be the only common node.
+pub const GRACE: Duration = Duration::from_millis(200);
+
+/// How long a list counts after the end of its client's last lock, at most and at least.
+const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
+/// A longer ttl does not block a move for longer.
+const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
+/// Nodes tell whole seconds, and the two rounds of a client may be some seconds apart.
+const SLACK_MS: u64 = 5_000;
+
+/// When a client compares its list.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Schedule {
+    counts_until: Instant,
+    /// For locks that end later than this, the list has to be registered again.
+    covers: Instant,
+}
+
+impl Schedule {
+    /// Whether a lock has to wait for a comparison: the first, and those after a conflict or after
+    /// so long a rest that the nodes have forgotten the list.
+    #[must_use]
+    pub fn must_wait(&self, now: Instant) -> bool {
+        now >= self.counts_until
+    }
+
+    /// Notes that a lock is asked for or extended. If a comparison is due, returns for how long it
+    /// registers the list.
+    pub fn poll(&mut self, now: Instant, ttl: Duration) -> Option<Duration> {
+        let ttl = ttl.min(MAX_TTL);
+        (self.must_wait(now) || now.saturating_add(ttl) > self.covers).then(|| {
+            self.covers = now.saturating_add(ttl.saturating_add(MARGIN.1));
+            ttl.saturating_add(MARGIN.0)
+        })
+    }
+
+    /// Notes the end of a comparison. One that found a conflict, or that most nodes missed, is
+    /// repeated before the next lock.
+    pub const fn finish(&mut self, is_agreed: bool) {
+        self.counts_until = if is_agreed { self.covers } else { Instant::ZERO };
+    }
+}
+
+/// The reason for which a client takes no lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict<'a> {
+    /// These two nodes are one server.
+    SameServer(NodeId, NodeId),
+    /// A majority of another client's nodes need not share a node with a majority of ours.
+    OtherList {
+        /// Its name, with `_` for spaces; empty if it is not known.
+        client: &'a [u8],
+        /// How many nodes it has.
+        nodes: usize,
+        /// Those that both have.
+        common: NodeSet,
+        /// How long its list counts unless it is renewed.
+        remaining: Duration,
+    },
+}
+
+/// What a client tells the nodes of itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Registration<'a> {
+    /// Its restart guard; 0 without one.
+    pub restart_guard_ms: u64,
+    /// Its name.
+    pub client: &'a [u8],
+    /// From [`Schedule::poll`].
+    pub keep: Duration,
+}
+
+/// One comparison of a client's list with those on its nodes.
+///
+/// Clients may have different names for a node, and its `run_id` changes with each restart. So a
+/// node has an id: a hash of the name that its first client had for it.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison {
+    quorum: Quorum,
+    random: u64,
+    /// The ids that this client would give to its nodes.
+    proposed: [u64; MAX_NODES],
+    /// Those that they have, if they have answered.
+    ids: [Option<u64>; MAX_NODES],
+    /// Since how many ms they have them.
+    ages: [u64; MAX_NODES],
+}
+
+impl Comparison {
+    /// Begins a comparison for nodes with these addresses, of which some may be empty.
+    pub fn new<'a>(quorum: Quorum, names: impl Iterator<Item = &'a [u8]>, random: u64) -> Self {
+        let mut proposed = [0; MAX_NODES];
+        for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
+            *id = if name.is_empty() { random ^ index } else { fingerprint(name) };
+        }
+        Self { quorum, random, proposed, ids: [None; MAX_NODES], ages: [0; MAX_NODES] }
+    }
+
+    /// Passes on the arguments of a command that only reads. `key` is `redlatch:settings`, with a
+    /// colon and the key prefix if there is one.
+    pub fn encode_read(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
+        self.encode_head(key, node, arg);
+        arg(b"");
+    }
+
+    /// The same for a client that wants to lock: without a `registration` in the first round.
+    pub fn encode(
+        &self,
+        key: &[u8],
+        node: NodeId,
+        registration: Option<&Registration<'_>>,
+        arg: &mut dyn FnMut(&[u8]),
+    ) {
+        self.encode_head(key, node, arg);
+        digits(self.proposed[node.index()], 16, arg);
+        let Some(Registration { restart_guard_ms, client, keep }) = registration.copied() else {
+            return;
+        };
+        digits(restart_guard_ms, 10, arg);
+        arg(client);
+        let nodes = self.quorum.nodes();
+        for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
+            digits(number, 10, arg);
+        }
+        self.ids.iter().flatten().for_each(|id| digits(*id, 16, arg));
+    }
+
+    fn encode_head(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
+        [b"EVAL", LISTS.text.as_bytes(), b"1", key].into_iter().for_each(&mut *arg);
+        digits(self.random, 16, arg);
+        digits(node.index() as u64, 10, arg);
+    }
+
+    /// Takes the answers of a round, in the order of the nodes; empty where there is none.
+    pub fn judge<'a>(&mut self, answers: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
+        let answers = self.quorum.nodes().iter().zip(answers.iter().map(AsRef::as_ref));
+        for (node, answer) in answers.clone() {
+            let Some(server) = field(answer, b"server=") else { continue };
+            let mut earlier = answers.clone().take(node.index());
+            if let Some((other, _)) = earlier.find(|(_, it)| field(it, b"server=") == Some(server))
+            {
+                return Some(Conflict::SameServer(other, node));
+            }
+            let id = field(answer, b"id=").filter(|id| !id.is_empty());
+            self.ids[node.index()] =
+                Some(id.map_or(self.proposed[node.index()], |id| number(id, 16)));
+            self.ages[node.index()] =
+                decimal(answer, b"now=").saturating_sub(decimal(answer, b"born="));
+        }
+        let (mut registered, mut unchecked) = (0, None);
+        for (_, answer) in answers {
+            // Lists stand in the order in which they came, and the earlier one wins.
+            for list in
+                fields(answer, b"list=").map(|list| List::parse(list, decimal(answer, b"now=")))
+            {
+                let Ok(theirs) = Quorum::of(list.nodes) else { continue };
+                let (common, at_most) = self.common(&list);
+                if theirs == self.quorum && at_most == list.nodes {
+                    registered += 1;
+                    break;
+                }
+                if !self.quorum.meets(theirs, at_most) {
+                    let List { client, nodes, remaining, .. } = list;
+                    let name = client.get(1..).unwrap_or_default();
+                    let conflict =
+                        Some(Conflict::OtherList { client: name, nodes, common, remaining });
+                    if !client.is_empty() {
+                        return conflict;
+                    }
+                    unchecked = conflict;
+                }
+            }
+        }
+        // Clients of commit 45a02a2 overwrite all lists, however wrong their own is.
+        unchecked.filter(|_| registered < self.quorum.majority())
+    }
+
+    /// Returns the nodes that are known to be in the list, and how many may be.
+    fn common(&self, list: &List<'_>) -> (NodeSet, usize) {
+        let nodes = self.quorum.nodes();
+        let (mut common, mut unknown, mut young) = (NodeSet::EMPTY, 0, 0);
+        let ids = list.ids.split(|byte| *byte == b',').map(|id| number(id, 16));
+        for node in nodes {
+            let Some(id) = self.ids[node.index()] else {
+                unknown += 1;
+                continue;
+            };
+            // A node that has lost its data since the list was written may have another id.
+            let is_young = self.ages[node.index()] <= list.age.saturating_add(SLACK_MS);
+            let former = if is_young { self.proposed[node.index()] } else { id };
+            if ids.clone().any(|theirs| theirs == id || theirs == former) {
+                common.insert(node);
+            } else if is_young {
+                young += 1;
+            }
+        }
+        // With the same names, it would have been recognised. And a majority is no accident.
+        if !(list.is_by_names && self.has_named(common)) && young < self.quorum.majority() {
+            unknown += young;
+        }
+        let at_most = common.len() + unknown + list.nodes.saturating_sub(ids.count());
+        (common, at_most.min(nodes.len()).min(list.nodes))
+    }
+
+    /// Whether the ids of these nodes come from this client's names, as far as they are known.
+    fn has_named(&self, nodes: NodeSet) -> bool {
+        nodes
+            .iter()
+            .all(|node| self.ids[node.index()].is_none_or(|id| id == self.proposed[node.index()]))
+    }
+}
+
+/// Returns the restart guard of the client before, from the answer of a node; zero if it had none.
+#[must_use]
+pub fn restart_guard(answer: &[u8]) -> Option<Duration> {
+    let millis = field(answer, b"guard=").filter(|millis| !millis.is_empty())?;
+    Some(Duration::from_millis(number(millis, 10)))
+}
+
+/// A list that a client has registered.
+struct List<'a> {
+    nodes: usize,
+    is_by_names: bool,
+    ids: &'a [u8],
+    /// How many ms ago it was renewed.
+    age: u64,
+    remaining: Duration,
+    /// `_` and its name; empty for a client of commit 45a02a2.
+    client: &'a [u8],
+}
+
+impl<'a> List<'a> {
+    fn parse(text: &'a [u8], now: u64) -> Self {
+        let mut parts = text.split(|byte| *byte == b'/');
+        let mut next = || parts.next().unwrap_or_default();
+        Self {
+            nodes: number(next(), 10) as usize,
+            is_by_names: next() == b"1",
+            ids: next(),
+            age: now.saturating_sub(number(next(), 10)),
+            remaining: Duration::from_millis(number(next(), 10).saturating_sub(now)),
+            client: next(),
+        }
+    }
+}
+
+fn fields<'a>(answer: &'a [u8], name: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
+    answer.split(|byte| *byte == b' ').filter_map(move |word| word.strip_prefix(name))
+}
+
+fn field<'a>(answer: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {
+    fields(answer, name).next()
+}
+
+fn decimal(answer: &[u8], name: &'static [u8]) -> u64 {
+    number(field(answer, name).unwrap_or_default(), 10)
+}
+
+fn number(digits: &[u8], radix: u64) -> u64 {
+    let digits = digits.iter().filter_map(|digit| char::from(*digit).to_digit(16));
+    digits.fold(0, |number, digit| number.wrapping_mul(radix).wrapping_add(digit.into()))
+}
+
+/// Passes a number on as text, without the formatting machinery, which is large on edge workers.
+fn digits(mut number: u64, radix: u64, arg: &mut dyn FnMut(&[u8])) {
+    let (mut text, mut at) = ([0; 20], 20);
+    while number > 0 || at == text.len() {
+        at -= 1;
+        text[at] = b"0123456789abcdef"[(number % radix) as usize];
+        number /= radix;
+    }
+    arg(&text[at..]);
+}

@@ -1,0 +1,45 @@
+-- KEYS: the settings. ARGV: a random number; this node's place in the client's list; an id for a
+-- node that has none, or '' to write nothing. To register a list, also: the client's restart guard,
+-- its name, for how many ms the list counts, the number of nodes, 1 if the ids come from its own
+-- names, and the ids. Returns the settings as they were, with only the lists that still count.
+local old, month = redis.call('GET', KEYS[1]) or '', 2592000000
+local now = redis.call('TIME')[1] * 1000
+local function field(name) return string.match(' ' .. old, ' ' .. name .. '=(%S*)') end
+local lists, all = {}, old
+if field('nodes') and not field('list') then
+  -- Clients of commit 45a02a2 write only their own list, once an hour.
+  local at = now - month + redis.call('PTTL', KEYS[1])
+  all = string.format(' list=%s/0/%s/%d/%d/', field('nodes'), field('ids'), at, at + 3900000)
+end
+for list, ends in string.gmatch(all, '( list=%S+/(%d+)/%S*)') do
+  -- None counts for more than a day, unless this node's clock was set back.
+  if ends - now > 0 and ends - now < 90000000 then lists[#lists + 1] = list end
+end
+local server = string.match(tostring(redis.pcall('INFO', 'server')), 'run_id:(%x+)')
+local head = string.format('id=%s born=%d', field('id') or ARGV[3], field('born') or now)
+local new = not field('id') and head or old
+if not server then
+  -- A client that asks this server twice finds its own mark.
+  server = string.match(old, ' seen=(' .. ARGV[1] .. '%d+)') or ARGV[1] .. ARGV[2]
+  new = string.gsub(new, ' seen=%S*', '') .. ' seen=' .. server
+end
+local answer = string.format('server=%s now=%d %s guard=%s%s',
+  server, now, head, field('restart_guard_ms') or '', table.concat(lists))
+if ARGV[4] then
+  local ids = {unpack(ARGV, 9)}
+  table.sort(ids)
+  ids = table.concat(ids, ',')
+  local own = ' list=' .. ARGV[7] .. '/' .. ARGV[8] .. '/' .. ids .. '/'
+  local place, ends = math.min(#lists + 1, 16), now + ARGV[6]
+  for i, list in ipairs(lists) do
+    local before = string.match(list, own .. '%d+/(%d+)')
+    if before then place, ends = i, math.max(ends, before + 0) end
+  end
+  local name = string.gsub(string.sub(ARGV[5], 1, 80), '[^%w.:()-]', '_')
+  lists[place] = string.format('%s%d/%d/_%s', own, now, ends, name)
+  redis.call('SET', KEYS[1], string.format('%s nodes=%s ids=%s restart_guard_ms=%s%s',
+    head, ARGV[7], ids, ARGV[4], table.concat(lists)), 'PX', month)
+elseif new ~= old and ARGV[3] ~= '' then
+  redis.call('SET', KEYS[1], new, 'PX', old == '' and month or redis.call('PTTL', KEYS[1]))
+end
+return answer

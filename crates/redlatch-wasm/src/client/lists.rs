@@ -1,0 +1,99 @@
+//! Compares the client's nodes with those of other clients, as [`redlatch_core::lists`] says.
+
+use std::boxed::Box;
+use std::rc::Rc;
+use std::time::Duration;
+use std::vec::Vec;
+
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use redlatch_core::lists::{self, Comparison, Registration};
+use redlatch_core::wire::Dialect;
+use redlatch_core::{NodeId, NodeSet};
+use redlatch_types::{Error, settings_key};
+
+use super::Inner;
+use crate::nodes::Value;
+
+impl Inner {
+    /// Compares the lists before a lock, if that is necessary. Returns how many commands it took.
+    pub(super) async fn compare_lists(&self, ttl: Duration) -> Result<u32, Error> {
+        let must_wait = self.lists.as_ref().is_some_and(|it| it.borrow().must_wait(self.now()));
+        let Some(keep) = must_wait.then(|| self.poll_lists(ttl)).flatten() else { return Ok(0) };
+        self.register(keep).await.map(|()| 2 * self.nodes.len() as u32)
+    }
+
+    /// Keeps the list registered while a lock is held. A conflict stops the next lock.
+    pub(super) fn renew_list(self: &Rc<Self>, ttl: Duration) {
+        if let Some(keep) = self.poll_lists(ttl) {
+            let this = self.clone();
+            self.runtime.spawn(Box::pin(async move { drop(this.register(keep).await) }));
+        }
+    }
+
+    fn poll_lists(&self, ttl: Duration) -> Option<Duration> {
+        self.lists.as_ref()?.borrow_mut().poll(self.now(), ttl)
+    }
+
+    async fn register(&self, keep: Duration) -> Result<(), Error> {
+        let restart_guard_ms = match self.dialect {
+            Dialect::Scripts { restart_guard: Some(max_ttl), .. } => max_ttl.millis(),
+            Dialect::Scripts { .. } | Dialect::Plain { .. } => 0,
+        };
+        let own = Registration { restart_guard_ms, client: b"", keep };
+        // `node 1` is no address.
+        let names = self
+            .nodes
+            .iter()
+            .map(|(name, _)| if name.starts_with("node ") { "" } else { name }.as_bytes());
+        let mut comparison =
+            Comparison::new(self.quorum, names, u128::from_be_bytes(self.nonce()?) as u64);
+        let (mut nodes, mut error) = (self.quorum.nodes(), None);
+        for registration in [None, Some(&own)] {
+            let texts = self.ask_lists(&mut nodes, &comparison, registration).await;
+            let name = |node: NodeId| self.nodes[node.index()].0.clone();
+            error = comparison.judge(&texts).map(|conflict| Error::of_conflict(conflict, name));
+            if error.is_some()
+                || texts.iter().filter(|it| !it.is_empty()).count() < self.quorum.majority()
+            {
+                break;
+            }
+        }
+        if let Some(schedule) = &self.lists {
+            schedule.borrow_mut().finish(error.is_none() && nodes.len() >= self.quorum.majority());
+        }
+        error.map_or(Ok(()), Err)
+    }
+
+    /// Asks these nodes, and leaves those that answered.
+    async fn ask_lists(
+        &self,
+        nodes: &mut NodeSet,
+        comparison: &Comparison,
+        registration: Option<&Registration<'_>>,
+    ) -> Vec<Vec<u8>> {
+        let key = settings_key(&self.key_prefix);
+        let ask = |id: NodeId| {
+            let mut args = Vec::new();
+            comparison.encode(&key, id, registration, &mut |arg| args.push(arg.to_vec()));
+            self.nodes[id.index()].1.send(args, lists::TIMEOUT).map(move |answer| (id, answer))
+        };
+        let mut answers: FuturesUnordered<_> = std::mem::take(nodes).iter().map(ask).collect();
+        let (mut texts, mut timer) =
+            (std::vec![Vec::new(); self.nodes.len()], self.runtime.sleep(lists::TIMEOUT));
+        while let Either::Left((Some((id, answer)), _)) = select(answers.next(), &mut timer).await {
+            // A user without the right to the settings need not ask before each lock.
+            if answer.as_ref().err().is_none_or(|error| error.is_denied()) {
+                nodes.insert(id);
+            }
+            if let Ok(Value::Text(text)) = answer {
+                texts[id.index()] = text;
+            }
+            if answers.len() == self.nodes.len() - self.quorum.majority() {
+                timer = self.runtime.sleep(lists::GRACE);
+            }
+        }
+        texts
+    }
+}
