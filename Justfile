@@ -28,7 +28,8 @@ cargo-test *ARGS:
 
 # 20,000 seeds of each profile, the exhaustive models, the planted bugs
 [group('test')]
-harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --seeds 150") (run "model") (run "bugs")
+harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --seeds 150") \
+    (run "sim --shared --seeds 5000") (run "model") (run "model --shared") (run "bugs")
 
 # The proof of docs/proof.md, for any number of nodes and clients: seconds
 [group('test')]

@@ -44,11 +44,16 @@ member = Function("member", Node, Majority, BoolSort())
 common = Function("common", Majority, Majority, Node)
 
 # Keys hold the token of a client or one of these. `free`: there is no key.
-free, reserved, revoked = Consts("free reserved revoked", Token)
+free, reserved, revoked, readers = Consts("free reserved revoked readers", Token)
+is_reader = Function("is_reader", Token, BoolSort())
 
 
 def is_client(token):
-    return And(token != free, token != reserved, token != revoked)
+    return And(token != free, token != reserved, token != revoked, token != readers)
+
+
+def is_writer(token):
+    return And(is_client(token), Not(is_reader(token)))
 
 
 class Proof:
@@ -72,7 +77,7 @@ class Proof:
 
     def majorities(self):
         share_a_node = And(member(common(p, q), p), member(common(p, q), q))
-        return [self.assume("two majorities share a node", ForAll([p, q], share_a_node)), Distinct(free, reserved, revoked)]
+        return [self.assume("two majorities share a node", ForAll([p, q], share_a_node)), Distinct(free, reserved, revoked, readers)]
 
     def impossible_steps(self):
         """Steps that can never happen, of which anything could be proved: none. One node, one majority and two clients are enough."""
@@ -82,7 +87,7 @@ class Proof:
             ForAll([n], n == N),
             ForAll([p], p == Q),
             ForAll([t], Or(t == T, t == U, Not(is_client(t)))),
-            ForAll([t], Or(is_client(t), t == free, t == reserved, t == revoked)),
+            ForAll([t], Or(is_client(t), t == free, t == reserved, t == revoked, t == readers)),
         ]
         for step, change in self.steps(now, then).items():
             solver = Solver()
@@ -136,7 +141,7 @@ T, N, Q = Const("T", Token), Const("N", Node), Const("Q", Majority)
 
 
 class MutualExclusion(Proof):
-    """Two clients never hold a lock at the same time."""
+    """Two clients never hold a lock at the same time, unless both are readers."""
 
     # In true time: how long a node keeps a key at least, and how long a client counts on it at
     # most.
@@ -153,6 +158,7 @@ class MutualExclusion(Proof):
             self.expires = Function("expires" + mark, Node, RealSort())
             self.votes_from = Function("votes_from" + mark, Node, RealSort())  # the quarantine after a restart
             self.promise = Function("promise" + mark, Token, Node, RealSort())  # until when a client counts on a node
+            self.reads_until = Function("reads_until" + mark, Token, Node, RealSort())
             self.given_up = Function("given_up" + mark, Token, BoolSort())
 
         def counts_on(self, token, node):
@@ -173,7 +179,7 @@ class MutualExclusion(Proof):
         def holds(token, majority):
             return ForAll([n], Implies(member(n, majority), s.counts_on(token, n)))
 
-        return {"one holder": ForAll([t, u, p, q], Implies(And(holds(t, p), holds(u, q)), t == u))}
+        return {"one holder": ForAll([t, u, p, q], Implies(And(holds(t, p), holds(u, q), is_writer(t)), t == u))}
 
     def invariant(self, s):
         counts = s.counts_on(t, n)
@@ -181,7 +187,9 @@ class MutualExclusion(Proof):
         return {
             "a node that a client counts on keeps the key, or does not vote": ForAll([t, n], Implies(counts, Or(is_kept, s.votes_from(n) >= s.promise(t, n)))),
             "the key is not that of another client": ForAll([t, n], Implies(counts, Or(s.key(n) == t, Not(is_client(s.key(n)))))),
-            "one client counts on a node": ForAll([t, u, n], Implies(And(counts, s.counts_on(u, n)), t == u)),
+            "no reader has the key alone": ForAll([n], Implies(is_client(s.key(n)), is_writer(s.key(n)))),
+            "who counts on the key of readers is one of them": ForAll([t, n], Implies(And(counts, s.key(n) == readers), And(is_reader(t), s.reads_until(t, n) >= s.promise(t, n)))),
+            "nobody counts on a node beside a writer": ForAll([t, u, n], Implies(And(counts, is_writer(t), s.counts_on(u, n)), t == u)),
             "nobody counts on a node for longer than a lock lasts": ForAll([t, n], s.promise(t, n) <= s.now + self.counted),
             "a key lasts for as long as its acquire promised": ForAll([n], Implies(is_client(s.key(n)), s.expires(n) >= self.sent(s.key(n)) + self.counted)),
         }
@@ -190,10 +198,10 @@ class MutualExclusion(Proof):
         was_sent = Real("was_sent")
         from_sending = "a client counts from when it sent the command"
         keys = ("now", "votes_from", "given_up")
-        return {
+        steps = {
             "time passes": And(z.now >= s.now, same(s, z, "key", "expires", "votes_from", "promise", "given_up")),
             "a node accepts an acquire": And(
-                is_client(T),
+                is_writer(T),
                 self.assume(from_sending, self.sent(T) <= s.now),
                 self.assume("a node does not vote in its quarantine", s.votes_from(N) <= s.now),
                 Or(s.key(N) == free, s.key(N) == reserved),
@@ -225,16 +233,41 @@ class MutualExclusion(Proof):
                 same(s, z, "now", "expires", "promise", "given_up"),
             ),
             "an operator revokes the lock": And(
-                is_client(s.key(N)),
+                Or(is_client(s.key(N)), s.key(N) == readers),
                 put(s.key, z.key, [N], revoked),
                 self.assume("a revoked key is kept until it expires", same(s, z, "expires")),
                 same(s, z, "promise", *keys),
             ),
         }
+        return {name: And(step, same(s, z, "reads_until")) for name, step in steps.items()} | self.steps_of_readers(s, z)
+
+    def steps_of_readers(self, s, z):
+        was_sent, last = Reals("was_sent last")
+        is_read = s.key(N) == readers
+        every_step = And(
+            is_client(T),
+            is_reader(T),
+            self.assume("the key of readers lasts as long as the last of them", ForAll([t], z.reads_until(t, N) <= last)),
+            put(s.expires, z.expires, [N], last),
+            same(s, z, "now", "votes_from", "given_up"),
+        )
+        promises = And(
+            was_sent <= s.now,
+            put(s.key, z.key, [N], readers),
+            put(s.reads_until, z.reads_until, [T, N], larger(s.reads_until(T, N), s.now + self.kept)),
+            put(s.promise, z.promise, [T, N], larger(s.promise(T, N), was_sent + self.counted)),
+        )
+        leaves = And(s.given_up(T), put(s.reads_until, z.reads_until, [T, N], 0), same(s, z, "key", "promise"))
+        return {
+            "a node accepts a reader": And(every_step, promises, s.votes_from(N) <= s.now, Or(is_read, s.key(N) == free, s.key(N) == reserved)),
+            "a node accepts a reader's extension": And(every_step, promises, is_read),
+            # After the last reader, the key expires at once.
+            "a reader's release arrives": And(every_step, leaves, is_read),
+        }
 
 
 class Fences(Proof):
-    """Each lock has a higher fence than all that were granted before it was asked for, whatever clients' clocks do."""
+    """A fence is higher than all that were granted before it was asked for, whatever clients' clocks do. A reader's may be as high."""
 
     # Fences are times on the nodes' clocks. How long after its time a number is remembered, by how
     # much a clock is set back at most, and how far a client's proposal may be from the node's time.
@@ -271,8 +304,8 @@ class Fences(Proof):
     def promise(self, s):
         m, k = self.m, self.k
         return {
-            "no two locks have one fence": ForAll([t, u, m], Implies(And(s.granted(t, m), s.granted(u, m)), t == u)),
-            "later locks have higher fences": ForAll([t, m, u, k], Implies(And(s.before(t, m, u), s.granted(u, k)), k > m)),
+            "no two writers have one fence": ForAll([t, u, m], Implies(And(is_writer(t), is_writer(u), s.granted(t, m), s.granted(u, m)), t == u)),
+            "later locks have higher fences": ForAll([t, m, u, k], Implies(And(s.before(t, m, u), s.granted(u, k)), If(is_reader(u), k >= m, k > m))),
         }
 
     def invariant(self, s):
@@ -280,14 +313,14 @@ class Fences(Proof):
         voted = member(n, s.voters(t, m))
         return {
             "no answer is above the highest": ForAll([t, n, m], Implies(s.answered(t, n, m), m <= s.highest(n))),
-            "on one node a number is one token's": ForAll([t, u, n, m], Implies(And(s.answered(t, n, m), s.answered(u, n, m)), t == u)),
+            "on one node a number is one writer's": ForAll([t, u, n, m], Implies(And(is_writer(t), is_writer(u), s.answered(t, n, m), s.answered(u, n, m)), t == u)),
             "the highest is the owner's": ForAll([t, n], Implies(And(s.answered(t, n, s.highest(n)), is_client(s.key(n))), t == s.key(n))),
             "who has not begun is nowhere": ForAll([t, n, m], Implies(Not(s.begun(t)), And(Not(s.answered(t, n, m)), Not(s.granted(t, m)), Or(Not(is_client(t)), s.key(n) != t)))),
             "a grant has a majority": ForAll([t, m, n], Implies(And(s.granted(t, m), voted), s.answered(t, n, m))),
             "what was before was granted": ForAll([t, m, u], Implies(s.before(t, m, u), s.granted(t, m))),
             "a later owner has raised the number": ForAll([t, m, u, n], Implies(And(s.before(t, m, u), voted, s.key(n) == u, is_client(u)), s.highest(n) > m)),
-            "a later token gets higher answers": ForAll([t, m, u, n, k], Implies(And(s.before(t, m, u), voted, s.answered(u, n, k)), k > m)),
-            "a number is stored, or the clock is far past it": ForAll([n], Or(s.stored(n) == s.highest(n), s.latest(n) > s.highest(n) + self.retention)),
+            "a later token gets higher answers": ForAll([t, m, u, n, k], Implies(And(s.before(t, m, u), voted, s.answered(u, n, k)), If(is_reader(u), k >= m, k > m))),
+            "a number is stored, or the clock is far past it": ForAll([n], Or(s.stored(n) == s.highest(n), And(s.stored(n) == 0, s.latest(n) > s.highest(n) + self.retention))),
             "no clock is far behind its latest time": ForAll([n], And(s.clock(n) <= s.latest(n), s.clock(n) >= s.latest(n) - self.set_back)),
         }
 
@@ -297,6 +330,7 @@ class Fences(Proof):
         answer = ForAll([t, n, m], z.answered(t, n, m) == Or(s.answered(t, n, m), And(t == T, n == N, m == V)))
         store = And(put(s.stored, z.stored, [N], V), put(s.highest, z.highest, [N], larger(s.highest(N), V)), answer)
         asks = And(is_client(T), s.begun(T))
+        reads = And(asks, is_reader(T), Not(is_client(s.key(N))), put(s.key, z.key, [N], readers), store, rest)
         near = s.clock(N) - self.tolerance <= V
         return {
             "a client asks for a lock": And(
@@ -324,6 +358,8 @@ class Fences(Proof):
                 same(s, z, "key"),
                 rest,
             ),
+            "a node accepts a reader": And(reads, If(s.stored(N) == 0, And(near, V > 0), s.stored(N) == V)),
+            "a node accepts a reader's seal": And(reads, s.stored(N) <= V, s.stored(N) == s.highest(N)),
             "a key ends, at any time": And(Or(put(s.key, z.key, [N], free), put(s.key, z.key, [N], reserved), put(s.key, z.key, [N], revoked)), same(s, z, "stored", "highest", "answered"), rest),
             "a node forgets a number": And(
                 self.assume("nodes remember a number until their clock is far past it", s.clock(N) > s.stored(N) + self.retention),

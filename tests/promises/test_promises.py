@@ -76,16 +76,40 @@ def environment(servers):
 
 
 def judge(lines):
-    """Counts the turns of each worker, in a log that all of them append to."""
-    holder, last_fence, turns = None, 0, Counter()
-    for event, name, fence in map(str.split, lines):
-        if event == "in":
-            assert holder is None, f"{holder} and {name} hold the lock at once"
-            assert int(fence) > last_fence, f"the fence of {name} fell"
-            last_fence = int(fence)
-            turns[name] += 1
-        holder = name if event == "in" else None
+    """Counts turns. Fails if a writer is beside anybody, or a fence is out of order."""
+    turns, inside, highest, written = Counter(), set(), 0, 0
+    for step, name, number in map(str.split, lines):
+        if step == "out":
+            inside.remove(name)
+            continue
+        fence, is_reader = int(number), name.startswith("reader")
+        rivals = [it for it in inside if not (is_reader and it.startswith("reader"))]
+        assert not rivals, f"{name} holds the lock beside {rivals}"
+        assert fence >= written if is_reader else fence > highest, f"the fence of {name} fell"
+        highest, written = max(highest, fence), written if is_reader else fence
+        inside.add(name)
+        turns[name] += 1
     return turns
+
+
+def shell_worker(name):
+    work = f'echo "in {name} $REDLATCH_FENCE"; sleep 0.1; echo out {name} 0'
+    flags = "-qs" if name.startswith("reader") else "-q"
+    return [
+        "sh",
+        "-c",
+        f"while :; do redlatch run {flags} --ttl 5s turn -- sh -c '{work}'; done",
+        name,
+    ]
+
+
+def failures(servers):
+    """Lets two servers hang and restart, one step at a time."""
+    for server in servers[:2]:
+        yield server.process.send_signal(signal.SIGSTOP)
+        yield server.process.send_signal(signal.SIGCONT)
+        yield server.kill()
+        yield server.start()
 
 
 class Surface(unittest.TestCase):
@@ -183,12 +207,13 @@ class Together(unittest.TestCase):
         def so_far():
             return judge(log.read_text().split("\n")[:-1])
 
-        def more(count):
+        def more(count, workers=0):
             before = so_far()
+            until(f"{workers} have had a turn", lambda: len(so_far() - before) >= workers, 300)
             until(f"{count} more turns", lambda: (so_far() - before).total() >= count, 300)
             return so_far() - before
 
-        until("each has had a turn", lambda: len(so_far()) == len({it[-1] for it in commands}))
+        until("each has had a turn", lambda: so_far().keys() >= {it[-1] for it in commands})
         return servers, more
 
     def test_old_and_new_clients_take_turns_while_servers_hang_and_restart(self):
@@ -197,26 +222,18 @@ class Together(unittest.TestCase):
             workers = [[build(HERE / "worker.rs", tree), name] for name, tree in trees.items()]
             servers, more = self.compete(workers * 2)
             turns = more(150)
-            for server in servers[:2]:
-                server.process.send_signal(signal.SIGSTOP)
-                turns += more(40)
-                server.process.send_signal(signal.SIGCONT)
-                turns += more(40)
-                server.kill()
-                turns += more(40)
-                server.start()
+            for _ in failures(servers):
                 turns += more(40)
             self.doCleanups()
             print(dict(turns))
             self.assertGreater(min(turns[name] for name in trees), turns.total() / 4, turns)
 
     def test_node_rust_and_the_command_get_equal_turns(self):
-        work = 'echo "in sh $REDLATCH_FENCE"; sleep 0.1; echo out sh 0'
         _, more = self.compete(
             [
                 ["node", shutil.copy(HERE / "worker.mjs", NPM), "node"],
                 [build(HERE / "worker.rs", ROOT), "rust"],
-                ["sh", "-c", f"while redlatch run -q turn -- sh -c '{work}'; do :; done", "sh"],
+                shell_worker("sh"),
             ],
             hold_ms=100,
         )
@@ -226,6 +243,23 @@ class Together(unittest.TestCase):
             min(turns[it] for it in ("node", "rust", "sh")), 0.9 * max(turns.values())
         )
 
+    def test_50_readers_and_5_writers_in_three_languages_all_get_turns_while_servers_fail(self):
+        readers = [f"reader{number}" for number in range(50)]
+        commands = [
+            ["node", shutil.copy(HERE / "worker.mjs", NPM), *readers[:22], "node1", "node2"],
+            [build(HERE / "reader.rs", ROOT), *readers[22:45]],
+            *([build(HERE / "worker.rs", ROOT), name] for name in ("rust1", "rust2")),
+            *map(shell_worker, [*readers[45:], "sh"]),
+        ]
+        servers, more = self.compete(commands, hold_ms=100)
+        turns = sum((more(100, workers=55) for _ in failures(servers)), Counter())
+        print(dict(turns))
+        self.assertEqual(len(turns), 55)
+
     def test_the_judge_finds_two_holders_and_a_fence_that_falls(self):
-        for log in (["in a 1", "in b 2"], ["in a 2", "out a 0", "in b 1"]):
+        for log in (
+            ["in a 1", "in b 2"],
+            ["in reader 1", "in b 2"],
+            ["in a 2", "out a 0", "in b 1"],
+        ):
             self.assertRaises(AssertionError, judge, log)

@@ -3,12 +3,18 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
 
-const nodes = process.env.REDLATCH_NODES.split(",").map((url) => ioredis(new Redis(url)));
-const [redlatch, name] = [new Redlatch(nodes), process.argv[2]];
-for (;;) {
-    await redlatch.using("turn", 5000, async (_, lock) => {
-        console.log("in", name, lock.fence);
-        await sleep(Number(process.env.HOLD_MS));
-        console.log("out", name, 0);
-    });
+const nodes = process.env.REDLATCH_NODES.split(",").map((url) => ioredis(new Redis(url).on("error", () => {})));
+const redlatch = new Redlatch(nodes);
+
+async function takeTurns(name) {
+    const options = { shared: name.startsWith("reader"), wait: 300_000 };
+    for (;;) {
+        await redlatch.using("turn", 5000, options, async (_, lock) => {
+            console.log("in", name, lock.fence);
+            await sleep(Number(process.env.HOLD_MS));
+            console.log("out", name, 0);
+        }).catch((error) => console.error(`${name}: ${error.message}`));
+    }
 }
+
+await Promise.all(process.argv.slice(2).map(takeTurns));

@@ -11,14 +11,14 @@ use std::time::{Duration, SystemTime};
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
 use redlatch_core::wire::{
-    Compare, Dialect, Form, Keys, MARKER, SCRIPTS, Wire, WireError, encode_declare_fresh,
+    Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
 use redlatch_node::{Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
 /// Replies to compare on each server.
-const REPLIES: usize = 5_000;
+const REPLIES: usize = 8_000;
 /// Commands in a sequence.
 const COMMANDS: usize = 80;
 /// More sequences than this mean that the machine is too slow to compare anything.
@@ -94,8 +94,9 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
 fn draw_op(rng: &mut Rng) -> Op {
     let client = [SUBSCRIBED, SUBSCRIBED, 0xAB][rng.usize(..3)];
     let mut nonce = [client; 16];
-    nonce[15] = rng.u8(..3);
+    nonce[15] = rng.u8(..5);
     let token = Token::new(nonce, rng.u32(1..4));
+    let token = if nonce[15] > 2 { token.shared() } else { token };
     let millis = if rng.bool() { rng.u64(1..10) } else { [15, 60_000][rng.usize(..2)] };
     let ttl = Ttl::from_millis(millis).expect("a legal ttl");
     // Clients whose clocks are about right, others, and the edge between them.
@@ -313,8 +314,7 @@ fn run_sequence(
 fn show(step: &Step) -> String {
     let Step::Command(args) = step else { return format!("  {step:?}") };
     let name = |arg: &[u8]| {
-        let script = SCRIPTS
-            .iter()
+        let script = all_scripts()
             .find(|script| [script.sha1, script.text].iter().any(|form| form.as_bytes() == arg));
         let first_line = script.and_then(|script| script.text.lines().next());
         first_line.map_or_else(|| arg.escape_ascii().to_string(), |line| format!("\"{line}\""))
@@ -325,7 +325,7 @@ fn show(step: &Step) -> String {
 
 fn compare(process: &RedisServer, execute: Execute) {
     let mut server = Server::connect(process);
-    for script in SCRIPTS {
+    for script in all_scripts() {
         server.text(&["SCRIPT", "LOAD", script.text]);
     }
     // New servers may delete a key in the background during its last millisecond, in which a client

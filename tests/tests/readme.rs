@@ -69,7 +69,7 @@ async fn the_recipes_run() {
     let code = include_str!("../../crates/redlatch/examples/recipes.rs");
     let blocks = include_str!("../../docs/recipes.md").split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| Some(rest.split_once("```")?.0)).collect();
-    assert_eq!(blocks.len(), 4);
+    assert_eq!(blocks.len(), 5);
     for block in blocks {
         assert!(code.contains(block), "copy this into the example:\n{block}");
     }

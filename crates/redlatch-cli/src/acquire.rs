@@ -65,6 +65,9 @@ async fn report_wait(
         (Ok(Inspection { state: LockState::Held { .. }, .. }), None) => {
             format!("waiting for lock {lock}, held by another client")
         }
+        (Ok(Inspection { state: LockState::Shared { .. }, .. }), None) => {
+            format!("waiting for lock {lock}, held by readers")
+        }
         (Ok(_) | Err(_), None) => format!("waiting for lock {lock}"),
     });
     pending().await
@@ -129,6 +132,7 @@ fn still_locked(inspection: &Inspection) -> String {
             let left = human(remaining);
             format!("is held by another client, and expires in {left} unless it is renewed")
         }
+        LockState::Shared { .. } => "is held by readers".to_owned(),
         LockState::Held { remaining: None } => {
             "is held, and its keys never expire; check which program has set them".to_owned()
         }

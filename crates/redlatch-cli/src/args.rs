@@ -171,6 +171,9 @@ pub(crate) struct LeadArgs {
     /// The lock that the leader holds
     #[arg(value_name = "ROLE")]
     pub(crate) role: String,
+    /// Run beside others that share the lock, and stand by while a writer has it
+    #[arg(short, long)]
+    pub(crate) shared: bool,
     /// How long it takes at most until another host is elected after a crash [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) ttl: Option<Duration>,
@@ -378,6 +381,9 @@ pub(crate) struct AcquireFlags {
     /// Acquire the lock without a fencing token
     #[arg(long)]
     pub(crate) no_fence: bool,
+    /// Share the lock with other readers, and keep out everybody else
+    #[arg(short, long)]
+    pub(crate) shared: bool,
 }
 
 /// Where to read a lease.

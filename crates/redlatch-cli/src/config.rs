@@ -35,6 +35,8 @@ pub(crate) struct Settings {
     accept_other_nodes: Option<bool>,
     plain: Option<bool>,
     fence: Option<bool>,
+    /// Only a flag sets it.
+    pub(crate) is_shared: bool,
 }
 
 /// The address of a node. It may have a password, so it is not `Debug` and never printed.
@@ -80,6 +82,7 @@ impl Settings {
         Self {
             ttl: flags.ttl.or(self.ttl),
             wait: flags.wait.or(self.wait),
+            is_shared: flags.shared,
             fence: if flags.no_fence { Some(false) } else { self.fence },
             ..self
         }
@@ -108,6 +111,9 @@ impl Settings {
         let mut options = Options::new(self.ttl()).wait(self.wait());
         if let Some(node_timeout) = self.node_timeout {
             options = options.node_timeout(node_timeout);
+        }
+        if self.is_shared {
+            options = options.shared();
         }
         match self.fence {
             Some(false) => options.without_fence(),

@@ -56,6 +56,9 @@ impl Limits {
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
+    if args.acquire.shared && args.once.is_some() {
+        return Err(Failure::usage("a job that runs --once cannot be --shared"));
+    }
     let mut settings = Settings::load(&args.nodes)?.with(&args.acquire).with_ttl(args.once);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if let Some(keep) = args.once {
@@ -97,6 +100,7 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
 /// Runs a command whenever this host is elected.
 pub(crate) async fn lead(args: LeadArgs) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.nodes)?.with_ttl(args.ttl);
+    settings.is_shared = args.shared;
     settings.wait = Some(CAMPAIGN);
     let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, vec![args.role], args.program, Duration::MAX, log)?;

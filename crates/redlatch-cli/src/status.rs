@@ -23,6 +23,8 @@ struct Status<'a> {
     state: &'static str,
     /// Whether it is held only as a note that a job of `run --once` is done.
     done: bool,
+    /// Whether readers hold it.
+    shared: bool,
     /// How long it is still held if it is not extended; null if it is not held, or never expires.
     remaining_ms: Option<u64>,
     /// Null if it is not held, or the client has not told its name.
@@ -66,9 +68,10 @@ pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
 
 fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
     match inspection.state {
-        LockState::Held { .. } | LockState::Revoked { .. } | LockState::Done { .. } => {
-            Ok(Exit::Done)
-        }
+        LockState::Shared { .. }
+        | LockState::Held { .. }
+        | LockState::Revoked { .. }
+        | LockState::Done { .. } => Ok(Exit::Done),
         LockState::Free => Ok(Exit::Free),
         LockState::Undecided | _ => Err(if has_quorum(inspection) {
             let why = "a client is just acquiring or releasing the lock; try again";
@@ -82,9 +85,9 @@ fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
 fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'a> {
     let (state, remaining_ms) = match inspection.state {
         LockState::Free => ("free", None),
-        LockState::Held { remaining } | LockState::Done { remaining } => {
-            ("held", remaining.map(millis))
-        }
+        LockState::Shared { remaining }
+        | LockState::Held { remaining }
+        | LockState::Done { remaining } => ("held", remaining.map(millis)),
         LockState::Revoked { remaining } => ("revoked", remaining.map(millis)),
         LockState::Undecided | _ => ("undecided", None),
     };
@@ -95,7 +98,18 @@ fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'
     let waiters = inspection.waiters.iter().map(|name| &**name).collect();
     let nodes = inspection.nodes.iter().map(node_status).collect();
     let done = matches!(inspection.state, LockState::Done { .. });
-    Status { version: VERSION, resources, state, done, remaining_ms, holder, waiters, nodes }
+    let shared = matches!(inspection.state, LockState::Shared { .. });
+    Status {
+        version: VERSION,
+        resources,
+        state,
+        done,
+        shared,
+        remaining_ms,
+        holder,
+        waiters,
+        nodes,
+    }
 }
 
 fn node_status(node: &NodeInspection) -> NodeStatus<'_> {
@@ -127,6 +141,10 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
         LockState::Revoked { remaining: Some(remaining) } => {
             format!("revoked, and free in {}", human(remaining))
         }
+        LockState::Shared { remaining } => format!(
+            "held by readers, expires in {} unless they renew it",
+            human(remaining.unwrap_or_default())
+        ),
         LockState::Revoked { remaining: None } => "revoked".to_owned(),
         LockState::Done { remaining } => {
             let left = remaining.map(|left| format!("in {}, or ", human(left))).unwrap_or_default();

@@ -112,7 +112,7 @@ fn translate(args: &[OsString]) -> (Vec<OsString>, Vec<&'static str>) {
                 reasons.push(NO_EXIT_CODE);
                 args.next();
             }
-            Some("-x" | "-e" | "--exclusive") => reasons.push("every lock is exclusive"),
+            Some("-x" | "-e" | "--exclusive") => reasons.push("locks are exclusive by default"),
             _ => words.push(arg.clone()),
         }
     }

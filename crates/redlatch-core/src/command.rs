@@ -124,6 +124,18 @@ pub enum Op {
     },
 }
 
+impl Op {
+    /// The token that it is about.
+    #[must_use]
+    pub const fn token(&self) -> Token {
+        let (Self::Acquire { token, .. }
+        | Self::Seal { token, .. }
+        | Self::Extend { token, .. }
+        | Self::Release { token, .. }) = self;
+        *token
+    }
+}
+
 /// A node's answer: yes, no, or nothing that is known. Quarantined is a kind of the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {

@@ -31,6 +31,7 @@ pub struct Config {
     renewal: Option<Renewal>,
     node_timeout_nanos: u64,
     min_validity_nanos: u64,
+    is_shared: bool,
 }
 
 impl Config {
@@ -50,8 +51,21 @@ impl Config {
             renewal: None,
             node_timeout_nanos: (nanos(ttl.as_duration()) / 10).clamp(LEAST, MOST),
             min_validity_nanos: 0,
+            is_shared: false,
         }
         .checked()
+    }
+
+    /// The same for a reader, which shares the lock with other readers (R19).
+    #[must_use]
+    pub const fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// Whether the lock is a reader's.
+    #[must_use]
+    pub const fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     /// The same with another drift.

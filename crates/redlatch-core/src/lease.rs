@@ -24,10 +24,34 @@ impl Token {
     /// Bytes of a token on the wire.
     pub const HEX_LEN: usize = 40;
 
+    /// The value of the lock key while readers have it (R19). To all other clients, it is taken.
+    pub const READERS: Self = Self::new([u8::MAX; 16], u32::MAX - 2);
+    /// The most attempts with one nonce. The first digit of the number is left for marks.
+    pub(crate) const MAX_ATTEMPTS: u32 = 0x0FFF_FFFF;
+    const SHARED: u32 = 0xE000_0000;
+
     /// The token of one attempt.
     #[must_use]
     pub const fn new(nonce: [u8; 16], attempt: u32) -> Self {
         Self { nonce, attempt }
+    }
+
+    /// The token of this attempt for a reader (R19).
+    #[must_use]
+    pub const fn shared(self) -> Self {
+        Self { attempt: self.attempt & Self::MAX_ATTEMPTS | Self::SHARED, ..self }
+    }
+
+    /// Whether it is a reader's.
+    #[must_use]
+    pub const fn is_shared(&self) -> bool {
+        self.attempt & !Self::MAX_ATTEMPTS == Self::SHARED
+    }
+
+    /// The value of the lock key while this token holds the lock.
+    #[must_use]
+    pub const fn in_key(self) -> Self {
+        if self.is_shared() { Self::READERS } else { self }
     }
 
     /// The token of an operator that takes a lock away from its holder. No attempt has its number.

@@ -127,6 +127,7 @@
 //! | R16 | A node that may have forgotten keys does not vote until every key that it may have forgotten has expired. |
 //! | R17 | `now` never goes backwards inside the machine. |
 //! | R18 | A notification is a hint: it can begin an attempt, never decide one. A key that a node keeps for the next waiter rejects all other clients for at most 500 ms, and does not count as a vote. |
+//! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is at least that of every earlier grant, and below that of every later writer. A waiting writer keeps new readers out; the first reader after it brings in those that wait. |
 //!
 //! Why they are enough, and what they assume of clocks and nodes, is in `docs/protocol.md`.
 //!
@@ -136,7 +137,7 @@
 //!
 //! # Non-features
 //!
-//! - Semaphores and read-write locks: Redlock is a mutex, and its proof is about a mutex.
+//! - Turning a shared lock into an exclusive one: two readers that tried would wait for each other.
 //! - Re-entrant locks: a second `acquire` is another holder.
 //! - Quorums below a majority: two of them need not meet.
 //! - Promised fairness: waiters in the nodes' queues get the lock in the order in which they came,

@@ -510,18 +510,19 @@ impl Lock {
     }
 
     fn begin_attempt(&mut self) {
-        self.attempts = self.attempts.wrapping_add(1);
+        self.attempts = self.attempts % Token::MAX_ATTEMPTS + 1;
         self.rounds = self.rounds.wrapping_add(1);
         self.tries += 1;
         self.notifications.on_attempt(self.config.quorum());
         let Request { nonce, proposal, started, largest_fence, .. } = self.request;
         let elapsed = self.now.saturating_duration_since(started);
         let give_up_at = self.config.retry().attempt_ends_by(started, self.tries);
+        let token = Token::new(nonce.0, self.attempts);
         self.phase = Phase::Acquiring(Attempt::new(
             &self.config,
             self.now,
             self.rounds,
-            Token::new(nonce.0, self.attempts),
+            if self.config.is_shared() { token.shared() } else { token },
             proposal.map(|proposal| proposal.advanced(elapsed, largest_fence)),
             give_up_at,
         ));
@@ -638,8 +639,8 @@ impl Lock {
     }
 
     fn retry_at(&self, token: &Token, useful: Option<Duration>, then: Then) -> Option<Instant> {
-        // Tokens are never repeated, not even after 2^32 attempts.
-        if self.attempts == u32::MAX {
+        // Tokens are never repeated, not even after 2^28 attempts.
+        if self.attempts == Token::MAX_ATTEMPTS {
             return None;
         }
         let (retry, give_up_at) = (self.config.retry(), self.give_up_at());

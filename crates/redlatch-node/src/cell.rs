@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redlatch_core::{Fence, Op, Proposal, Reply, Token};
 
-use crate::queue::{Nonce, Notify, WaitQueue};
+use crate::queue::{Nonce, Notify, Role, WaitQueue};
 
 /// Milliseconds on a node's wall clock, by which Redis expires keys. It may drift and jump.
 pub type WallMillis = u64;
@@ -55,6 +55,13 @@ impl<const W: usize> Cell<W> {
         }
     }
 
+    pub(crate) fn expire(&mut self, now: WallMillis) {
+        if self.owner(now).is_none() {
+            self.key = None;
+        }
+        self.queue.expire(now);
+    }
+
     fn set(&mut self, token: Token, expires_at: WallMillis) {
         self.key = Some(Key { token, expires_at });
     }
@@ -65,9 +72,9 @@ impl<const W: usize> Cell<W> {
     }
 
     /// Reserves a free key for the first waiter that can be notified (R18).
-    fn hand_over(&mut self, now: WallMillis, notify: Notify<'_>) {
+    pub(crate) fn hand_over(&mut self, now: WallMillis, except: Option<Role>, notify: Notify<'_>) {
         if self.key.is_none()
-            && let Some(next) = self.queue.next(notify)
+            && let Some(next) = self.queue.next(except, notify)
         {
             self.set(reservation(&next), now + RESERVATION_MS);
         }
@@ -97,10 +104,7 @@ pub fn apply<const W: usize>(
     notify: Notify<'_>,
 ) -> Reply {
     for cell in &mut *cells {
-        if cell.owner(now).is_none() {
-            cell.key = None;
-        }
-        cell.queue.expire(now);
+        cell.expire(now);
     }
     let is_held_by = |token| cells.iter().all(|cell| cell.owner(now) == Some(token));
     match *op {
@@ -126,10 +130,10 @@ pub fn apply<const W: usize>(
                     is_done = true;
                 }
                 match position {
-                    Some(position) => cell.queue.join(now, position, token.nonce()),
+                    Some(position) => cell.queue.join(now, position, Role::Writer, token.nonce()),
                     None => cell.queue.leave(&token.nonce()),
                 }
-                cell.hand_over(now, notify);
+                cell.hand_over(now, None, notify);
             }
             match is_done {
                 true => Reply::Accepted { fence: None },
@@ -214,6 +218,6 @@ pub const fn is_reservation(token: &Token) -> bool {
 }
 
 /// A release deletes the key of its own attempt and of earlier ones with the same nonce.
-fn is_released_by(owner: &Token, released: &Token) -> bool {
+pub(crate) fn is_released_by(owner: &Token, released: &Token) -> bool {
     owner.nonce() == released.nonce() && owner.attempt() <= released.attempt()
 }

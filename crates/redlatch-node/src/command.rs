@@ -2,7 +2,7 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, Script, all_scripts,
+    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
 
@@ -68,7 +68,7 @@ pub enum Command<'a> {
         /// The lock keys.
         names: Vec<&'a [u8]>,
         /// The queue keys of a release, or the fence keys of another operation: one for each lock
-        /// key, or none.
+        /// key, or none. A reader has its fence key, its queue key and that of the readers.
         own_keys: Vec<&'a [u8]>,
         /// How long fence numbers are kept, in milliseconds.
         retention_ms: u64,
@@ -197,6 +197,24 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             let since = since.first().map(|since| number(since)).transpose()?;
             let position = since.map(QueuePosition::since_millis);
             run(Op::Release { token: parse_token(token)?, position }, n, 0, 0)
+        }
+        (SHARED, [name, token, ttl, value, retention, max_ttl]) => {
+            let (token, value) = (parse_token(token)?, number(value)?);
+            let op = match *name {
+                b"acquire" => Op::Acquire {
+                    token,
+                    ttl: parse_ttl(ttl)?,
+                    proposal: Proposal::from_unix_micros(value).ok(),
+                },
+                b"seal" => Op::Seal { token, fence: Fence::new(value).ok_or(MALFORMED)? },
+                b"extend" => Op::Extend { token, ttl: parse_ttl(ttl)? },
+                b"release" => Op::Release {
+                    token,
+                    position: (value > 0).then(|| QueuePosition::since_millis(value)),
+                },
+                _ => return Err(MALFORMED),
+            };
+            run(op, b"1", number(retention)?, number(max_ttl)?)
         }
         (INSPECT | INSPECT_SEVERAL, [n]) => {
             let (names, fences) = split(n)?;

@@ -7,6 +7,7 @@
 //!
 //! - [`Cell`] is what a node stores about one resource. It is small and `Copy + Eq + Hash`, so that
 //!   a model checker can store many of them. [`apply`] runs one [`Op`](redlatch_core::Op) on it.
+//! - [`Readers`] adds shared locks to a cell (R19).
 //! - [`Guard`] keeps a restarted node from voting too early (R16).
 //! - [`Node`] stores any number of resources and runs commands as they are sent to Redis.
 //!   [`Command`] is a parsed one, for test doubles that answer some commands in another way.
@@ -37,6 +38,7 @@ mod command;
 mod guard;
 mod node;
 mod queue;
+mod readers;
 
 pub use cell::{
     Cell, Key, RESERVATION_MS, WallMillis, apply, correct_proposal, is_reservation, reservation,
@@ -45,3 +47,4 @@ pub use command::{Command, GuardArgs, Value};
 pub use guard::Guard;
 pub use node::{Node, encode};
 pub use queue::{Nonce, Notified, Notify, QUEUE_MS, WaitQueue, no_listener};
+pub use readers::{Readers, WANTED_MS};

@@ -10,9 +10,12 @@ use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
 use crate::command::{Command, GuardArgs, Value};
 use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
+use crate::readers::Readers;
 
 /// Waiters that fit into one queue; more of them poll.
 const WAITERS: usize = 64;
+/// Readers that can hold one lock; more of them wait.
+const READERS: usize = 256;
 
 type Cell = cell::Cell<WAITERS>;
 
@@ -28,6 +31,7 @@ pub struct Node {
     /// Fence numbers, and until when each is kept.
     fences: Keys<(u64, WallMillis)>,
     queues: Keys<WaitQueue<WAITERS>>,
+    readers: Keys<Readers<READERS>>,
 }
 
 /// Redis keys of one type. Each value knows when it expires.
@@ -43,6 +47,7 @@ impl Node {
             locks: Keys::new(),
             fences: Keys::new(),
             queues: Keys::new(),
+            readers: Keys::new(),
         }
     }
 
@@ -150,6 +155,7 @@ impl Node {
         notify: Notify<'_>,
     ) -> Reply {
         let (fences, queues) = match op {
+            _ if op.token().is_shared() => own_keys.split_at_checked(1).unwrap_or_default(),
             Op::Release { .. } => (&[][..], own_keys),
             Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => (own_keys, &[][..]),
         };
@@ -163,7 +169,12 @@ impl Node {
                 .unwrap_or_default(),
         };
         let mut cells: Vec<Cell> = names.iter().enumerate().map(cell).collect();
-        let reply = cell::apply(&mut cells, now, op, notify);
+        let reply = match (names, &mut cells[..]) {
+            (&[name], [cell]) if op.token().is_shared() || self.readers.contains_key(name) => {
+                self.readers.entry(name.into()).or_default().apply(cell, now, op, notify)
+            }
+            _ => cell::apply(&mut cells, now, op, notify),
+        };
         for (name, cell) in names.iter().zip(&cells) {
             self.set_key(name, cell.key);
         }

@@ -46,9 +46,15 @@ pub struct WaitQueue<const W: usize> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Member {
     /// A client that waits, in the order of the time since when it does.
-    Waiter(QueuePosition, Nonce),
+    Waiter(QueuePosition, Role, Nonce),
     /// A client that has not used its latest reservation yet, if it ever will.
     Unused(Client),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Role {
+    Writer,
+    Reader,
 }
 
 /// The first half of a nonce.
@@ -95,10 +101,16 @@ impl<const W: usize> WaitQueue<W> {
     }
 
     /// A client joins the queue, or stays at its position.
-    pub(crate) fn join(&mut self, now: WallMillis, position: QueuePosition, nonce: Nonce) {
+    pub(crate) fn join(
+        &mut self,
+        now: WallMillis,
+        position: QueuePosition,
+        role: Role,
+        nonce: Nonce,
+    ) {
         self.remove(|member| *member == Member::Unused(client(&nonce)));
-        if !self.members.iter().flatten().any(|member| is_waiter(member, &nonce)) {
-            self.insert(Member::Waiter(position, nonce));
+        if !self.contains(&nonce) {
+            self.insert(Member::Waiter(position, role, nonce));
         }
         self.expires_at = now + QUEUE_MS;
     }
@@ -111,13 +123,17 @@ impl<const W: usize> WaitQueue<W> {
 
     /// Removes and returns the first waiter that can be notified. Removes those before it: their
     /// clients are gone, or did not use their latest reservation.
-    pub(crate) fn next(&mut self, notify: Notify<'_>) -> Option<Nonce> {
+    pub(crate) fn next(&mut self, except: Option<Role>, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {
-            let Some(Member::Waiter(_, nonce)) = self.members.get(skipped).copied().flatten()
+            let Some(Member::Waiter(_, role, nonce)) = self.members.get(skipped).copied().flatten()
             else {
                 return None;
             };
+            if except == Some(role) {
+                skipped += 1;
+                continue;
+            }
             let unused = Member::Unused(client(&nonce));
             let is_new = !self.members.contains(&Some(unused));
             match if is_new { notify(&nonce) } else { Notified::NoListener } {
@@ -134,6 +150,19 @@ impl<const W: usize> WaitQueue<W> {
             }
         }
         None
+    }
+
+    pub(crate) fn contains(&self, nonce: &Nonce) -> bool {
+        self.members.iter().flatten().any(|member| is_waiter(member, nonce))
+    }
+
+    pub(crate) fn pop_reader(&mut self) -> Option<Nonce> {
+        let nonce = self.members.iter().flatten().find_map(|member| match member {
+            Member::Waiter(_, Role::Reader, nonce) => Some(*nonce),
+            Member::Waiter(..) | Member::Unused(_) => None,
+        })?;
+        self.remove(|member| is_waiter(member, &nonce));
+        Some(nonce)
     }
 
     fn insert(&mut self, member: Member) {
@@ -159,5 +188,5 @@ fn client(nonce: &Nonce) -> Client {
 }
 
 fn is_waiter(member: &Member, nonce: &Nonce) -> bool {
-    matches!(member, Member::Waiter(_, other) if other == nonce)
+    matches!(member, Member::Waiter(.., other) if other == nonce)
 }

@@ -33,6 +33,11 @@ pub enum LockState {
         /// How long a majority still has it, if it is not extended. `None` if it never expires.
         remaining: Option<Duration>,
     },
+    /// Readers hold it.
+    Shared {
+        /// How long a majority still has the last of them. `None` if without end.
+        remaining: Option<Duration>,
+    },
     /// It was revoked with `Redlatch::revoke`, and cannot be acquired yet.
     Revoked {
         /// How long a majority keeps it from being acquired. `None` if without end.
@@ -53,6 +58,7 @@ impl LockState {
     #[must_use]
     pub const fn of(token: Option<Token>, remaining: Option<Duration>) -> Self {
         match token {
+            Some(Token::READERS) => Self::Shared { remaining },
             Some(token) if token.is_revoked() => Self::Revoked { remaining },
             Some(token) if token.is_done() => Self::Done { remaining },
             Some(_) | None => Self::Held { remaining },

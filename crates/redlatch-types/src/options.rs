@@ -32,6 +32,7 @@ pub struct Options {
     drift: Drift,
     max_hold: Option<Duration>,
     has_fence: bool,
+    is_shared: bool,
 }
 
 /// When the first attempt ends.
@@ -64,6 +65,7 @@ impl Options {
             drift: Drift::DEFAULT,
             max_hold: None,
             has_fence: true,
+            is_shared: false,
         }
     }
 
@@ -119,6 +121,28 @@ impl Options {
     #[must_use]
     pub const fn without_fence(self) -> Self {
         Self { has_fence: false, ..self }
+    }
+
+    /// Shares the lock on one resource with other readers, and keeps out everybody else. To write,
+    /// release it and acquire it again.
+    ///
+    /// A reader's fence is at least the last writer's, and below every later writer's: data with a
+    /// higher one is not the state that it has locked.
+    #[must_use]
+    pub const fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    #[doc(hidden)]
+    pub const fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    /// For what would have no effect as a shared lock.
+    #[doc(hidden)]
+    pub fn exclusive(self) -> Result<Self, Error> {
+        let reason = "a permit, or a job that runs once, cannot be shared";
+        if self.is_shared { Err(InvalidInput::Options(reason).into()) } else { Ok(self) }
     }
 
     /// Whether the lock gets a fence.
@@ -178,7 +202,8 @@ impl Options {
     /// For a job that one of many clients runs, and that the nodes remember for the ttl.
     #[doc(hidden)]
     pub fn for_run(self) -> Result<Self, Error> {
-        let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
+        let options =
+            self.exclusive()?.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
         if options.max_wait() >= options.ttl {
             let reason =
                 "the wait must be shorter than the time for which the nodes remember the run";
@@ -226,7 +251,7 @@ impl Options {
         if let Some(max_hold) = self.max_hold {
             config = config.with_renewal(Renewal::up_to(max_hold));
         }
-        Ok(config)
+        Ok(if self.is_shared { config.shared() } else { config })
     }
 
     fn retry(&self) -> Retry {

@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use redlatch::Redlatch;
+use redlatch::{Options, Redlatch};
 
 /// Stands for the work. The real one stores the fence with the data, and rejects writes with a
 /// lower one.
@@ -51,6 +51,12 @@ async fn limit(redlatch: &Redlatch) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+async fn read(redlatch: &Redlatch) -> Result<(), Box<dyn Error>> {
+    let shared = Options::new(Duration::from_secs(30)).shared();
+    redlatch.using("database", shared, async |lock| work("backing up", lock.fence()).await).await?;
+    Ok(())
+}
+
 async fn who(redlatch: &Redlatch) -> Result<(), Box<dyn Error>> {
     if let Some(holder) = redlatch.inspect("report").await?.holder {
         println!("report is held by {holder}"); // worker-7 (pid 4211) for 12.0 s
@@ -64,6 +70,7 @@ pub(crate) async fn run(nodes: &str, stop: impl Future<Output = ()>) -> Result<(
     let redlatch = Redlatch::new(nodes.split(','))?;
     run_once(&redlatch).await?;
     limit(&redlatch).await?;
+    read(&redlatch).await?;
     who(&redlatch).await?;
     lead(&redlatch, stop).await?;
     redlatch.shutdown().await;

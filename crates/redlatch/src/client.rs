@@ -315,7 +315,10 @@ impl Redlatch {
 
     /// Checks the resources, and returns whether their lock gets a fence.
     fn has_fence(&self, context: &LockContext, options: &Options) -> Result<bool, Error> {
-        context.wire(self.inner.dialect.with(Compare::Script))?;
+        let wire = context.wire(self.inner.dialect.with(Compare::Script))?;
+        if options.is_shared() {
+            wire.check_shared()?;
+        }
         let has_fence =
             options.has_fence() && matches!(self.inner.dialect, ClientDialect::Scripts(_));
         if has_fence {

@@ -99,6 +99,9 @@ async fn name_holder(
     nodes: &[Arc<Node>],
     names: &ClientNames,
 ) -> Option<Holder> {
+    if sighting.token == Some(Token::READERS) {
+        return Some(Holder::new("readers".into(), None));
+    }
     let name = names.read(nodes, client_of(sighting.token?.nonce())).await?;
     Some(Holder::new(name, sighting.key.fence))
 }

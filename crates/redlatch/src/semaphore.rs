@@ -95,7 +95,7 @@ impl Semaphore {
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         self.compare_permits();
-        let options = options.into();
+        let options = options.into().exclusive()?;
         let permits = self.permits.get();
         // Clients begin at different permits, so that most find a free one at once.
         let first = clock::micros(clock::wall()) as usize % permits;

@@ -62,7 +62,12 @@ impl TokenName {
     #[must_use]
     pub const fn of(token: &Token) -> Self {
         let [client, a, b, c, d, ..] = token.nonce();
-        Self { client, acquire: u32::from_be_bytes([a, b, c, d]), attempt: token.attempt() }
+        // Without the mark of a reader.
+        Self {
+            client,
+            acquire: u32::from_be_bytes([a, b, c, d]),
+            attempt: token.attempt() & 0x0FFF_FFFF,
+        }
     }
 }
 

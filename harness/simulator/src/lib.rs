@@ -20,5 +20,6 @@ pub mod model;
 pub mod plan;
 pub mod report;
 mod session;
+mod shared;
 pub mod sim;
 pub mod system;

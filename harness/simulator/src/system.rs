@@ -16,6 +16,7 @@ use crate::history::Asked;
 use crate::plan::Plan;
 
 pub use crate::session::{SessionClient, Sessions};
+pub use crate::shared::{Shared, SharedCell};
 
 /// A lock under test. Implement it for a lock of your own, and [`check`](crate::sim::check) it.
 ///
@@ -34,6 +35,11 @@ pub trait System {
 
     /// Creates a node's side of a resource that was never locked.
     fn node(&self) -> Self::Node;
+
+    /// Changes the parameters of the client with this number.
+    fn configure(&self, _client: usize, config: Config) -> Config {
+        config
+    }
 
     /// What surrounds clients and nodes in the simulator.
     fn environment(&self) -> Environment {
@@ -233,6 +239,10 @@ pub trait Node: Copy + Debug + PartialEq {
     fn expire_fence(&mut self, _now: WallMillis) {}
     /// The token in the key, if it has not expired.
     fn owner(&self, now: WallMillis) -> Option<Token>;
+    /// Whether the node keeps the key for this token, alone or among readers.
+    fn has(&self, now: WallMillis, token: &Token) -> bool {
+        self.owner(now) == Some(*token)
+    }
     /// For how many milliseconds the key still exists, if it expires and the node says so.
     fn remaining_ms(&self, now: WallMillis) -> Option<u64> {
         let _ = now;
@@ -290,12 +300,7 @@ impl Request for CoreRequest {
     }
 
     fn token(&self) -> Token {
-        match self.op {
-            Op::Acquire { token, .. }
-            | Op::Seal { token, .. }
-            | Op::Extend { token, .. }
-            | Op::Release { token, .. } => token,
-        }
+        self.op.token()
     }
 
     fn with_correct_proposal(self, now: WallMillis) -> Self {

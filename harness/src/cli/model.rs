@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 
 use redlatch_harness::model::{self, Bounds, Budget};
 use redlatch_harness::report::{CaseResult, Outcome, Suite};
+use redlatch_harness::system::{Shared, Shipped};
 
 use super::artefacts::{self, Place};
 use super::{Error, Verdict, heading, spinner};
@@ -13,6 +14,9 @@ pub(crate) struct Args {
     /// The larger models as well; they take minutes and gigabytes
     #[arg(long)]
     nightly: bool,
+    /// The models of one writer beside readers instead
+    #[arg(long, conflicts_with = "nightly")]
+    shared: bool,
     /// Only the model of this name, or else those whose name has this in it
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
@@ -27,7 +31,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
-    let models = if args.nightly { model::nightly() } else { model::every_commit() };
+    let models = match args.nightly {
+        true => model::nightly(),
+        false if args.shared => model::with_readers(),
+        false => model::every_commit(),
+    };
     let is_named = |text: &String| models.iter().any(|bounds| bounds.name() == *text);
     let wanted = |bounds: &&Bounds| match &args.only {
         None => true,
@@ -55,7 +63,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut replay = None;
     for bounds in models {
         let spinner = spinner(&bounds.name())?;
-        let outcome = model::explore_shipped(bounds, &budget)?;
+        let outcome = match args.shared {
+            true => model::explore(&Shared::new(Shipped), bounds, &budget)?,
+            false => model::explore_shipped(bounds, &budget)?,
+        };
         spinner.finish_and_clear();
         transitions += outcome.transitions;
         core_seconds += outcome.elapsed.as_secs_f64() * outcome.threads as f64;
@@ -105,7 +116,8 @@ fn row(outcome: &model::Outcome) -> String {
 /// The command that explores this model again.
 fn command(args: &Args, name: &str) -> String {
     let nightly = if args.nightly { " --nightly" } else { "" };
-    format!("redlatch-harness model{nightly} --only '{name}'")
+    let shared = if args.shared { " --shared" } else { "" };
+    format!("redlatch-harness model{nightly}{shared} --only '{name}'")
 }
 
 fn judge(args: &Args, outcome: &model::Outcome) -> (Verdict, CaseResult) {

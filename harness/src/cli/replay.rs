@@ -9,9 +9,10 @@ use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, parse_seed};
 use redlatch_harness::report::Case;
 use redlatch_harness::sim::{Counterexample, Sessions, replay};
+use redlatch_harness::system::Shared;
 
 use super::artefacts::Place;
-use super::sim::SizesArg;
+use super::sim::{SizesArg, Subject};
 use super::{Cli, Command, Error, Verdict, execute, heading, live};
 
 #[derive(Debug, clap::Args)]
@@ -25,9 +26,8 @@ pub(crate) struct Args {
     /// The profile that the seed was drawn for
     #[arg(long, default_value_t = Profile::Synchronous, requires = "seed")]
     profile: Profile,
-    /// Runs the client for Rust instead of the state machine alone
-    #[arg(long)]
-    native: bool,
+    #[command(flatten)]
+    subject: Subject,
     #[command(flatten)]
     sizes: SizesArg,
     #[command(flatten)]
@@ -49,12 +49,12 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         (None, Some(seed)) => {
             let plan = Plan::draw_sized(seed, args.profile, args.sizes.sizes()?);
             let words = args.sizes.words();
-            let native = if args.native { " --native" } else { "" };
+            let flag = args.subject.flag();
             let command = format!(
-                "redlatch-harness replay --seed {seed:#x} --profile {}{words}{native}",
+                "redlatch-harness replay --seed {seed:#x} --profile {}{words}{flag}",
                 args.profile
             );
-            run_plan(args, args.native, &plan, &command)
+            run_plan(args, args.subject, &plan, &command)
         }
         (None, None) => Err("name a folder, or a seed".into()),
     }
@@ -87,10 +87,12 @@ fn run_file(args: &Args, folder: &Path, path: &Path) -> Result<Verdict, Error> {
     let json = fs::read_to_string(path)
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let plan = Plan::from_json(&json).map_err(|error| format!("{}: {error}", path.display()))?;
-    let is_native = args.native || command_text(folder).contains(" --native");
-    let native = if is_native { " --native" } else { "" };
-    let command = format!("redlatch-harness replay{native} {}", folder.display());
-    run_plan(args, is_native, &plan, &command)
+    let flags = command_text(folder) + args.subject.flag();
+    let subject =
+        Subject { native: flags.contains(" --native"), shared: flags.contains(" --shared") };
+    let flag = subject.flag();
+    let command = format!("redlatch-harness replay{flag} {}", folder.display());
+    run_plan(args, subject, &plan, &command)
 }
 
 /// What has no plan has a command.
@@ -128,11 +130,14 @@ fn words(command: &str) -> Vec<String> {
     words
 }
 
-fn run_plan(args: &Args, is_native: bool, plan: &Plan, command: &str) -> Result<Verdict, Error> {
+fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result<Verdict, Error> {
     say!("{}", heading(&format!("seed {:#x}", plan.seed)));
     tell!("{plan}");
-    let (outcome, history) = match is_native {
+    let (outcome, history) = match subject.native {
         true => replay(plan, &Native::default(), Invariants::ALL)?,
+        false if subject.shared => {
+            replay(plan, &Shared::new(Sessions::default()), Invariants::ALL)?
+        }
         false => replay(plan, &Sessions::default(), Invariants::ALL)?,
     };
     say!(

@@ -7,6 +7,7 @@ use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
 use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
 use redlatch_harness::sim::{Campaign, Failure, Report, Sessions, System, Verdict as Found, check};
+use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::artefacts::{self, Place};
@@ -27,9 +28,8 @@ pub(crate) struct Args {
     /// each]
     #[arg(long)]
     profile: Vec<Profile>,
-    /// Runs the client for Rust with its tasks and connections, instead of the state machine alone
-    #[arg(long)]
-    native: bool,
+    #[command(flatten)]
+    subject: Subject,
     #[command(flatten)]
     sizes: SizesArg,
     /// How many threads [default: one per core]
@@ -37,6 +37,28 @@ pub(crate) struct Args {
     jobs: usize,
     #[command(flatten)]
     place: Place,
+}
+
+/// The system under test, if it is not the state machine with exclusive locks.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Subject {
+    /// Runs the client for Rust with its tasks and connections, instead of the state machine alone
+    #[arg(long)]
+    pub(crate) native: bool,
+    /// Lets two of three clients take shared locks
+    #[arg(long, conflicts_with = "native")]
+    pub(crate) shared: bool,
+}
+
+impl Subject {
+    /// As it is written on a command line.
+    pub(crate) const fn flag(self) -> &'static str {
+        match self {
+            Self { native: true, .. } => " --native",
+            Self { shared: true, .. } => " --shared",
+            Self { .. } => "",
+        }
+    }
 }
 
 /// How many of everything, where it is not drawn.
@@ -94,7 +116,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         let began = cpu_time();
         let report = campaign(args, profile)?;
         say!("{}", row(&report));
-        if args.native {
+        if args.subject.native {
             say!("  {}", rates(&report, cpu_time() - began));
         }
         let (found, told) = match report.verdict() {
@@ -106,8 +128,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
                 (Verdict::Unknown, CaseResult::Unknown { why })
             }
             Found::Violated => {
-                let (told, command) = match args.native {
+                let (told, command) = match args.subject.native {
                     true => explain(args, &report, &Native::default())?,
+                    false if args.subject.shared => {
+                        explain(args, &report, &Shared::new(Sessions::default()))?
+                    }
                     false => explain(args, &report, &Sessions::default())?,
                 };
                 replay.get_or_insert(command);
@@ -139,8 +164,11 @@ fn campaign(args: &Args, profile: Profile) -> Result<Report, Error> {
         ..Campaign::new(profile, args.seeds)
     };
     let bar = progress(args.seeds, "seeds")?;
-    let report = match args.native {
+    let report = match args.subject.native {
         true => campaign.run_native(&|seeds| bar.inc(seeds)),
+        false if args.subject.shared => {
+            campaign.run(&Shared::new(Sessions::default()), |seeds| bar.inc(seeds))
+        }
         false => campaign.run_shipped(&|seeds| bar.inc(seeds)),
     };
     bar.finish_and_clear();
@@ -186,9 +214,9 @@ fn explain<S: System>(
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
     let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
-    let native = if args.native { " --native" } else { "" };
+    let flag = args.subject.flag();
     let replay = format!(
-        "redlatch-harness replay --seed {seed:#x} --profile {profile}{}{native}",
+        "redlatch-harness replay --seed {seed:#x} --profile {profile}{}{flag}",
         args.sizes.words()
     );
     let Err(Failure::Violated(found)) = check(&plan, system) else {
@@ -198,10 +226,10 @@ fn explain<S: System>(
     let shrunk = found.shrunk(system, Invariants::ALL);
     say!("  as simple as possible: {}", shrunk.violation);
     tell!("{}", artefacts::indented(&shrunk.plan.to_string()));
-    let tier = if args.native { "client" } else { "sim" };
+    let tier = if args.subject.native { "client" } else { "sim" };
     let name = format!("{tier}-{profile}-{seed:#x}");
     let folder = args.place.folder(&name);
-    let shrunk_replay = format!("redlatch-harness replay{native} {}", folder.display());
+    let shrunk_replay = format!("redlatch-harness replay{flag} {}", folder.display());
     args.place.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
     let told = CaseResult::Violated {
         invariant: violation.invariant.to_string(),

@@ -19,6 +19,7 @@ mod reach_tls;
 mod restart_guard;
 mod runtime;
 mod security;
+mod shared;
 mod support;
 mod uses;
 mod uses_faults;

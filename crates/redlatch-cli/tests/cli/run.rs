@@ -45,7 +45,7 @@ fn the_commands_in_the_recipes_run() {
     let cluster = Cluster::start(3);
     let blocks = include_str!("../../../../docs/recipes.md").split("```sh\n").skip(1);
     let commands: Vec<_> = blocks.filter_map(|rest| rest.lines().next()).collect();
-    assert_eq!(commands.len(), 5);
+    assert_eq!(commands.len(), 6);
     for shown in commands {
         let script = shown.replacen("redlatch", REDLATCH, 1);
         let ended = ended(program("sh", &cluster.urls(), ["-c", &script]));

@@ -78,20 +78,20 @@ pub(super) fn write<'a>(
 
 impl<'a> Writer<'_, 'a> {
     /// The script and its keys: the `names`, and the keys of our own for some of them, by the
-    /// prefix of those. As many keys of the restart guard have to follow as `guard` says.
+    /// prefix of those. `more` keys have to follow.
     pub(super) fn script(
         &mut self,
         script: &Script,
         form: Form,
         names: &[&'a [u8]],
         (prefix, own): (&[u8], &[&[u8]]),
-        guard: usize,
+        more: usize,
     ) {
         match form {
             Form::Sha1 => self.all(&[b"EVALSHA", script.sha1.as_bytes()]),
             Form::Text => self.all(&[b"EVAL", script.text.as_bytes()]),
         }
-        self.number((names.len() + own.len() + guard) as u64);
+        self.number((names.len() + own.len() + more) as u64);
         self.all(names);
         self.own_keys(prefix, own);
     }

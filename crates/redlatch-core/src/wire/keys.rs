@@ -10,6 +10,8 @@ const RESERVED_PREFIX: &[u8] = b"redlatch:";
 pub(super) const FENCE: &[u8] = b"redlatch:fence:";
 /// Prefix of the key in which a node keeps who waits for a resource.
 pub(super) const QUEUE: &[u8] = b"redlatch:queue:";
+/// The prefix of the key with the readers of a shared lock.
+pub(super) const READERS: &[u8] = b"redlatch:readers:";
 
 /// How long a node keeps the name of a client, which the client writes for people who look who
 /// holds a lock.

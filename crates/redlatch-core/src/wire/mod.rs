@@ -31,10 +31,10 @@ use core::time::Duration;
 pub use args::Args;
 use args::Writer;
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, MARKER, QUARANTINE};
-use keys::{FENCE, QUEUE};
+use keys::{FENCE, QUEUE, READERS};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    LISTS, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
+    LISTS, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script,
     all_scripts,
 };
 
@@ -241,13 +241,24 @@ impl<'a> Wire<'a> {
             && self.keys.have_queues()
     }
 
+    /// Checks that the lock can be [shared](crate::Config::shared).
+    ///
+    /// # Errors
+    /// [`WireError::Shared`] unless it [has a queue](Self::can_queue).
+    pub fn check_shared(&self) -> Result<(), WireError> {
+        if self.can_queue() { Ok(()) } else { Err(WireError::Shared) }
+    }
+
     /// Bytes of a buffer that is large enough for every command.
     #[must_use]
     pub fn buffer_len(&self) -> usize {
         /// A token, six numbers of at most 20 digits, and the braces and prefixes of fence keys.
         const FIXED: usize = Token::HEX_LEN + 6 * 20 + Keys::MAX * 17;
         let guard = 2 * (QUARANTINE.len() + 1 + self.application.len());
-        FIXED + guard + self.keys.names().iter().map(|name| name.len()).sum::<usize>()
+        let names = self.keys.names();
+        // A reader has three keys beside that of the lock.
+        let copies = if names.len() == 1 { 3 } else { 1 };
+        FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
     }
 
     /// The list of byte strings for `op`, which uses parts of `buffer`.
@@ -265,6 +276,10 @@ impl<'a> Wire<'a> {
     where
         'a: 'b,
     {
+        let is_shared = op.token().is_shared();
+        if is_shared {
+            self.check_shared()?;
+        }
         args::write(buffer, |w| match self.dialect {
             Dialect::Scripts { restart_guard, fence_retention } => {
                 // Without the 128 bits of `as_millis`.
@@ -272,7 +287,11 @@ impl<'a> Wire<'a> {
                 let retention_ms =
                     retention_ms.saturating_add(fence_retention.subsec_millis().into());
                 let retention_ms = retention_ms.min(MAX_RETENTION_MS);
-                self.encode_script(op, form, restart_guard, retention_ms, w);
+                if is_shared {
+                    self.encode_shared(op, form, restart_guard, retention_ms, w);
+                } else {
+                    self.encode_script(op, form, restart_guard, retention_ms, w);
+                }
             }
             Dialect::Plain { compare } => self.encode_plain(op, form, compare, w),
         })
@@ -336,6 +355,37 @@ impl<'a> Wire<'a> {
                 }
             }
         }
+    }
+
+    fn encode_shared<'b>(
+        &self,
+        op: &Op,
+        form: Form,
+        restart_guard: Option<Ttl>,
+        retention_ms: u64,
+        w: &mut Writer<'_, 'b>,
+    ) where
+        'a: 'b,
+    {
+        let (name, ttl, number, restart_guard) = match *op {
+            Op::Acquire { ttl, proposal, .. } => {
+                ("acquire", ttl.millis(), proposal.map_or(0, |it| it.fence().get()), restart_guard)
+            }
+            Op::Seal { fence, .. } => ("seal", 0, fence.get(), None),
+            Op::Extend { ttl, .. } => ("extend", ttl.millis(), 0, None),
+            Op::Release { position, .. } => {
+                ("release", 0, position.map_or(0, |it| it.as_millis().max(1)), None)
+            }
+        };
+        let names = self.keys.names();
+        let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
+        w.script(&SHARED, form, names, (FENCE, names), 2 + guard.len());
+        w.own_keys(QUEUE, names);
+        w.own_keys(READERS, names);
+        guard.iter().for_each(|key| w.guard_key(key, self.application));
+        w.all(&[name.as_bytes()]);
+        w.token(&op.token());
+        w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
     }
 
     fn encode_plain<'b>(&self, op: &Op, form: Form, compare: Compare, w: &mut Writer<'_, 'b>)
@@ -572,6 +622,8 @@ pub enum WireError {
     PlainKeys,
     /// The keys do not allow it.
     Keys(KeysError),
+    /// The lock cannot be shared.
+    Shared,
 }
 
 impl fmt::Display for WireError {
@@ -585,6 +637,10 @@ impl fmt::Display for WireError {
                 "the plain dialect locks one resource at a time; use the scripts dialect for several",
             ),
             Self::Keys(error) => error.fmt(f),
+            Self::Shared => f.write_str(
+                "a shared lock needs the scripts dialect and one resource, whose name has braces \
+                 only around a part of it",
+            ),
         }
     }
 }

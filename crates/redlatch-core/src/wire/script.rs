@@ -37,7 +37,7 @@ pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c45
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "6e56d344a9d478995db29daedfb10675d9709b53");
+pub const RELEASE: Script = script!("release.lua", "f64ca4787044316d3bc5eab0cde1b35e0672b14f");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -60,6 +60,9 @@ pub const RELEASE_SEVERAL: Script =
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
 
+/// Every command of a reader (R19).
+pub const SHARED: Script = script!("shared.lua", "90626e3635b301d579babc1784d550c503e9c3d7");
+
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
@@ -74,7 +77,7 @@ pub const RELEASE_45A02A2: Script =
 
 /// Every script that a client of any release calls, for `SCRIPT LOAD`.
 pub fn all_scripts() -> impl Iterator<Item = Script> {
-    SCRIPTS.into_iter().chain([LISTS, RELEASE_45A02A2])
+    SCRIPTS.into_iter().chain([SHARED, LISTS, RELEASE_45A02A2])
 }
 
 /// The scripts of exclusive locks. See also [`all_scripts`].

@@ -9,6 +9,7 @@ import {
     ASK_MS,
     type Context,
     LockLoop,
+    READERS,
     type Sighting,
     type VoteObserver,
     agreement,
@@ -33,6 +34,8 @@ export interface Inspection {
      * lock is being acquired or released, or too few nodes answered.
      */
     readonly state: "free" | "held" | "undecided";
+    /** Set if readers hold it. */
+    readonly shared?: true;
     /**
      * When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires.
      */
@@ -186,6 +189,8 @@ export class Client {
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
         const remaining = agreement(context, answers);
         if (remaining < 0) return { state: "undecided", nodes };
+        if (2 * answers.filter((answer) => answer?.holder === READERS).length > nodes.length)
+            return { state: "held", shared: true, remaining, nodes };
         return remaining === 0 ? { state: "free", nodes } : { state: "held", remaining, nodes };
     }
 
@@ -215,8 +220,11 @@ export class Client {
         // What is invalid is refused before the wait.
         let loop = this.#loop(context, names, ttl, options, extras);
         const canWait = wait > 0 && !extras.isSingleAttempt && !hasIsolatedRequests();
-        // A call that counts its attempts makes them itself.
-        const turn = canWait && !maxAttempts ? this.#lines.enter(key, wait, signal) : undefined;
+        // A call that counts its attempts makes them itself. Readers need no line.
+        const turn =
+            canWait && !maxAttempts && !options.shared
+                ? this.#lines.enter(key, wait, signal)
+                : undefined;
         const isBehind = turn && this.#lines.hasMore(key);
         const isFirst = !this.#options.acceptOtherNodes && context.core.must_compare();
         if (isBehind || isFirst) loop.detach();

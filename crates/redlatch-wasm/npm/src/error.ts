@@ -194,6 +194,8 @@ const problems: { readonly [problem: number]: string } = {
     [Problem.Clock]: "the clock of this machine is wrong, so that no fence can be proposed",
     [Problem.Token]: "a lock's value must have 40 hexadecimal digits",
     [Problem.PlainKeys]: "a client with `plain` locks one resource at a time",
+    [Problem.Shared]:
+        "a shared lock needs a client without `plain` and one resource, whose name has braces only around a part of it",
     [Problem.Resources]:
         "a lock takes 1 to 8 resources; lock one name that stands for all of them, or several groups in sorted order",
     [Problem.NameLength]: "must have 1 to 1024 bytes",

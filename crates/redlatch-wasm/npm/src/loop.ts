@@ -328,7 +328,8 @@ export class LockLoop {
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.#notHeld();
         const { nodes, core } = this.#context;
-        const [majority, token] = [Math.floor(nodes.length / 2) + 1, this.token];
+        const majority = Math.floor(nodes.length / 2) + 1;
+        const token = this.token[32] === "e" ? READERS : this.token;
         const isGone = (answers: readonly Sighting[]): boolean =>
             answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
         const answers = await look(this.#context, names, nodeTimeout, (answers) => {
@@ -739,3 +740,6 @@ function holderVote(node: string, answer: Sighting | undefined, token: string): 
     if (error !== undefined) return { node, vote: "failed", error };
     return { node, vote: holder === token ? "accepted" : "rejected" };
 }
+
+/** The value of a lock key that readers hold. The attempts of their tokens begin with `e`. */
+export const READERS = "fffffffffffffffffffffffffffffffffffffffd";

@@ -70,6 +70,11 @@ export interface LockOptions {
     /** Whether the lock has a fence. Default: true, if the nodes support fences. */
     readonly fence?: boolean;
     /**
+     * Shares the lock on one resource with other readers. To write, release it and acquire it
+     * again. A reader's fence is at least the last writer's, and below every later writer's.
+     */
+    readonly shared?: boolean;
+    /**
      * Receives promises of work that continues in the background, such as releases to nodes that
      * did not answer in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that it
      * continues after the response.
@@ -125,6 +130,7 @@ export function settingsOf(
         "retryDelay",
         "drift",
         "fence",
+        "shared",
         "waitUntil",
     ]);
     const settings: Settings = { [Setting.Ttl]: number("the ttl", ttl, 1) };
@@ -141,6 +147,7 @@ export function settingsOf(
     }
     if (drift !== undefined)
         settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
+    if (lock.shared === true) settings[Setting.IsShared] = 1;
     if (isHttp) settings[Setting.IsHttp] = spent;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;

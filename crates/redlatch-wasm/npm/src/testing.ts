@@ -2,7 +2,7 @@
 import type { Extras } from "./client.js";
 import { NodeError } from "./error.js";
 import { Redlatch } from "./index.js";
-import type { LockLoop } from "./loop.js";
+import { type LockLoop, READERS } from "./loop.js";
 import type { Node, Reply } from "./node.js";
 import type { LockOptions } from "./options.js";
 
@@ -10,7 +10,7 @@ import type { LockOptions } from "./options.js";
 export class FakeRedlatch extends Redlatch {
     readonly #node: MemoryNode;
     /** The latest lock on each resource. */
-    readonly #locks = new Map<string, LockLoop>();
+    readonly #locks = new Map<string, LockLoop[]>();
 
     constructor() {
         const node = new MemoryNode();
@@ -31,8 +31,7 @@ export class FakeRedlatch extends Redlatch {
     /** The holder loses the lock, and knows it when this resolves. */
     async lose(resource: string): Promise<void> {
         this.#node.keys.delete(resource);
-        const lock = this.#locks.get(resource);
-        if (lock?.remaining()) await lock.check([resource], 1000);
+        for (const lock of this.#holders(resource)) await lock.check([resource], 1000);
     }
 
     /** The node is down. Your code gets its `NoQuorumError` without waiting. */
@@ -59,8 +58,12 @@ export class FakeRedlatch extends Redlatch {
             ...extras,
             ...(isHopeless && { isSingleAttempt: true }),
         });
-        for (const name of names) this.#locks.set(name, lock);
+        for (const name of names) this.#locks.set(name, [...this.#holders(name), lock]);
         return lock;
+    }
+
+    #holders(resource: string): LockLoop[] {
+        return this.#locks.get(resource)?.filter((lock) => lock.remaining()) ?? [];
     }
 }
 
@@ -72,6 +75,8 @@ class MemoryNode implements Node {
     readonly keys = new Map<string, { value: string; until: number }>();
     isDown = false;
     #fence = 0;
+    /** For each key, until when its readers hold it. */
+    readonly #readers = new Map<string, Map<string, number>>();
 
     get(key: string): string | null {
         const entry = this.keys.get(key);
@@ -88,6 +93,7 @@ class MemoryNode implements Node {
             const names = rest
                 .splice(0, Number(second))
                 .filter((key) => !key.startsWith("redlatch:"));
+            if (first.startsWith("local op,")) return this.#shared(names[0] ?? "", rest);
             return this.#script(first, names, rest);
         }
         const before = this.get(first);
@@ -112,6 +118,18 @@ class MemoryNode implements Node {
         if (!isAcquire && own.length < names.length) return [0];
         for (const name of names) this.set(name, token, Number(ttl));
         return isAcquire ? [1, (this.#fence = Math.max(this.#fence + 1, Number(proposal)))] : [1];
+    }
+
+    #shared(name: string, [op, token = "", ttl]: string[]): Reply {
+        const [held, now] = [this.get(name), Date.now()];
+        if (held !== null && held !== READERS) return op === "acquire" ? [0, -1, 0, now] : [0];
+        const readers = (held && this.#readers.get(name)) || new Map<string, number>();
+        if (op !== "acquire" && (readers.get(token) ?? 0) < now) return [0];
+        if (op === "release") readers.delete(token);
+        else readers.set(token, now + Number(ttl));
+        this.#readers.set(name, readers);
+        this.set(name, READERS, Math.max(0, ...readers.values()) - now);
+        return op === "acquire" ? [1, (this.#fence ||= 1)] : [1];
     }
 
     #left(key: string): number {

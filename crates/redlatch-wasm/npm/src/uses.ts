@@ -21,6 +21,11 @@ import { type LockOptions, number, shown } from "./options.js";
 const ALWAYS = 2 ** 52;
 const DAY_S = 24 * 3600;
 
+function refuseShared({ shared }: LockOptions): void {
+    if (shared)
+        throw new InvalidRequestError("a permit, or a job that runs once, cannot be shared");
+}
+
 function isContended(error: unknown): boolean {
     return (
         error instanceof ContendedError ||
@@ -68,6 +73,7 @@ export async function once<T>(
 ): Promise<T | null> {
     const [options, work] = workOf<T>("once", rest);
     const { wait = 0 } = options;
+    refuseShared(options);
     if (wait >= keep) throw new InvalidRequestError("`wait` must be shorter than `keep`");
     const name = `${job}@${nameOf(run)}`;
     const context = await redlatch.ready();
@@ -246,6 +252,7 @@ export class Semaphore {
 
     /** Acquires a permit if there is one. */
     async tryAcquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+        refuseShared(options);
         void this.#compare();
         // Clients begin at different permits, so that most find a free one at once.
         let permit = Math.floor(Math.random() * this.#permits);

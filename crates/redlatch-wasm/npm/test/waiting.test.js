@@ -133,3 +133,24 @@ test("the test double runs jobs and semaphores, and its locks expire by fake tim
     assert.equal((await first.lost).loss, "expired");
     assert.ok((await permits.acquire(1000)).fence > first.fence);
 });
+
+for (const [kind, create] of Object.entries({ "real nodes": client, "the fake": () => new FakeRedlatch() })) {
+    test(`readers share a lock on ${kind}, between the fences of two writers`, async () => {
+        const [redlatch, shared] = [create(), { ...patience, shared: true }];
+        const write = () => redlatch.using("db", DAY, patience, (_, lock) => lock.fence);
+        const before = await write();
+        const readers = await Promise.all([1, 2].map(() => redlatch.acquire("db", DAY, shared)));
+        for (const reader of readers) {
+            assert.ok((await reader.check()) > 0);
+            assert.equal((await redlatch.inspect("db")).shared, true);
+            await assert.rejects(redlatch.tryAcquire("db", DAY, patience), ContendedError);
+            await reader.extend();
+            await reader.release();
+        }
+        const after = await write();
+        assert.ok(readers.every(({ fence }) => before <= fence && fence < after));
+        await assert.rejects(redlatch.acquire(["{a}1", "{a}2"], DAY, shared), /one resource/);
+        await assert.rejects(new Semaphore(redlatch, "db", 2).acquire(DAY, shared), /cannot be shared/);
+        await assert.rejects(once(redlatch, "db", 1, DAY, shared, () => {}), /cannot be shared/);
+    });
+}

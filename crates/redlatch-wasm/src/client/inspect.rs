@@ -77,7 +77,7 @@ pub(super) async fn is_gone(driver: &Rc<Driver<Host>>) -> bool {
     let (mut ours, mut others) = (0, 0);
     while let Some(sighting) = sightings.next().await {
         match sighting {
-            Ok(Sighting { token, .. }) if token == Some(lease.token) => ours += 1,
+            Ok(Sighting { token, .. }) if token == Some(lease.token.in_key()) => ours += 1,
             Ok(_) => others += 1,
             Err(_) => {}
         }

@@ -108,6 +108,9 @@ impl Redlatch {
             return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
         }
         let target = inner.target(&resources)?;
+        if options.is_shared() {
+            target.wire()?.check_shared()?;
+        }
         let mut config = options.config(inner.quorum)?;
         let spent = inner.compare_lists(options.ttl).await?;
         let proposal = match inner.dialect {

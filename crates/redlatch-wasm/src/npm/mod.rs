@@ -393,7 +393,10 @@ impl Client {
         let (config, max_commands) = settings.config(self.quorum)?;
         let (key_prefix, dialect) = (settings.key_prefix(), settings.dialect()?);
         let target = Target { names, key_prefix, dialect };
-        target.wire()?;
+        let wire = target.wire()?;
+        if config.is_shared() {
+            wire.check_shared()?;
+        }
         let mut session = Session::new(config);
         session.set_max_commands(max_commands);
         let mut locks = self.locks.borrow_mut();

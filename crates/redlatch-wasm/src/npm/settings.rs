@@ -44,6 +44,8 @@ pub(super) enum Setting {
     FenceRetention,
     /// How many bytes of each name are the client's prefix.
     KeyPrefix,
+    /// 1 for a reader.
+    IsShared,
 }
 
 /// How long an `acquire` waits for a lock that is taken: as the native driver.
@@ -69,6 +71,9 @@ impl Settings<'_> {
         }
         if let Some(max_hold) = self.duration(Setting::MaxHold) {
             config = config.with_renewal(Renewal::up_to(max_hold));
+        }
+        if self.value(Setting::IsShared).is_some() {
+            config = config.shared();
         }
         Ok((config, max_commands))
     }

@@ -148,7 +148,9 @@ impl ManagedLock {
     ) -> Self {
         // One that counts its attempts makes them in its own time.
         let shares = call.options.can_wait() && call.options.attempts().is_none();
-        let line = shares.then(|| backlog::line_of(self.resources()));
+        // Readers do not wait for each other.
+        let line =
+            (shares && !call.options.is_shared()).then(|| backlog::line_of(self.resources()));
         Self { call: Some(Call::Acquire(call)), line, acquirer: Some(acquirer), waiter, ..self }
     }
 

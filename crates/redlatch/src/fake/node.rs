@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult};
-use redlatch_core::{NodeId, Op, Token};
+use redlatch_core::{Fence, NodeId, Op, Reply, Token};
 use redlatch_node::{Command, Key, Node, Notified, Value, WallMillis, reservation};
 
 use super::{Cause, Cluster, Mode};
@@ -61,6 +61,13 @@ impl FakeNode {
         match (behavior.mode, command) {
             (Mode::Fail(Cause::NoQuorum), Command::Op { .. } | Command::Inspect { .. }) => {
                 return Err(error("the test makes this node fail"));
+            }
+            (Mode::Bypass, Command::Op { op, .. }) if op.token().is_shared() => {
+                return Ok(redlatch_node::encode(
+                    op,
+                    &Reply::Accepted { fence: Fence::new(1) },
+                    None,
+                ));
             }
             (Mode::Bypass, Command::Op { op, names, .. }) => take_over(node, now, op, names),
             (mode, Command::Op { op: Op::Acquire { token, .. }, names, .. })

@@ -6,9 +6,9 @@
 //! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
 //!
 //! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs
-//! of sessions, which [`run_one`] plants by their id. X were added so that every invariant has a
-//! bug that no other of its tier sees ([`Seen::Once`]): an invariant without one could be left out
-//! unnoticed.
+//! of sessions and W of readers and writers, which [`run_one`] plants by their id. X were added so
+//! that every invariant has a bug that no other of its tier sees ([`Seen::Once`]): an invariant
+//! without one could be left out unnoticed.
 //!
 //! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
 //! no promise, because a reservation is no lock; it only makes waiting unfair.
@@ -18,6 +18,7 @@ mod node;
 mod registry;
 mod runner;
 mod session;
+mod shared;
 
 use redlatch_core::Config;
 

@@ -55,13 +55,14 @@ impl Place {
     }
 }
 
-/// All planted bugs: M01, M02 and so on, then L, Q, S and X.
+/// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
 pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
-    let mut bugs = [lock::BUGS, node::BUGS, &session::bugs(), OTHERS].concat();
+    let mut bugs =
+        [lock::BUGS, node::BUGS, &session::bugs(), &super::shared::bugs(), OTHERS].concat();
     bugs.sort_by_key(|bug| {
         let (letter, number) = bug.id.split_at(1);
         let number = number.trim_end_matches(char::is_alphabetic);
-        ("MLQSX".find(letter), number.parse::<u8>().ok())
+        ("MLQSWX".find(letter), number.parse::<u8>().ok())
     });
     bugs
 });

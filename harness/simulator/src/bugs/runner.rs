@@ -92,6 +92,9 @@ fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
         Place::Simulator(profile, seeds) => {
             let jobs = budget.threads.map_or(0, NonZeroUsize::get);
             let campaign = Campaign { checked, jobs, ..Campaign::new(profile, seeds) };
+            if let Some(shared) = super::shared::with_bug(bug.id) {
+                return simulate(&shared, &campaign, profile);
+            }
             match super::session::with_bug(bug.id) {
                 Some(sessions) => simulate(&sessions, &campaign, profile),
                 None => simulate(&bug.system, &campaign, profile),

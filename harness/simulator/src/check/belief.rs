@@ -100,7 +100,7 @@ impl Checker {
         let Limits { nodes: count, majority, .. } = self.clients[client].limits;
         let backing = |at| {
             let backs = |&node: &usize| {
-                nodes.owner(node, resource, at) == Some(belief.token) || nodes.is_withheld(node, at)
+                nodes.has(node, resource, at, &belief.token) || nodes.is_withheld(node, at)
             };
             (0..count).filter(backs).count()
         };
@@ -131,7 +131,8 @@ impl Checker {
         let resource = self.clients[client].resource;
         let other = (0..self.clients.len()).find(|&other| {
             let view = &self.clients[other];
-            let believes = view.belief.is_some_and(|belief| now < belief.ends);
+            let rival = view.belief.filter(|it| !(it.token.is_shared() && lease.token.is_shared()));
+            let believes = rival.is_some_and(|belief| now < belief.ends);
             other != client && view.resource == resource && believes
         });
         let Some(other) = other else { return };
@@ -176,7 +177,7 @@ fn backers(
     let mut backers = 0;
     for node in 0..count {
         let what = match nodes.owner(node, resource, at) {
-            Some(token) if token == belief.token => "has it",
+            _ if nodes.has(node, resource, at, &belief.token) => "has it",
             _ if nodes.is_withheld(node, at) => "may not vote",
             Some(_) => "has another token",
             None => "has none",

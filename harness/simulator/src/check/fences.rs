@@ -14,13 +14,20 @@ pub(crate) const APART_MS: u64 = 2 * 250 + 2;
 /// The fences of one resource.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
-    /// Every fence granted, sorted.
+    /// Every fence granted to a writer, sorted.
     granted: Vec<u64>,
     largest: u64,
     /// After each grant, the latest time that any node's clock had shown, and the largest fence.
     history: Vec<(u64, u64)>,
     /// The largest fence that the resource accepted, and whose it was.
     accepted: Option<(u64, Token)>,
+}
+
+impl Fences {
+    /// The largest fence of those that cannot hold the lock beside this token.
+    fn largest_rival(&self, token: &Token) -> u64 {
+        if token.is_shared() { self.granted.last().copied().unwrap_or(0) } else { self.largest }
+    }
 }
 
 /// A worker's access, as the resource decided it.
@@ -78,7 +85,10 @@ impl Checker {
         let token = name(&lease.token);
         let floor = self.clients[client].floor;
         let largest = self.fences[resource].largest;
+        // R19: readers may have the fence of the last writer, and those of each other.
+        let is_reader = lease.token.is_shared();
         match self.fences[resource].granted.binary_search(&fence) {
+            _ if is_reader => {}
             Ok(_) => self.violate(Invariant::FenceUnique, now, Some(client), || {
                 format!(
                     "c{client} was granted {token} with fence {fence}, which was granted before"
@@ -86,7 +96,7 @@ impl Checker {
             }),
             Err(place) => self.fences[resource].granted.insert(place, fence),
         }
-        if fence <= floor {
+        if fence + u64::from(is_reader) <= floor {
             self.violate(Invariant::FenceOrder, now, Some(client), || {
                 format!(
                     "c{client} was granted {token} with fence {fence}, but fence {floor} had been \
@@ -94,7 +104,8 @@ impl Checker {
                 )
             });
         }
-        if fence <= largest {
+        let largest_rival = self.fences[resource].largest_rival(&lease.token);
+        if fence + u64::from(is_reader) <= largest_rival {
             self.cover(Situation::FenceOvertaken);
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 format!("c{client} holds {token} with fence {fence}, but {largest} was granted")
@@ -120,7 +131,7 @@ impl Checker {
     pub(crate) fn check_extended(&mut self, client: usize, now: TrueTime) {
         let view = &self.clients[client];
         let Some(belief) = view.belief else { return };
-        let largest = self.fences[view.resource].largest;
+        let largest = self.fences[view.resource].largest_rival(&belief.token);
         if belief.fence != 0 && belief.fence < largest {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 let (token, fence) = (name(&belief.token), belief.fence);
@@ -172,7 +183,7 @@ impl Checker {
                 }
             }
         }
-        if !fenced {
+        if !fenced || token.is_shared() {
             return;
         }
         match self.fences[resource].accepted {

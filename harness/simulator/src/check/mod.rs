@@ -36,6 +36,10 @@ pub trait Nodes {
     fn count(&self) -> usize;
     /// The token that is in the node's key of `resource` at this time, if nothing but time passes.
     fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token>;
+    /// Whether the node then keeps the key for this token, alone or among readers.
+    fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
+        self.owner(node, resource, at) == Some(*token)
+    }
     /// Whether the node is kept from giving a key to anybody at this time, if nothing but time
     /// passes.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;

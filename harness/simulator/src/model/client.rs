@@ -121,7 +121,7 @@ impl<M: ModelClient> Rules<M> {
         system: &impl System<Client = M>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
-        let lock = |client| Ok(system.client(&bounds.config(client)?));
+        let lock = |client| Ok(system.client(&system.configure(client, bounds.config(client)?)));
         let locks = (0..bounds.clients).map(lock).collect::<Result<_, BoundsError>>()?;
         let proposals = match &bounds.fences {
             None => None,

@@ -53,5 +53,5 @@ pub use bounds::{
     Bounds, BoundsError, FOR_GOOD, Fences, Keep, MAX_CLIENTS, MAX_NODES, MODELLED, Reductions, Time,
 };
 pub use explore::{Budget, Outcome, explore, explore_shipped};
-pub use presets::{every_commit, nightly};
+pub use presets::{every_commit, nightly, with_readers};
 pub use story::{STEP, Story};

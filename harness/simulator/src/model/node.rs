@@ -50,6 +50,10 @@ impl<C: ModelNode> NodeState<C> {
         self.cell.owner(self.clock)
     }
 
+    pub(crate) fn has(&self, token: &Token) -> bool {
+        self.cell.has(self.clock, token)
+    }
+
     pub(crate) fn fence(&self) -> u64 {
         self.cell.fence()
     }

@@ -43,6 +43,24 @@ pub fn nightly() -> Vec<Bounds> {
     models
 }
 
+/// Models for [`Shared`](crate::system::Shared): the first client writes, and the others read.
+/// Their fences are in order, but not unique.
+#[must_use]
+pub fn with_readers() -> Vec<Bounds> {
+    let order = |bounds| Bounds { invariants: vec![Invariant::FenceOrder], ..bounds };
+    let exclusion =
+        |bounds| Bounds { invariants: vec![Invariant::Witness, Invariant::Mutex], ..bounds };
+    let models = [
+        exclusion(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
+        exclusion(Bounds { extensions: 1, requests_twice: 1, ..Bounds::exclusion(1, 3) }),
+        order(Bounds::fencing(3, 2)),
+        order(Bounds::fencing(1, 3)),
+    ];
+    models
+        .map(|it| Bounds { reductions: Reductions { clients: false, ..it.reductions }, ..it })
+        .into()
+}
+
 /// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives
 /// twice.
 fn everything() -> Bounds {

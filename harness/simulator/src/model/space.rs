@@ -491,7 +491,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 let entry = self.node(state.nodes[node]);
                 let owner = entry.owner;
                 // A release hands the lock to a waiter.
-                if owner.is_some_and(|owner| usize::from(client_of(&owner)) == client)
+                if owner.is_some_and(|it| it.is_shared() || usize::from(client_of(&it)) == client)
                     || entry.state.has_waiters()
                 {
                     continue;
@@ -543,7 +543,9 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         if unique && state.granted.contains(&fence) {
             return Some(Invariant::FenceUnique);
         }
-        if self.remembers(Invariant::FenceOrder) && fence <= floor {
+        if self.remembers(Invariant::FenceOrder)
+            && fence + u32::from(lease.token.is_shared()) <= floor
+        {
             return Some(Invariant::FenceOrder);
         }
         if unique {
@@ -559,15 +561,15 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     /// The nodes that only the owner of `token` can lock.
     pub(crate) fn witnesses(&self, state: &State, token: &Token) -> usize {
         let nodes = state.nodes[..self.bounds.nodes].iter().map(|&number| self.node(number));
-        nodes.filter(|entry| entry.owner == Some(*token) || entry.state.is_quarantined()).count()
+        nodes.filter(|entry| entry.state.has(token) || entry.state.is_quarantined()).count()
     }
 
     /// Which invariant does not hold in `state`.
     pub(crate) fn broken(&self, state: &State) -> Option<Invariant> {
         let clients = || state.clients[..self.bounds.clients].iter().map(|&c| self.client(c));
         let beliefs = || clients().filter_map(|client| client.belief);
-        let believers = beliefs().count();
-        if believers > 1 && self.demands(Invariant::Mutex) {
+        let has_writer = beliefs().any(|belief| !belief.token.is_shared());
+        if has_writer && beliefs().count() > 1 && self.demands(Invariant::Mutex) {
             return Some(Invariant::Mutex);
         }
         for belief in beliefs() {

@@ -231,6 +231,11 @@ impl<N: Node> Nodes for Cluster<N> {
         node.data.cells[resource].owner(node.wall(at))
     }
 
+    fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
+        let node = &self.nodes[node];
+        node.data.cells[resource].has(node.wall(at), token)
+    }
+
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool {
         self.is_guarded && self.nodes[node].is_withheld(at)
     }

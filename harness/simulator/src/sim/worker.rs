@@ -194,7 +194,8 @@ impl<S: System> World<'_, S> {
 
     /// Creates a client's side, as it is when its process starts.
     pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
-        let mut lock = self.system.client(self.settings.config(client));
+        let config = self.system.configure(client, *self.settings.config(client));
+        let mut lock = self.system.client(&config);
         if let Some(max_commands) = self.settings.max_commands
             && lock.set_max_commands(max_commands)
         {
@@ -554,7 +555,7 @@ impl<S: System> World<'_, S> {
         let accepted = !is_fenced
             || !self.settings.environment.rejects_old_fences
             || fence >= register.highest;
-        if accepted && is_fenced {
+        if accepted && is_fenced && !token.is_shared() {
             register.highest = register.highest.max(fence);
         }
         let lost_update = accepted && is_write && register.value != access.value;
@@ -581,7 +582,8 @@ impl<S: System> World<'_, S> {
         });
         // Some applications do not look again.
         let is_careless = self.settings.work.careless || access.luck >> 61 == 0;
-        if access.accepted && !access.is_write && (is_held || is_careless) {
+        let is_done = access.is_write || access.token.is_shared();
+        if access.accepted && !is_done && (is_held || is_careless) {
             self.send_access(Access { is_write: true, is_answer: false, ..access });
         } else {
             worker.work.is_accessing = false;

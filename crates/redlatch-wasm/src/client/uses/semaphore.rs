@@ -77,7 +77,7 @@ impl Semaphore {
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        let options = options.into();
+        let options = options.into().exclusive()?;
         let permits = self.permits.get();
         // Clients begin at different permits, so that most find a free one at once.
         let first = self.redlatch.inner.runtime.wall().subsec_micros() as usize % permits;

@@ -1,0 +1,125 @@
+//! Readers and writers as a system under test (R19).
+
+use redlatch_core::{Config, Fence, Op, Reply, Token};
+use redlatch_node::{Cell, Key, Notify, Readers, WallMillis};
+
+use crate::system::{CoreRequest, Node, System};
+
+/// The clients of a system, of which every third writes and the others read.
+#[derive(Clone, Copy, Debug)]
+pub struct Shared<S> {
+    pub(crate) clients: S,
+    pub(crate) bug: Option<SharedBug>,
+}
+
+impl<S> Shared<S> {
+    /// Runs the clients of `system` on nodes that know shared locks.
+    pub const fn new(system: S) -> Self {
+        Self { clients: system, bug: None }
+    }
+}
+
+impl<S: System<Request = CoreRequest>> System for Shared<S> {
+    type Request = CoreRequest;
+    type Client = S::Client;
+    type Node = SharedCell;
+
+    fn client(&self, config: &Config) -> S::Client {
+        self.clients.client(config)
+    }
+
+    fn node(&self) -> SharedCell {
+        SharedCell { bug: self.bug, ..SharedCell::default() }
+    }
+
+    fn configure(&self, client: usize, config: Config) -> Config {
+        if client.is_multiple_of(3) { config } else { config.shared() }
+    }
+}
+
+/// A mistake in the script of readers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(not(feature = "bugs"), allow(dead_code))]
+pub(crate) enum SharedBug {
+    JoinsWriter,
+    FirstReleaseFrees,
+    FirstReaderSetsExpiry,
+    FenceOfItsOwn,
+}
+
+/// A cell with its readers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SharedCell {
+    cell: Cell,
+    readers: Readers<12>,
+    bug: Option<SharedBug>,
+}
+
+impl SharedCell {
+    /// The writer, or the readers.
+    fn holders(&self, now: WallMillis) -> impl Iterator<Item = Key> {
+        let owner = self.cell.owner(now);
+        let is_read = owner == Some(Token::READERS);
+        let writer = self.cell.key.filter(|_| owner.is_some() && !is_read);
+        self.readers.iter(now).filter(move |_| is_read).chain(writer)
+    }
+}
+
+impl Node for SharedCell {
+    type Request = CoreRequest;
+
+    fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
+        let bug = self.bug.filter(|_| request.op.token().is_shared());
+        let read = self.cell.key.filter(|_| self.cell.owner(now) == Some(Token::READERS));
+        if bug == Some(SharedBug::JoinsWriter) {
+            self.cell.key = read;
+        }
+        let reply = self.readers.apply(&mut self.cell, now, &request.op, notify);
+        match (bug, request.op, reply) {
+            (Some(SharedBug::FirstReleaseFrees), Op::Release { .. }, _) if read.is_some() => {
+                self.cell.key = None
+            }
+            (Some(SharedBug::FirstReaderSetsExpiry), Op::Acquire { .. }, _) => {
+                self.cell.key = read.or(self.cell.key)
+            }
+            (Some(SharedBug::FenceOfItsOwn), _, Reply::Accepted { fence: Some(_) }) => {
+                return Reply::Accepted { fence: Fence::new(1) };
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    fn expire_fence(&mut self, now: WallMillis) {
+        Node::expire_fence(&mut self.cell, now);
+    }
+
+    /// Of readers, the one that stays longest.
+    fn owner(&self, now: WallMillis) -> Option<Token> {
+        self.holders(now).max_by_key(|it| (it.token.is_shared(), it.expires_at)).map(|it| it.token)
+    }
+
+    fn has(&self, now: WallMillis, token: &Token) -> bool {
+        self.holders(now).any(|it| it.token == *token)
+    }
+
+    fn remaining_ms(&self, now: WallMillis) -> Option<u64> {
+        self.cell.remaining_ms(now)
+    }
+
+    fn fence(&self) -> u64 {
+        self.cell.fence
+    }
+
+    fn has_waiters(&self) -> bool {
+        self.cell.has_waiters()
+    }
+
+    fn drop_key(&mut self) {
+        (self.cell.key, self.readers) = Default::default();
+    }
+
+    fn drop_all(&mut self) {
+        (self.cell, self.readers) = Default::default();
+    }
+}

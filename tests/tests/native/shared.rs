@@ -1,0 +1,115 @@
+//! R19: many readers, or one writer.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use redlatch::{Error, Guard, LockState, Options, Redlatch};
+use redlatch_tests::{Cluster, eventually};
+
+use super::support::{FOREVER, connected, endless, ends, settled};
+
+const QUEUE: &str = "redlatch:queue:{db}";
+
+async fn start() -> (Cluster, Redlatch) {
+    let cluster = Cluster::start(1);
+    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    connected(&redlatch).await;
+    (cluster, redlatch)
+}
+
+async fn read(redlatch: &Redlatch) -> Result<Guard, Error> {
+    redlatch.try_acquire("db", endless().shared()).await
+}
+
+fn wait(redlatch: &Redlatch, options: Options) -> tokio::task::JoinHandle<Guard> {
+    let redlatch = redlatch.clone();
+    tokio::spawn(
+        async move { redlatch.acquire("db", options.wait(FOREVER)).await.expect("its turn") },
+    )
+}
+
+async fn wanted(cluster: &Cluster) {
+    let mark = || cluster[0].query::<Option<String>>(&["ZSCORE", QUEUE, "?"]);
+    eventually("a writer waits", async || mark().is_some()).await;
+}
+
+#[tokio::test]
+async fn readers_learn_the_last_fence_and_keep_everybody_else_out_until_the_last_has_left() {
+    let (cluster, redlatch) = start().await;
+    let writer = redlatch.acquire("db", endless()).await.unwrap();
+    let written = writer.fence();
+    assert!(read(&redlatch).await.unwrap_err().is_contended());
+    writer.release().await.unwrap();
+    for reader in [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()] {
+        assert_eq!(reader.fence(), written);
+        assert!(redlatch.try_acquire("db", endless()).await.unwrap_err().is_contended());
+        assert_eq!(cluster[0].query::<Option<String>>(&["SET", "db", "theirs", "NX"]), None);
+        assert!(matches!(redlatch.inspect("db").await.unwrap().state, LockState::Shared { .. }));
+        // As the command does it, with a lease file.
+        let adopted = redlatch.adopt(&reader.into_parts().unwrap(), &endless()).unwrap();
+        adopted.extend().await.unwrap();
+        adopted.release().await.unwrap();
+    }
+    assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db", QUEUE, "redlatch:readers:{db}"]), 0);
+    assert!(redlatch.try_acquire("db", endless()).await.unwrap().fence() > written);
+}
+
+#[tokio::test]
+async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
+    let (cluster, redlatch) = start().await;
+    let polling = Redlatch::builder().node(cluster[0].url()).plain().build().unwrap();
+    for client in [&redlatch, &polling] {
+        let first = read(&redlatch).await.unwrap();
+        let writer = wait(client, endless());
+        wanted(&cluster).await;
+        assert!(read(&redlatch).await.unwrap_err().is_contended());
+        let readers: Vec<_> = (0..20).map(|_| wait(&redlatch, endless().shared())).collect();
+        eventually("they wait", async || cluster[0].query::<u8>(&["ZCARD", QUEUE]) > 20).await;
+        first.extend().await.unwrap();
+        first.release().await.unwrap();
+        let writer = ends(writer).await.unwrap();
+        assert!(readers.iter().all(|reader| !reader.is_finished()));
+        writer.release().await.unwrap();
+        assert!(ends(join_all(readers)).await.iter().all(Result::is_ok));
+        settled(&redlatch).await;
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_is_gone_blocks_writers_for_its_own_ttl_only() {
+    let (cluster, redlatch) = start().await;
+    let long = read(&redlatch).await.unwrap();
+    let short = endless().shared().ttl(Duration::from_secs(60));
+    redlatch.acquire("db", short).await.unwrap().into_parts().unwrap();
+    assert!(cluster[0].query::<u32>(&["TTL", "db"]) > 60);
+    long.release().await.unwrap();
+    assert!(cluster[0].query::<u32>(&["TTL", "db"]) <= 60);
+}
+
+#[tokio::test]
+async fn revoked_readers_do_not_come_back_with_new_ones() {
+    let (_cluster, redlatch) = start().await;
+    let readers = [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()];
+    assert!(redlatch.revoke_now("db").await.unwrap());
+    let _new = read(&redlatch).await.unwrap();
+    for reader in readers {
+        assert!(matches!(reader.extend().await, Err(Error::Lost { .. })));
+    }
+}
+
+#[tokio::test]
+async fn what_cannot_be_shared_is_refused() {
+    let (_cluster, redlatch) = start().await;
+    let shared = || endless().shared().without_fence();
+    for error in [
+        redlatch.acquire(["{a}1", "{a}2"], shared()).await.unwrap_err(),
+        redlatch.acquire("a}b", shared()).await.unwrap_err(),
+        redlatch.semaphore("db", 2).unwrap().acquire(shared()).await.unwrap_err(),
+        redlatch.once("job", "1", shared(), async |_| Ok::<_, Error>(())).await.unwrap_err(),
+    ] {
+        assert!(
+            matches!(error, Error::Invalid(_)) && error.to_string().contains("shared"),
+            "{error}"
+        );
+    }
+}
