@@ -48,9 +48,9 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
 [group('test')]
 stress *ARGS: (doubt "stress " + ARGS)
 
-# The simulator and real servers for hours, with new seeds each time, and docs/long-run.md about it, e.g. `just soak --for 2h`
+# The simulator and real servers for hours, with new seeds each time, and a report below target/, e.g. `just soak --for 2h`
 [group('test')]
-soak *ARGS: (doubt "soak --out docs/long-run.md " + ARGS)
+soak *ARGS: (doubt "soak " + ARGS)
 
 # One command of the harness as the tests build it, e.g. `just run "live --adapter rslock"`
 [group('test')]
@@ -95,7 +95,7 @@ release-test: setup
 fuzz SECONDS="60":
     scripts/fuzz.sh {{ SECONDS }}
 
-# Changes the source of the core line by line and lists the changes that no test notices (docs/mutation.md): an hour or two
+# Changes the source of the core line by line and lists the changes that no test notices: an hour or two
 [group('test')]
 mutate *ARGS:
     scripts/mutate.sh {{ ARGS }}

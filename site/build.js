@@ -71,6 +71,7 @@ function startPage() {
     const [tagline, ...explanation] = between(readme, "# Redlatch\n", "```rust").trim().split("\n\n");
     const example = (language, label, from) =>
         `\`\`\`${language} [${label}]${between(readme.slice(readme.indexOf(from)), `\`\`\`${language}`, "```")}\`\`\``;
+    const picture = `![${between(readme, "\n![", "\n\n")}`;
     const section = (heading) => `## ${heading}\n${between(`${readme}\n## `, `\n## ${heading}\n`, "\n## ")}`;
     return `---
 layout: page
@@ -101,7 +102,7 @@ ${example("js", "JavaScript", "**JavaScript.**")}
 ${example("sh", "Shell", "**Shell.**")}
 :::
 
-![${between(readme, "\n![", "\n\n")}
+${picture}
 
 </div>
 </div>
@@ -113,7 +114,7 @@ same happens to Redlatch and to [a naive lock](site/playground/src/naive.rs). Th
 
 <Playground />
 
-${["Why not the Redlock library I already use?", "Fencing tokens", "What is guaranteed"].map(section).join("\n\n")}
+${["Why not the Redlock library I already use?", "Fencing tokens", "What is guaranteed"].map(section).join("\n\n").replace(picture, "")}
 
 </div>
 `;

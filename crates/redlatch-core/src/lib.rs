@@ -97,7 +97,7 @@
 //! # Test your driver
 //!
 //! The crate `redlatch-harness` runs any client against real servers that fail. Write a small
-//! adapter, and `redlatch-harness live --adapter ./my-adapter` reports what your driver gets wrong.
+//! adapter, and `redlatch-harness live --smoke -- ./my-adapter` reports what your driver gets wrong.
 //!
 //! # The rules
 //!

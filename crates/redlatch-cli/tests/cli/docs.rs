@@ -45,7 +45,7 @@ fn the_examples_for_the_shell_write_the_report() {
 fn the_example_for_python_and_redlock_py_exclude_each_other() {
     let cluster = Cluster::start(3);
     let examples =
-        examples(include_str!("../../../../docs/migrating-from-redlock-py.md"), "python");
+        examples(include_str!("../../../../docs/other-languages.md"), "python");
     let [example] = *examples else { panic!("{examples:?}") };
     let both = format!(
         "{example}
