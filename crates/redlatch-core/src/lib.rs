@@ -97,7 +97,8 @@
 //! # Test your driver
 //!
 //! The crate `redlatch-harness` runs any client against real servers that fail. Write a small
-//! adapter, and `redlatch-harness live --smoke -- ./my-adapter` reports what your driver gets wrong.
+//! adapter, and `redlatch-harness live --smoke -- ./my-adapter` reports what your driver gets
+//! wrong.
 //!
 //! # The rules
 //!
@@ -127,7 +128,7 @@
 //! | R16 | A node that may have forgotten keys does not vote until every key that it may have forgotten has expired. |
 //! | R17 | `now` never goes backwards inside the machine. |
 //! | R18 | A notification is a hint: it can begin an attempt, never decide one. A key that a node keeps for the next waiter rejects all other clients for at most 500 ms, and does not count as a vote. |
-//! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is at least that of every earlier grant, and below that of every later writer. A waiting writer keeps new readers out; the first reader after it brings in those that wait. |
+//! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is below that of every later writer and, while nodes keep the last number, at least that of every earlier grant. A waiting writer keeps new readers out; the first reader after it brings in those that wait. |
 //!
 //! Why they are enough, and what they assume of clocks and nodes, is in `docs/protocol.md`.
 //!

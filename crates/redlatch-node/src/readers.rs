@@ -10,8 +10,8 @@ use crate::cell::{
 };
 use crate::queue::{Notified, Notify, Role};
 
-/// How long new readers are kept out after a writer has last asked.
-pub const WANTED_MS: u64 = 5_000;
+/// How long new readers are kept out after a writer has last asked. Edge workers ask every 5 s.
+pub const WANTED_MS: u64 = 6_000;
 
 const ACCEPTED: Reply = Reply::Accepted { fence: None };
 const REJECTED: Reply = Reply::Rejected { remaining: None, fence: None };

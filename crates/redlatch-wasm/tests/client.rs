@@ -185,6 +185,30 @@ fn a_leader_stops_when_it_is_told_to() {
 }
 
 #[test]
+fn a_stream_of_readers_does_not_starve_a_writer_that_polls() {
+    let world = World::of(3);
+    let (readers, is_written) = (Cell::new(0), Cell::new(false));
+    let options = || Options::new(10 * SECOND).wait(60 * SECOND);
+    let read = async |start| {
+        world.sleep(start).await;
+        while !is_written.get() {
+            let guard = world.client().acquire("db", options().shared()).await.unwrap();
+            readers.set(readers.get() + 1);
+            world.sleep(2 * SECOND).await;
+            readers.set(readers.get() - 1);
+            guard.release().await.unwrap();
+        }
+    };
+    let write = async {
+        world.sleep(3 * SECOND / 2).await;
+        assert_eq!(readers.get(), 2);
+        assert_eq!(world.client().using("db", options(), async |_| readers.get()).await, Ok(0));
+        is_written.set(true);
+    };
+    world.run(futures_util::future::join3(read(Duration::ZERO), read(SECOND), write));
+}
+
+#[test]
 fn a_semaphore_lets_so_many_in() {
     let world = World::of(3);
     let (inside, most) = (Cell::new(0), Cell::new(0));

@@ -130,6 +130,19 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
     servers[0].kill();
     shows(1.0).await;
 
+    // Of the guide's alerts, only the last fires, and for one node.
+    let (_, alerts) =
+        include_str!("../../../docs/guide.md").split_once("```text\n").expect("the alerts");
+    for (alert, count) in alerts.lines().zip([0, 0, 1]) {
+        eventually(alert, async || {
+            let answer = prometheus.query(&alert.replace("5m", "10s")).await;
+            answer.is_ok_and(|answer| {
+                answer["data"]["result"].as_array().map(Vec::len) == Some(count)
+            })
+        })
+        .await;
+    }
+
     work.abort();
     exporter.abort();
     ends(redlatch.shutdown()).await;

@@ -13,7 +13,7 @@ local since, nonce, done = ARGV[3], string.sub(token, 1, 32), 0
 if held and #held == 40 and string.sub(held, 1, 32) == nonce and held <= token then
   done, held = redis.call('DEL', KEYS[1]), false
 end
--- A writer that goes on waiting for readers keeps new ones out for 5 s (R19). One that polls shows
+-- A writer that goes on waiting for readers keeps new ones out for 6 s (R19). One that polls shows
 -- this by a second attempt.
 local has_left = KEYS[2] and not since and redis.call('ZREM', KEYS[2], nonce) == 1
 if KEYS[2] and (has_left or done == 1) then
@@ -21,7 +21,7 @@ if KEYS[2] and (has_left or done == 1) then
 elseif held == 'fffffffffffffffffffffffffffffffffffffffd'
   and (since or string.sub(token, 33) > '00000001') then
   local time = redis.call('TIME')
-  redis.call('ZADD', KEYS[2], 1e15 + 5000 + time[1] * 1000 + math.floor(time[2] / 1000), '?')
+  redis.call('ZADD', KEYS[2], 1e15 + 6000 + time[1] * 1000 + math.floor(time[2] / 1000), '?')
   redis.call('PEXPIRE', KEYS[2], 60000)
 end
 -- In a queue, behind all waiters, '!' and a client stand for a reservation that this client has not

@@ -37,7 +37,7 @@ pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c45
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "f64ca4787044316d3bc5eab0cde1b35e0672b14f");
+pub const RELEASE: Script = script!("release.lua", "79a56efb40e42515487252a43006b08fe3cf5fdd");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -61,7 +61,7 @@ pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "90626e3635b301d579babc1784d550c503e9c3d7");
+pub const SHARED: Script = script!("shared.lua", "856fe0119b9c1826bd86a5c671406291f8d06901");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =

@@ -28,7 +28,7 @@ redis.call('ZREMRANGEBYSCORE', KEYS[4], 0, held == readers and now - 1 or 'inf')
 local is_in = redis.call('ZSCORE', KEYS[4], token)
 -- See release.lua.
 local wanted = (redis.call('ZSCORE', KEYS[3], '?') or 0) - 1e15 - now
-local is_wanted = wanted >= 0 and wanted <= 5000
+local is_wanted = wanted >= 0 and wanted <= 6000
 -- The key lasts as long as its last reader.
 local function keep()
   local last = redis.call('ZRANGE', KEYS[4], -1, -1, 'WITHSCORES')[2]

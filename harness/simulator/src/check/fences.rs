@@ -96,7 +96,9 @@ impl Checker {
             }),
             Err(place) => self.fences[resource].granted.insert(place, fence),
         }
-        if fence + u64::from(is_reader) <= floor {
+        // A node that has gone back to older data tells readers an older number.
+        let is_ordered = !is_reader || self.keeps_fences;
+        if is_ordered && fence + u64::from(is_reader) <= floor {
             self.violate(Invariant::FenceOrder, now, Some(client), || {
                 format!(
                     "c{client} was granted {token} with fence {fence}, but fence {floor} had been \
@@ -105,7 +107,7 @@ impl Checker {
             });
         }
         let largest_rival = self.fences[resource].largest_rival(&lease.token);
-        if fence + u64::from(is_reader) <= largest_rival {
+        if is_ordered && fence + u64::from(is_reader) <= largest_rival {
             self.cover(Situation::FenceOvertaken);
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 format!("c{client} holds {token} with fence {fence}, but {largest} was granted")
@@ -132,7 +134,8 @@ impl Checker {
         let view = &self.clients[client];
         let Some(belief) = view.belief else { return };
         let largest = self.fences[view.resource].largest_rival(&belief.token);
-        if belief.fence != 0 && belief.fence < largest {
+        let is_ordered = !belief.token.is_shared() || self.keeps_fences;
+        if is_ordered && belief.fence != 0 && belief.fence < largest {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 let (token, fence) = (name(&belief.token), belief.fence);
                 format!("c{client} extended {token} with fence {fence}, but {largest} was granted")

@@ -54,7 +54,7 @@ pub fn with_readers() -> Vec<Bounds> {
         exclusion(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
         exclusion(Bounds { extensions: 1, requests_twice: 1, ..Bounds::exclusion(1, 3) }),
         order(Bounds::fencing(3, 2)),
-        order(Bounds::fencing(1, 3)),
+        order(Bounds::fencing(2, 3)),
     ];
     models
         .map(|it| Bounds { reductions: Reductions { clients: false, ..it.reductions }, ..it })

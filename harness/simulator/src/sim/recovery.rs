@@ -137,7 +137,8 @@ impl<S: System> World<'_, S> {
             Stage::Contend | Stage::Drain | Stage::Last => settings.patience,
             Stage::Settle => {
                 let reserved = if settings.queues { 2 * RESERVATION } else { 0 };
-                reserved + 2 * (settings.ttl + settings.guard + settings.setbacks) + 10_000_000
+                let kept = settings.ttl + settings.guard + settings.wanted;
+                reserved + 2 * (kept + settings.setbacks) + 10_000_000
             }
             Stage::Lone | Stage::Hung => settings.node_timeout,
             Stage::Lockstep => {

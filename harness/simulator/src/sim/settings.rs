@@ -1,11 +1,11 @@
 //! What a plan says, in the units of the world.
 
 use redlatch_core::Config;
-use redlatch_node::RESERVATION_MS;
+use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
 use crate::plan::{self, Plan, PlanError, ResourceMode, Retries, Shape};
 use crate::sim::faults::setback;
-use crate::system::Environment;
+use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
 pub(super) const RESERVATION: u64 = RESERVATION_MS * 1_000_000;
@@ -43,14 +43,18 @@ pub(super) struct Settings {
     pub(super) patience: u64,
     /// How much longer than true time anything that is measured by some clock may take, at most.
     pub(super) setbacks: u64,
+    /// How long a writer that has given up may keep readers out (R19).
+    pub(super) wanted: u64,
     /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
     pub(super) can_break_ties: bool,
 }
 
 impl Settings {
-    pub(super) fn new(plan: &Plan, environment: Environment) -> Result<Self, PlanError> {
+    pub(super) fn new(plan: &Plan, system: &impl System) -> Result<Self, PlanError> {
         plan.checked()?;
-        let shape = &plan.shape;
+        let (shape, environment) = (&plan.shape, system.environment());
+        let has_readers = system.configure(1, shape.config()?).is_shared();
+        let wanted = if has_readers { WANTED_MS * 1_000_000 } else { 0 };
         let ms = |millis: u32| u64::from(millis) * 1_000_000;
         let (network, work) = (&shape.network, &shape.work);
         let (ttl, node_timeout, tail) =
@@ -89,9 +93,10 @@ impl Settings {
             hold: ms(work.hold_ms),
             patience: if environment.has_connections { CONNECTING } else { 0 }
                 + reserved
-                + 4 * (4 * ttl + guard + setbacks + tail + latency)
+                + 4 * (4 * ttl + guard + wanted + setbacks + tail + latency)
                 + 60 * retry,
             setbacks,
+            wanted,
             can_break_ties: can_break_ties(shape, max_commands),
         })
     }

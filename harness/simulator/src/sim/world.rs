@@ -153,7 +153,7 @@ impl<'a, S: System> World<'a, S> {
         history: History,
     ) -> Result<Self, PlanError> {
         let plan = &*system.adapt(plan);
-        let settings = Settings::new(plan, system.environment())?;
+        let settings = Settings::new(plan, system)?;
         let horizon = settings.horizon;
         let mut world = Self {
             system,
