@@ -202,6 +202,36 @@ async fn everything_works_on_every_server_that_is_here() {
 }
 
 #[tokio::test]
+async fn readers_and_writers_take_turns_with_the_rights_of_the_guide_on_every_server() {
+    let rows = include_str!("../../docs/guide.md").replace("\\|", "|");
+    let uses = ["| scripts |", "| to send the scripts", "| queues,", "| shared locks,"];
+    let rights = uses.map(|it| {
+        rows.lines()
+            .find(|row| row.starts_with(it))
+            .expect("a row")
+            .split('`')
+            .nth(1)
+            .expect("rights")
+    });
+    let user = format!("ACL SETUSER a on >PASSWORD resetchannels {}", rights.join(" "));
+    for program in programs() {
+        let server = RedisServer::builder().program(&program).start();
+        server.command(&user.split(' ').collect::<Vec<_>>());
+        let redlatch =
+            Redlatch::new([format!("redis://a:PASSWORD@{}", server.addr())]).expect("a client");
+        let (write, read) = (options(), options().shared());
+        let turn = async |options| {
+            let guard = redlatch.acquire("job:1", options).await?;
+            guard.extend().await?;
+            guard.release().await
+        };
+        let turns =
+            futures_util::future::join_all([&read, &write, &read, &write, &read].map(turn)).await;
+        assert!(turns.iter().all(Result::is_ok), "{program:?}: {turns:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_user_of_the_guide_can_lock_on_every_server() {
     let mut lines = include_str!("../../docs/guide.md").lines();
     let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");

@@ -20,7 +20,7 @@ async fn a_lock_is_renewed_for_hours_and_lost_in_time() {
     clock_faults::follow_tokio();
     let network =
         Arc::new(Network { began: Instant::now(), is_down: false.into(), commands: 0.into() });
-    let mut builder = Redlatch::builder().runtime(Handle::current());
+    let mut builder = Redlatch::builder().runtime(Handle::current()).accept_other_nodes();
     for run_id in 1..=3 {
         let node = Arc::new(Mutex::new(Node::new(run_id)));
         let connection = Connection { network: network.clone(), node };

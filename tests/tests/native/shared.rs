@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redlatch::{Error, Guard, LockState, Options, Redlatch};
 use redlatch_tests::{Cluster, eventually};
 
-use super::support::{FOREVER, connected, endless, ends, settled};
+use super::support::{FOREVER, connected, endless, ends};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
@@ -71,7 +71,7 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
         assert!(readers.iter().all(|reader| !reader.is_finished()));
         writer.release().await.unwrap();
         assert!(ends(join_all(readers)).await.iter().all(Result::is_ok));
-        settled(&redlatch).await;
+        eventually("all have released it", async || redlatch.is_idle()).await;
     }
 }
 

@@ -25,10 +25,11 @@ if not server then
 end
 local answer = string.format('server=%s now=%d %s guard=%s%s',
   server, now, head, field('restart_guard_ms') or '', table.concat(lists))
-if ARGV[4] then
-  local ids = {unpack(ARGV, 9)}
-  table.sort(ids)
-  ids = table.concat(ids, ',')
+local ids = {unpack(ARGV, 9)}
+table.sort(ids)
+ids = table.concat(ids, ',')
+-- A node that was flushed since the first round has another id, and the list would seem foreign.
+if ARGV[4] and string.find(ids, field('id') or ' ', 1, true) then
   local own = ' list=' .. ARGV[7] .. '/' .. ARGV[8] .. '/' .. ids .. '/'
   local place, ends = math.min(#lists + 1, 16), now + ARGV[6]
   for i, list in ipairs(lists) do

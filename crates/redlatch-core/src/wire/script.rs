@@ -68,7 +68,7 @@ pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "255146c6e5dca5a58f300e7749813855d19c6c53");
+pub const LISTS: Script = script!("lists.lua", "b26b35838aafcf47f1e8cb6660e9f419d483d277");
 
 /// [`RELEASE`] as commit 45a02a2 has it, with the same arguments. Nodes whose users may not send
 /// scripts have only this one until scripts are loaded again, and need it for those clients.

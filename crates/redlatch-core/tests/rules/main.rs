@@ -1,4 +1,4 @@
-//! Every rule of the protocol, by name: the tests of R1 to R18, by life cycle, through the public
+//! Every rule of the protocol, by name: the tests of R1 to R19, by life cycle, through the public
 //! API.
 
 mod acquire;
@@ -10,5 +10,6 @@ mod queue;
 mod release;
 mod retry;
 mod session;
+mod shared;
 #[path = "../support/mod.rs"]
 mod support;

@@ -180,8 +180,8 @@ export class LockLoop {
         this.#options = options;
         this.#ttl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
-        const list = new Float64Array(Setting.KeyPrefix + 1).fill(NaN);
-        for (const [setting, value] of Object.entries(settings)) list[Number(setting)] = value;
+        // Holes become NaN.
+        const list = Float64Array.from(Object.assign([], settings));
         nameAll(context, names);
         const lock = context.core.open(this, list);
         if (lock < 0) check(-lock);
