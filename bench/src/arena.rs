@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const SETTLED_WITHIN: Duration = Duration::from_secs(3);
 /// How often a node is asked how many calls it got.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// What a client may leave: a lock of these names.
+/// The keys that a client may leave: a lock of these names.
 const LOCKS: [&str; 2] = ["bench:", "redlock:bench:"];
 
 /// Five servers.
@@ -104,7 +104,7 @@ impl Arena {
     }
 }
 
-/// What is asked of the nodes during one phase.
+/// Statistics of the nodes during one phase.
 pub struct Look {
     nodes: Vec<Arc<dyn Node>>,
     before: f64,
@@ -112,7 +112,7 @@ pub struct Look {
 }
 
 impl Look {
-    /// What they saw since then.
+    /// Returns their statistics since then.
     pub fn end(self) -> Result<Seen, String> {
         let peak = self.sampler.end();
         let count = self.nodes.len() as f64;

@@ -21,7 +21,7 @@ struct Arguments {
     measure: Measure,
 }
 
-/// What `--quick` measures unless told otherwise.
+/// The default scenarios of `--quick`.
 const QUICK_SCENARIOS: [&str; 4] = ["one", "many", "hung1", "contention-8"];
 /// Whom, as well.
 const QUICK_SUBJECTS: [&str; 7] =
@@ -73,7 +73,7 @@ struct Measure {
     chart: Option<PathBuf>,
 }
 
-/// What `main` does.
+/// Runs the benchmark's command line.
 #[must_use]
 pub fn main() -> ExitCode {
     match work(Arguments::parse()) {

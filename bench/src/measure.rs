@@ -138,7 +138,7 @@ impl Conductor {
     }
 }
 
-/// What the process has used so far.
+/// The resource usage of the process so far.
 #[derive(Clone, Copy)]
 struct Used {
     at: Instant,
@@ -197,7 +197,7 @@ struct Window {
     end: Instant,
 }
 
-/// What one worker saw.
+/// The measurements of one worker.
 struct Tally {
     pair: Histogram<u64>,
     acquire: Histogram<u64>,
@@ -430,7 +430,7 @@ async fn hold<C: Client>(client: &C) -> Result<Vec<C::Lock>, String> {
     workers.join_all().await.into_iter().collect()
 }
 
-/// What it takes to keep them.
+/// Measures the cost of keeping them.
 async fn watch<C: Client>(client: &C, locks: &[C::Lock], seconds: f64) -> Measured {
     let before = Used::now();
     sleep(Duration::from_secs_f64(seconds)).await;

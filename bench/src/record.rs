@@ -1,4 +1,4 @@
-//! What a subject measured, and what its nodes saw of it: the words of the JSON.
+//! Measurements of a subject, and statistics of its nodes: the words of the JSON.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::Scenario;
 
-/// What a subject is told to do: the argument of its process.
+/// The task of a subject: the argument of its process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Task {
     /// Its name.
     pub subject: String,
-    /// What to do.
+    /// The scenario to run.
     pub scenario: Scenario,
     /// The URLs of the nodes.
     pub nodes: Vec<String>,
@@ -38,7 +38,7 @@ pub enum Line {
     Measured(Box<Measured>),
 }
 
-/// What a subject measured in one phase. Times are in microseconds.
+/// A subject's measurements in one phase. Times are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measured {
@@ -121,7 +121,7 @@ fn micros(nanos: u64) -> f64 {
     nanos as f64 / 1_000.0
 }
 
-/// What the nodes that answer saw of one phase, on average.
+/// Average statistics of the reachable nodes in one phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Seen {
@@ -138,9 +138,9 @@ pub struct Seen {
 /// One phase of one subject in one round.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Phase {
-    /// What the subject measured.
+    /// The subject's measurements.
     pub measured: Measured,
-    /// What the nodes saw.
+    /// The nodes' statistics.
     pub seen: Seen,
 }
 
@@ -149,7 +149,7 @@ pub struct Phase {
 pub struct Record {
     /// Which round.
     pub round: usize,
-    /// What was measured.
+    /// The scenario.
     pub scenario: Scenario,
     /// Whose.
     pub subject: String,
@@ -174,6 +174,6 @@ pub struct Run {
     pub missing: BTreeMap<String, String>,
     /// Processors that others used meanwhile, on average.
     pub others: f64,
-    /// What was measured.
+    /// The measurements.
     pub records: Vec<Record>,
 }

@@ -22,7 +22,7 @@ const SETTLE: f64 = 0.3;
 /// How long held locks are watched, at least: three renewals of each.
 const HELD_SECONDS: f64 = 10.0;
 
-/// What to do.
+/// The plan of a benchmark.
 pub struct Plan {
     /// How often.
     pub rounds: usize,
@@ -169,7 +169,7 @@ struct Launcher {
     complaints: Complaints,
 }
 
-/// What becomes of what a subject writes to stderr.
+/// The destination of a subject's stderr.
 #[derive(Clone, Copy)]
 enum Complaints {
     Shown,

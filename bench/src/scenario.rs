@@ -1,4 +1,5 @@
-//! What is measured: how many workers do what, and what is wrong with the nodes meanwhile.
+//! Scenarios of the benchmark: how many workers do what, and what is wrong with the nodes
+//! meanwhile.
 
 use std::fmt;
 use std::str::FromStr;

@@ -16,7 +16,7 @@ pub type Lease = Box<dyn Fn(Duration) -> Duration + Send>;
 pub struct Broken {
     /// Which one.
     pub invariant: Invariant,
-    /// What happened, in one sentence.
+    /// A description in one sentence.
     pub story: String,
 }
 
@@ -34,7 +34,7 @@ pub struct Lock {
     asking: Vec<(usize, Duration)>,
 }
 
-/// What is allowed for clients that are watched from outside.
+/// Tolerances for clients that are observed from outside.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tolerance {
     /// How late a claim may be noted.
@@ -231,14 +231,15 @@ pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) 
     })
 }
 
-/// What a lock protects: a value that rejects lower fencing tokens than the largest it has seen.
+/// The resource that a lock protects: a value that rejects lower fencing tokens than the largest it
+/// has seen.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Resource {
     highest: u64,
     value: u64,
 }
 
-/// What a resource did with an access.
+/// The result of an access to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// It accepted it.

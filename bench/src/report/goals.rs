@@ -1,4 +1,4 @@
-//! What was to be reached, and what was.
+//! Goals, and their measured values.
 
 use super::table::{self, Table};
 use super::{FLOOR, Figure, Ratio, Record, Run, figure, figures as f, ratio};
@@ -8,15 +8,15 @@ use crate::subject::OURS;
 /// A goal.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Goal {
-    /// What is measured.
+    /// The name of the figure.
     pub what: String,
-    /// What it is to be.
+    /// Its target.
     pub bound: Bound,
-    /// What it is; `None` if it was not measured.
+    /// Its value; `None` if it was not measured.
     pub measured: Option<Ratio>,
 }
 
-/// What a figure is to be.
+/// The target for a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
     /// No more than this.
@@ -118,7 +118,7 @@ fn contended(run: &Run) -> Vec<Goal> {
     goals
 }
 
-/// What must be none whatever else.
+/// Counts that must always be zero.
 fn clean(run: &Run) -> Vec<Goal> {
     let ours = |record: &&Record| OURS.contains(&record.subject.as_str());
     let most = |it: Figure| {

@@ -1,4 +1,4 @@
-//! What a run shows: tables, and the goals with what was measured beside them.
+//! The report of a run: tables, and the goals with what was measured beside them.
 
 mod goals;
 mod table;
@@ -232,7 +232,7 @@ pub mod figures {
 
 /// Commands that a client sent to a node, without what its scripts did there.
 fn sent(record: &Record, seen: &Seen) -> f64 {
-    /// What scripts do not call, and clients do.
+    /// Commands that clients send, and scripts do not.
     const SENT: [&str; 8] = [
         "eval",
         "evalsha",
@@ -308,7 +308,7 @@ fn table(run: &Run, scenario: Scenario) -> Table {
     }
 }
 
-/// What stands in a column: its heading, the figure, and with how many digits.
+/// The definition of a column: its heading, the figure, and with how many digits.
 type Column = (&'static str, Figure, usize);
 
 /// A row for each subject that was measured; first of the figures comes one `beside` that of the

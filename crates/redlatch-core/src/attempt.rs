@@ -60,7 +60,7 @@ impl Attempt {
         self.round.tally
     }
 
-    /// What every yes of this attempt promises: all commands were sent at one instant (R1).
+    /// The promise of every yes to this attempt: all commands were sent at one instant (R1).
     pub(crate) const fn valid_until(&self, config: &Config) -> Instant {
         self.round.sent.plus_nanos(config.validity_nanos())
     }

@@ -33,7 +33,7 @@ pub(crate) struct Cleanup {
     then: Then,
 }
 
-/// What follows a clean-up.
+/// The step after a clean-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Then {
     /// The application waits for [`Event::Released`](crate::Event::Released).

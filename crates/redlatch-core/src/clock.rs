@@ -1,4 +1,4 @@
-//! What the nodes' wall clocks show, as far as a client knows.
+//! A client's estimate of the nodes' wall clocks.
 
 use crate::lease::sort;
 use crate::quorum::{MAX_NODES, NodeId, Quorum};

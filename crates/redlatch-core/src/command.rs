@@ -13,7 +13,7 @@ use crate::time::Instant;
 pub struct Command {
     /// Pass it to [`Lock::handle_reply`](crate::Lock::handle_reply) with the reply.
     pub id: CommandId,
-    /// What to do.
+    /// The operation.
     pub op: Op,
     /// When the driver may stop waiting for the reply (R9). The lock keeps this deadline itself,
     /// but a later reply is still useful.
@@ -52,7 +52,8 @@ impl CommandId {
         self.sent
     }
 
-    /// What the command asks. The answers of all nodes to one question are one vote.
+    /// Returns the question that the command belongs to. The answers of all nodes to one question
+    /// are one vote.
     #[must_use]
     pub const fn question(&self) -> Question {
         let (kind, round) = match self.kind {
@@ -66,7 +67,7 @@ impl CommandId {
     }
 }
 
-/// What several commands ask together. Their answers are one vote.
+/// A question that several commands ask together. Their answers are one vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Question {
     token: Token,
@@ -74,7 +75,7 @@ pub struct Question {
     round: u32,
 }
 
-/// What kind of command was sent.
+/// The kind of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
     Acquire,
@@ -83,13 +84,13 @@ pub(crate) enum Kind {
     Release,
 }
 
-/// What a node is asked to do, all of it or nothing, atomically.
+/// An operation that a node runs atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// If the key is free, raise the fence number and put the token into the key for the ttl. If
     /// the token is there already, change nothing and say yes.
     Acquire {
-        /// What to put into the key.
+        /// The value for the key.
         token: Token,
         /// How long the key lives.
         ttl: Ttl,

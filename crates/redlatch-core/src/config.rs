@@ -1,4 +1,4 @@
-//! What a lock is configured with.
+//! The parameters of a lock.
 
 use core::fmt;
 use core::time::Duration;
@@ -188,9 +188,9 @@ pub enum ConfigError {
     TtlTooShort {
         /// The ttl that was asked for.
         ttl: Ttl,
-        /// What drift takes off.
+        /// The allowance for drift.
         margin: Duration,
-        /// What a grant must leave.
+        /// The least validity of a grant.
         min_validity: Duration,
     },
     /// No node could answer in time.

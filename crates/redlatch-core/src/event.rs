@@ -34,7 +34,7 @@ pub enum Event {
     /// An extension missed its majority. The lock is still held until `lease.valid_until`, and the
     /// extension is tried again until then (R10).
     AtRisk {
-        /// What is still held.
+        /// The lease, which is still held.
         lease: Lease,
         /// Who answered what.
         tally: Tally,
@@ -42,7 +42,7 @@ pub enum Event {
     /// The lock is not held any more. Reported no later than `lease.valid_until`, once; the loss is
     /// final (R11).
     Lost {
-        /// What was held.
+        /// The lease that has ended.
         lease: Lease,
         /// Why it is lost.
         loss: Loss,

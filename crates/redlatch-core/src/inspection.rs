@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::quorum::{NodeId, Quorum};
 use crate::wire::KeyState;
 
-/// What a majority of the nodes says about a lock when they are asked who holds it.
+/// The state of a lock on which a majority of the nodes agrees.
 ///
 /// This is for people and monitoring: the answer may be outdated when it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use crate::time::{Instant, nanos};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// What a node stores to say whose lock it is: 16 random bytes of one `acquire` call and the number
-/// of the attempt, so that no two attempts ever share a token (R3).
+/// The value that identifies the holder of a lock: 16 random bytes of one `acquire` call and the
+/// number of the attempt, so that no two attempts ever share a token (R3).
 ///
 /// On the wire it is 40 lowercase hexadecimal digits. Anyone who has it can release the lock, so
 /// `Debug` hides it; only [`Token::to_hex`] shows it.
@@ -354,7 +354,7 @@ pub struct Drift {
 }
 
 impl Drift {
-    /// What the field uses: 1 % of the ttl.
+    /// The usual allowance: 1 % of the ttl.
     pub const DEFAULT: Self = Self { parts_per_million: 10_000 };
     /// One step of a node's clock (Redis expires by whole milliseconds) and one of the holder's
     /// timer.
@@ -407,7 +407,7 @@ impl Default for Drift {
 /// A lock that is held: what identifies it, what fences it, and until when it may be relied on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// What the nodes store.
+    /// The value on the nodes.
     pub token: Token,
     /// The fence, if one was asked for.
     pub fence: Option<Fence>,

@@ -43,7 +43,7 @@
 //!         let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
 //!         let value = send(id.node().index(), args.as_slice());
 //!         match wire.decode(&op, &value) {
-//!             Answer::Reply(Reply::Unknown) => session.handle_failure(now(), id, "nonsense", false),
+//!             Answer::Reply(Reply::Unknown) => session.handle_failure(now(), id, "error", false),
 //!             Answer::Reply(reply) => session.handle_reply(now(), id, reply),
 //!             // Or send it again, in `Form::Text`.
 //!             Answer::ScriptMissing => session.handle_failure(now(), id, "no script", false),

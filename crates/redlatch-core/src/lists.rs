@@ -73,7 +73,7 @@ pub enum Conflict<'a> {
     },
 }
 
-/// What a client tells the nodes of itself.
+/// The settings that a client registers.
 #[derive(Clone, Copy, Debug)]
 pub struct Registration<'a> {
     /// Its restart guard; 0 without one.

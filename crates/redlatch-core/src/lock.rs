@@ -85,7 +85,7 @@ pub struct Lock {
 // Many thousands fit into a cache, and a model checker hashes it whole.
 const _: () = assert!(size_of::<Lock>() <= 544);
 
-/// What `acquire` was called with, and what was learned since.
+/// The arguments of `acquire`, and what was learned since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Request {
     nonce: Nonce,
@@ -97,7 +97,7 @@ struct Request {
     largest_fence: u64,
 }
 
-/// What makes tokens unique, and is as secret as they are.
+/// The secret random bytes that make tokens unique.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Nonce([u8; 16]);
 
@@ -465,7 +465,7 @@ impl Lock {
         matches!(self.phase, Phase::Waiting { .. })
     }
 
-    /// What the lock was configured with.
+    /// Returns the parameters of the lock.
     #[must_use]
     pub const fn config(&self) -> &Config {
         &self.config

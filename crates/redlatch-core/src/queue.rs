@@ -27,8 +27,8 @@ impl QueuePosition {
     }
 }
 
-/// What the nodes told a waiter about its position. These are hints, not votes: at worst they begin
-/// an attempt that fails, or let one begin as late as the retry policy allows.
+/// A waiter's position and notifications on each node. These are hints, not votes: at worst they
+/// begin an attempt that fails, or let one begin as late as the retry policy allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Notifications {
     /// Nodes that notified this waiter since the latest attempt began: they keep the key for it.

@@ -275,7 +275,7 @@ impl Tally {
     }
 }
 
-/// What one answer counts as.
+/// The vote of one node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Vote {
     Accepted,

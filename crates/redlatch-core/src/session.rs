@@ -83,7 +83,7 @@ enum Stage {
     HandedOver,
 }
 
-/// What a node answered to the latest question of a [`Session`].
+/// A node's answer to the latest question of a [`Session`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Response<E = ()> {
     /// It did what it was asked. If that was a release, there may have been nothing to delete.
@@ -470,7 +470,7 @@ impl<E> Session<E> {
         until.is_some_and(|until| !is_waiting(until))
     }
 
-    /// What the lock was configured with.
+    /// Returns the parameters of the lock.
     #[must_use]
     pub const fn config(&self) -> &Config {
         self.lock.config()

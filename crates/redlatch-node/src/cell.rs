@@ -1,4 +1,4 @@
-//! What a node stores about one resource, and how Redlatch's scripts change it.
+//! A node's data for one resource, and how Redlatch's scripts change it.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub const RESERVATION_MS: u64 = 500;
 /// By how many microseconds a proposed fence may differ from the node's time.
 const PROPOSAL_TOLERANCE: u64 = 250_000;
 
-/// What a node stores about one resource, with room for `W` waiters.
+/// A node's data for one resource, with room for `W` waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Cell<const W: usize = 6> {
     /// The lock key.

@@ -110,7 +110,7 @@ pub enum Command<'a> {
     Prepare,
 }
 
-/// What an acquire sends to the restart guard.
+/// The arguments for the restart guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardArgs<'a> {
     /// The key in which the node keeps its `run_id`. Each application has its own.

@@ -1,5 +1,5 @@
 #![forbid(unsafe_code)]
-//! What a Redis node does with Redlatch's commands, as a small model in memory.
+//! A small in-memory model of a Redis node that runs Redlatch's commands.
 //!
 //! Redlatch's simulator, its model checker, its embedded nodes and the test double of its client
 //! all run this model. The project's tests send the same random commands to it and to real Redis

@@ -15,7 +15,7 @@ pub type Nonce = [u8; 16];
 /// Sends a notification to a waiter, as `PUBLISH` does.
 pub type Notify<'a> = &'a mut dyn FnMut(&Nonce) -> Notified;
 
-/// What came of a notification.
+/// The result of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Notified {
     /// The waiter's client is subscribed, so the key is reserved for the waiter.

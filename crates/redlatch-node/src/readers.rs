@@ -16,7 +16,7 @@ pub const WANTED_MS: u64 = 6_000;
 const ACCEPTED: Reply = Reply::Accepted { fence: None };
 const REJECTED: Reply = Reply::Rejected { remaining: None, fence: None };
 
-/// What a node stores beside the [`Cell`] of a lock that can be shared. Unlike Redis, it rejects
+/// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, it rejects
 /// more than `R` readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readers<const R: usize> {

@@ -106,7 +106,7 @@ pub enum Error {
     NotALock {
         /// The resources that were to be taken away from their holder.
         resources: Resources,
-        /// What there is.
+        /// The content of the key.
         found: Found,
     },
     /// Another client has nodes so different that both could hold the lock. No lock was taken.
@@ -159,7 +159,7 @@ pub enum InvalidInput {
     Resources(WireError),
 }
 
-/// What a key has instead of a lock of Redlatch.
+/// The content of a key that is no lock of Redlatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Found {

@@ -66,7 +66,7 @@ impl LockState {
     }
 }
 
-/// What one node says about a lock.
+/// One node's view of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInspection {
     /// The name of the node.

@@ -238,7 +238,7 @@ impl Options {
         Self { wait: Some(self.max_wait().saturating_sub(waited).max(least)), ..self }
     }
 
-    /// What the protocol needs to know.
+    /// Converts the options for the protocol.
     #[doc(hidden)]
     pub fn config(&self, quorum: Quorum) -> Result<Config, Error> {
         let mut config = Config::new(quorum, Ttl::new(self.ttl)?)?

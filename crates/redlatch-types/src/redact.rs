@@ -4,7 +4,7 @@
 const MAX_TEXT: usize = 1_000;
 /// A lock token has 40 hexadecimal digits. The first 32 of them name a waiter, and are as secret.
 const MIN_SECRET_DIGITS: usize = 32;
-/// What is shown instead of a secret.
+/// The placeholder for a secret.
 const HIDDEN: &str = "***";
 
 /// Returns a line of text without passwords, lock tokens and control characters.

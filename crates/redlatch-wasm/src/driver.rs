@@ -18,8 +18,8 @@ pub(crate) struct Driver<H: Host> {
     wakes_at: Cell<Instant>,
 }
 
-/// What the event loop needs of its surroundings. Any of these may call the driver again: no borrow
-/// is held meanwhile.
+/// The interface between the event loop and its platform. Any of these may call the driver again:
+/// no borrow is held meanwhile.
 pub(crate) trait Host: Sized + 'static {
     /// Why a node did not answer.
     type Failure;

@@ -25,7 +25,7 @@ pub enum Severity {
     Warning,
 }
 
-/// What a [`Diagnostic`] is about.
+/// The subject of a [`Diagnostic`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Problem {
@@ -214,7 +214,7 @@ impl Problem {
         self.describe().severity
     }
 
-    /// What to do about it.
+    /// Returns the remedy.
     #[must_use]
     pub fn hint(&self) -> String {
         self.describe().hint

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an error may wait for the name of the holder.
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a node answered.
+/// A node's answer.
 struct Sighting {
     key: KeyState,
     /// The token of the holder, if it is one of ours.

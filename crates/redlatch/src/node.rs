@@ -74,7 +74,7 @@ pub(crate) struct Node {
     pub(crate) metrics: Arc<NodeMetrics>,
 }
 
-/// What all nodes of a client share.
+/// State that all nodes of a client share.
 pub(crate) struct Client {
     pub(crate) connector: Connector,
     pub(crate) connect_timeout: Duration,

@@ -12,7 +12,7 @@ use redlatch_simulator::plan::{Profile, plans};
 use redlatch_simulator::sim::plain::{PlainNode, PlainRequest};
 use redlatch_simulator::sim::{self, Client, Input, Outbox, System};
 
-/// What is put to the test. With `COMPARES`, its release is as it should be.
+/// The system under test. With `COMPARES`, its release is as it should be.
 struct Toy<const COMPARES: bool>;
 
 impl<const COMPARES: bool> System for Toy<COMPARES> {
@@ -62,7 +62,7 @@ impl<const COMPARES: bool> ToyLock<COMPARES> {
         out.tell(Event::Failed { cause, tally: Tally::default() });
     }
 
-    /// What has become due.
+    /// Handles everything that is due.
     fn settle(&mut self, now: Instant, out: &mut Outbox<PlainRequest>) {
         match self.phase {
             Phase::Acquiring { token, began, yes, no } => {

@@ -1,4 +1,4 @@
-//! What happened, as a list of events: for the timeline, for people, and for other checkers.
+//! The history of a run, as a list of events: for the timeline, for people, and for other checkers.
 //!
 //! Written as JSON lines in the shape of Jepsen's histories: `index`, `time_ns`, `process`, `type`
 //! (`invoke`, `ok`, `fail`, `info`), `f`, and the fields of the event. The hash of a history is
@@ -101,7 +101,7 @@ impl Serialize for Process {
     }
 }
 
-/// What a node is asked.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Asked {
@@ -117,7 +117,7 @@ pub enum Asked {
     Connect,
 }
 
-/// What it answers.
+/// The kind of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answered {
@@ -131,7 +131,7 @@ pub enum Answered {
     Quarantined,
 }
 
-/// What a node answers, and the fence number in it; 0 for none.
+/// Returns the kind of a reply, and the fence number in it; 0 for none.
 pub(crate) fn answer_of(reply: &Reply) -> (Answered, u64) {
     let number = |fence: &Option<Fence>| fence.map_or(0, Fence::get);
     match reply {
@@ -142,7 +142,7 @@ pub(crate) fn answer_of(reply: &Reply) -> (Answered, u64) {
     }
 }
 
-/// What happened. Times are true times in nanoseconds.
+/// The content of an event. Times are true times in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "f", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -180,7 +180,7 @@ pub enum What {
     AtRisk,
     /// The lock is lost.
     Lost {
-        /// What was the holder's.
+        /// The holder's token.
         token: TokenName,
     },
     /// A worker gave the lock up, or called the acquire off.
@@ -196,7 +196,7 @@ pub enum What {
         message: u32,
         /// The node it goes to.
         node: u8,
-        /// What it asks.
+        /// The kind of the request.
         asked: Asked,
         /// For whom.
         token: TokenName,
@@ -207,7 +207,7 @@ pub enum What {
     Executed {
         /// The message.
         message: u32,
-        /// What it asked.
+        /// The kind of the request.
         asked: Asked,
         /// The answer.
         answered: Answered,
@@ -290,7 +290,7 @@ pub enum What {
         fence: u64,
         /// Whether the resource let it in.
         accepted: bool,
-        /// What it read.
+        /// The value that it read.
         value: u64,
     },
     /// A worker's write reached the resource.
@@ -301,7 +301,7 @@ pub enum What {
         fence: u64,
         /// Whether the resource let it in.
         accepted: bool,
-        /// What it wrote.
+        /// The value that it wrote.
         value: u64,
         /// Whether another write, which it did not read, was overwritten.
         lost_update: bool,
@@ -482,7 +482,7 @@ impl History {
         mix(self.hash)
     }
 
-    /// What was recorded.
+    /// Returns the recorded events.
     #[must_use]
     pub fn events(&self) -> &[Event] {
         &self.events

@@ -33,7 +33,7 @@ pub use strategy::{PlanTree, Plans, plans};
 /// The version of the JSON form.
 pub const VERSION: u32 = 1;
 
-/// What the faults of a plan may break, and therefore what has to hold under it.
+/// The assumptions that a plan's faults may break, which decide the invariants to check.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -92,9 +92,9 @@ pub struct Plan {
     /// Decides every fate; in JSON a hexadecimal string.
     #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
     pub seed: u64,
-    /// What has to hold.
+    /// The profile, which decides the invariants.
     pub profile: Profile,
-    /// What the world is made of.
+    /// The parameters of the world.
     pub shape: Shape,
     /// Its faults, in no particular order.
     pub faults: Vec<Fault>,

@@ -41,7 +41,7 @@ impl System for Sessions {
     }
 }
 
-/// What is wrong with a driver, or with the sessions that it drives.
+/// A bug in a driver, or in the sessions that it drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SessionBug {
     /// Nothing: the bug is elsewhere.

@@ -1,4 +1,4 @@
-//! What the model checker and the simulator run: a lock on each client, and the nodes that it talks
+//! The system under test: a lock on each client, and the nodes that it talks
 //! to.
 
 use std::borrow::Cow;
@@ -23,7 +23,7 @@ pub use crate::shared::{Shared, SharedCell};
 /// Redlatch's lock is [`Shipped`]; [`plain`](crate::sim::plain) has requests and nodes for locks
 /// that use `SET NX PX`, compare-and-delete, and the like.
 pub trait System {
-    /// What a client asks of a node.
+    /// A client's request to a node.
     type Request: Request;
     /// One client's side.
     type Client: Client<Request = Self::Request>;
@@ -41,7 +41,7 @@ pub trait System {
         config
     }
 
-    /// What surrounds clients and nodes in the simulator.
+    /// Returns the environment of clients and nodes in the simulator.
     fn environment(&self) -> Environment {
         Environment::CORRECT
     }
@@ -57,7 +57,7 @@ pub trait System {
     }
 }
 
-/// What surrounds clients and nodes in the simulator.
+/// The environment of clients and nodes in the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Environment {
     /// Whether a resource that checks fences rejects those below the largest that it has seen.
@@ -82,10 +82,10 @@ impl Environment {
     };
 }
 
-/// What a client asks of a node. It is handed back with the reply, so it may carry whatever the
+/// A client's request to a node. It is handed back with the reply, so it may carry whatever the
 /// client wants to know then.
 pub trait Request: Copy + Debug {
-    /// What kind of thing is asked.
+    /// Returns the kind of the request.
     fn asked(&self) -> Asked;
     /// For which token.
     fn token(&self) -> Token;
@@ -104,7 +104,7 @@ pub trait Request: Copy + Debug {
 
 /// One client's side of a lock: no I/O, no clock, no randomness; equal inputs give equal outputs.
 pub trait Client: Debug {
-    /// What it asks of a node.
+    /// Its request to a node.
     type Request;
 
     /// Takes one input, at `now` on the client's clock, and puts what follows from it into `out`.
@@ -145,7 +145,7 @@ pub trait Client: Debug {
     }
     /// When it wants an [`Input::Timeout`], unless another input comes first.
     fn wake_at(&self) -> Option<Instant>;
-    /// What the client believes to hold, as of the last input.
+    /// Returns the lease that the client believes it holds, as of the last input.
     fn lease(&self) -> Option<Lease>;
     /// Whether it can take an [`Input::Acquire`].
     fn is_idle(&self) -> bool;
@@ -159,7 +159,7 @@ pub trait Client: Debug {
     }
 }
 
-/// What a client's lock has to deal with.
+/// An input to a client's lock.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<R> {
     /// The application wants the lock. Comes only when the lock is idle.
@@ -186,16 +186,16 @@ pub enum Input<R> {
     Reply {
         /// Which node.
         node: usize,
-        /// What it was asked.
+        /// The request.
         request: R,
-        /// What it says.
+        /// The reply.
         reply: Reply,
     },
     /// The time has come.
     Timeout,
 }
 
-/// What follows from an input.
+/// The outputs that follow from an input.
 #[derive(Debug)]
 pub struct Outbox<R> {
     pub(crate) requests: Vec<(u8, R)>,
@@ -227,9 +227,9 @@ impl<R> Outbox<R> {
     }
 }
 
-/// What one node stores about one resource.
+/// One node's data for one resource.
 pub trait Node: Copy + Debug + PartialEq {
-    /// What it is asked.
+    /// A request to it.
     type Request;
 
     /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A
@@ -284,7 +284,7 @@ impl System for Shipped {
 /// A [`Command`] of the core without its deadline, which the lock keeps itself.
 #[derive(Clone, Copy, Debug)]
 pub struct CoreRequest {
-    /// What the reply is handed in with; `None` if the client does not wait for one.
+    /// The id for the reply; `None` if the client does not wait for one.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
 }

@@ -225,7 +225,7 @@ impl Nodes {
         })
     }
 
-    /// What the nodes of this backend can be made to do.
+    /// Returns the abilities of this backend's nodes.
     pub(crate) fn abilities(&self) -> Result<Vec<Ability>, Error> {
         let nodes = self.backend()?.start(1)?;
         let can = |ability: &Ability| nodes.iter().all(|node| node.can(*ability));
@@ -485,8 +485,8 @@ pub(crate) fn name(run: &Run) -> String {
     format!("live-{}-{client}-{:#x}", run.plan.scenario, run.plan.seed)
 }
 
-/// What went wrong, one line for each problem and invariant: a lock that is wrong is so again and
-/// again.
+/// Describes the findings, one line for each problem and invariant: a lock that is wrong is so
+/// again and again.
 fn lines(run: &Run) -> Vec<String> {
     let line = |findings: &[Finding], aside: &str| {
         let mut lines: Vec<(&Finding, usize)> = Vec::new();

@@ -79,7 +79,7 @@ enum Command {
     Adapter(adapter::Args),
 }
 
-/// What a run came to, as an exit code tells it.
+/// The verdict on a run, which decides the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Everything that was checked holds: 0.
@@ -143,7 +143,7 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
     }
 }
 
-/// What ends a subcommand early.
+/// An error that ends a subcommand early.
 pub(crate) type Error = Box<dyn std::error::Error>;
 
 /// The commit of the tree in which the command runs, if it is one; with `-dirty` if files have

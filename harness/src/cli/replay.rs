@@ -95,7 +95,7 @@ fn run_file(args: &Args, folder: &Path, path: &Path) -> Result<Verdict, Error> {
     run_plan(args, subject, &plan, &command)
 }
 
-/// What has no plan has a command.
+/// Replays a folder without a plan by its command.
 fn run_command(folder: &Path) -> Result<Verdict, Error> {
     let cli = command(folder)?;
     // That folder could name this one again.

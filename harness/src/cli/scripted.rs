@@ -21,7 +21,7 @@ pub(crate) enum Scenario {
     },
     /// A command that runs under a lock leaves a child behind
     Orphans {
-        /// What stands before the command, after --, such as `redlatch run job --`
+        /// The program that wraps the command, after --, such as `redlatch run job --`
         #[arg(last = true, required = true, value_name = "WRAPPER")]
         wrapper: Vec<String>,
     },

@@ -24,8 +24,8 @@ pub(crate) struct Args {
     /// Stops after this many seconds of each profile; how many seeds that is depends on the machine
     #[arg(long)]
     seconds: Option<u64>,
-    /// What may be broken: synchronous, lossy or asynchronous; may be given several times [default:
-    /// each]
+    /// The profile of faults: synchronous, lossy or asynchronous; may be given several times
+    /// [default: each]
     #[arg(long)]
     profile: Vec<Profile>,
     #[command(flatten)]
@@ -189,7 +189,7 @@ fn row(report: &Report) -> String {
     )
 }
 
-/// What the run was worth: idle time costs nothing and proves nothing.
+/// Describes the work per second of CPU: idle time costs nothing and proves nothing.
 fn rates(report: &Report, cpu: Duration) -> String {
     let per_second = |count: u64| count as f64 / cpu.as_secs_f64();
     format!(

@@ -42,18 +42,18 @@ pub(crate) struct Args {
     at: Where,
 }
 
-/// What all runs have covered.
+/// The coverage of all runs.
 #[derive(Default)]
 struct Covered {
     checks: BTreeMap<String, Check>,
-    /// What came about in runs of the simulator, and in how many of them.
+    /// The situations in runs of the simulator, and in how many of them.
     situations: HashMap<Coverage, u64>,
     rounds: Vec<Round>,
-    /// What went wrong, and the command that repeats it.
+    /// Each failure, and the command that repeats it.
     failures: Vec<(String, String)>,
 }
 
-/// What one check has covered.
+/// The coverage of one check.
 #[derive(Default)]
 struct Check {
     runs: u64,

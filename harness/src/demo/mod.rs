@@ -32,7 +32,7 @@ use world::World;
 
 const NODES: u8 = 5;
 const CLIENTS: u8 = 4;
-/// What the clients want.
+/// The resource that the clients lock.
 const LOCK: &str = "nightly-report";
 /// Short, so that many locks fit into a few seconds.
 const TTL: Duration = Duration::from_millis(300);
@@ -210,7 +210,7 @@ fn change(node: &Server, kind: FaultKind, begins: bool) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What broken nodes do: they forget who holds the lock, and give it to every client that asks.
+/// Acts as broken nodes do: they forget who holds the lock, and give it to every client that asks.
 fn give_to_everyone(
     node: &mut Node,
     now: WallMillis,

@@ -1,4 +1,4 @@
-//! What happened, and whether it is what a lock promises.
+//! Records the history of the demo, and judges it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,10 +28,10 @@ struct State {
     keys: Vec<(u64, u8, Option<Token>, u64)>,
     /// Whose tokens are whose: the client and the number of its acquire, for each random part.
     owners: HashMap<[u8; 16], (u8, u32)>,
-    /// What was seen of each node last: its key, and whether it may vote.
+    /// The last observation of each node: its key, and whether it may vote.
     seen: [(Option<Token>, bool); NODES as usize],
     lock: Lock,
-    /// What the lock protects.
+    /// The protected resource.
     resource: Resource,
     faults: Vec<(Target, FaultKind)>,
     grants: usize,

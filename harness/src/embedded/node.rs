@@ -14,7 +14,7 @@ use crate::plan::Keep;
 use crate::port::Port;
 use crate::sim::clock::Clock;
 
-/// What a node does with the commands that it gets.
+/// A node's way of treating commands.
 ///
 /// ```text
 ///            runs them     replies
@@ -53,7 +53,7 @@ pub struct Node {
     server: Mutex<Option<Server>>,
 }
 
-/// What the node's thread and its owner share.
+/// State that the node's thread and its owner share.
 pub(super) struct Shared {
     world: Mutex<World>,
     /// Wakes the connections of a node that hung.
@@ -69,11 +69,11 @@ pub(super) struct World {
     /// How many commands it has run.
     commands: u64,
     started: Instant,
-    /// What this machine's wall clock showed then, in nanoseconds.
+    /// This machine's wall clock then, in nanoseconds.
     origin: u64,
     /// As a function of the time since `started`.
     clock: Clock,
-    /// What is on disk, written at the end of each second, and the second in which `data` is.
+    /// The data on disk, written at the end of each second, and the second in which `data` is.
     synced: redlatch_node::Node,
     second: u64,
     /// Channels and the connections that are subscribed to them.
@@ -85,9 +85,9 @@ pub(super) struct World {
 pub struct Snapshot<'a> {
     /// Its data; that of a node that is down is what it had.
     pub data: &'a redlatch_node::Node,
-    /// What its wall clock shows.
+    /// The time on its wall clock.
     pub now: WallMillis,
-    /// What it does with commands.
+    /// Its way of treating commands.
     pub state: State,
 }
 
@@ -239,7 +239,7 @@ impl Node {
         self.port.addr()
     }
 
-    /// What the node does with the commands that it gets.
+    /// Returns the node's way of treating commands.
     #[must_use]
     pub fn state(&self) -> State {
         self.world().state

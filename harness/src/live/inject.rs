@@ -21,7 +21,7 @@ use crate::plan::{Direction, FaultKind, Keep, Target, Tier};
 const AGAIN: Duration = Duration::from_millis(2);
 /// How long a key is tried to be occupied, and a command is waited for that a fault is to meet.
 const MAX_MEET: Duration = Duration::from_secs(2);
-/// What the other program writes into a key that it occupies, and for how long at most.
+/// The value that the other program writes into a key, and for how long at most.
 const FOREIGN: (&str, &str) = ("the-key-of-another-program", "10000");
 /// Removes that key, and no other.
 const LEAVE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) \
@@ -31,7 +31,7 @@ const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
 /// Between two times that scripts are forgotten.
 const FORGET_EVERY: Duration = Duration::from_millis(10);
 
-/// What faults act on.
+/// The targets of faults.
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) faults: Vec<Fault>,
@@ -149,8 +149,8 @@ fn note(recorder: &Recorder, fault: u16, of: &Fault, (began, ended): (Duration, 
     }
 }
 
-/// What shows at once that a fault struck. Where commands have to show it, the log is looked at
-/// later.
+/// Immediate evidence that a fault took effect. Where commands have to show it, the log is looked
+/// at later.
 type Struck = Result<Vec<String>, NodeError>;
 
 /// A fault, and what it strikes.

@@ -1,4 +1,4 @@
-//! What is wrong in a [`Record`], if anything is.
+//! Finds violations in a [`Record`].
 //!
 //! It is conservative: whatever a busy machine may have delayed speaks for the client. A grant
 //! counts from when its line was read, and until [`PIPE`] before the client said that it ends; of
@@ -40,19 +40,19 @@ const OLD: Duration = Duration::from_millis(50);
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What does not hold.
+    /// The violated invariant.
     pub invariant: Invariant,
-    /// What that means for somebody who uses the lock.
+    /// The consequence for users of the lock.
     pub problem: Problem,
     /// When.
     pub at: Duration,
     /// The client that it is about, if it is about one.
     pub client: Option<usize>,
-    /// What happened, in one sentence.
+    /// A description in one sentence.
     pub story: String,
 }
 
-/// What a finding means for somebody who uses the lock.
+/// The consequence of a finding for users of the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Problem {
     /// Two may work at once, or the resource cannot tell who is late.
@@ -132,7 +132,7 @@ impl fmt::Display for Problem {
 /// The outcome of looking at a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// What is wrong, in order of time.
+    /// The findings, in order of time.
     pub findings: Vec<Finding>,
     /// How much there was to look at.
     pub counts: Counts,
@@ -211,7 +211,7 @@ struct Claim<'a> {
     origin: Origin,
 }
 
-/// What a claim began with.
+/// The operation that began a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Acquire,

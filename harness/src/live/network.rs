@@ -72,7 +72,7 @@ impl Network {
         self.links().map(Link::heal).fold(Ok(()), Result::and)
     }
 
-    /// What each node was told so far, and by whom.
+    /// Returns the commands that each node has received, with their senders.
     #[must_use]
     pub fn log(&self) -> Log {
         self.recorder.log()

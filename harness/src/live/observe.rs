@@ -1,4 +1,4 @@
-//! What each node keeps for each resource, over time.
+//! Observes the keys of each node over time.
 
 use std::fmt;
 use std::io;
@@ -97,7 +97,7 @@ impl Watch {
         Ok(Self { sightings, looks, host })
     }
 
-    /// What was seen to change so far, in the order in which it was seen.
+    /// Returns the changes so far, in the order in which they were seen.
     #[must_use]
     pub fn sightings(&self) -> Vec<Sighting> {
         let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -124,7 +124,7 @@ impl Watch {
     }
 }
 
-/// What was seen on one node for one key, where it differs from what was seen there before.
+/// An observed change of one key on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// Which node, by its place.
@@ -137,11 +137,11 @@ pub struct Sighting {
     pub until: Duration,
     /// When the question before was sent: what had been seen until now was so until then at least.
     pub since: Duration,
-    /// What was seen.
+    /// The observation.
     pub seen: Seen,
 }
 
-/// What a node keeps for a key.
+/// The state of a key on a node.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Seen {
     /// Nothing: anybody can lock it.
@@ -152,7 +152,7 @@ pub enum Seen {
     Value {
         /// The token, cut off after 256 bytes.
         value: Vec<u8>,
-        /// What it has still to live; `None` for ever.
+        /// Its remaining time to live; `None` for ever.
         remaining: Option<Duration>,
     },
     /// The node did not answer.

@@ -1,4 +1,4 @@
-//! What is put to a lock client on real servers, as data.
+//! Test plans for a lock client on real servers.
 //!
 //! A [`Plan`] names its scenario and its seed, how many of everything there are, what the workers
 //! do, and its faults and their targets. It is stored as JSON with a version.
@@ -21,12 +21,12 @@ pub struct Plan {
     pub version: u32,
     /// The scenario that it was drawn for.
     pub scenario: String,
-    /// What it was drawn from; in JSON a hexadecimal string.
+    /// The seed that it was drawn from; in JSON a hexadecimal string.
     #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
     pub seed: u64,
     /// How many of everything.
     pub shape: Shape,
-    /// What the workers do.
+    /// The workload.
     pub work: Work,
     /// The faults and their targets.
     pub faults: Vec<Fault>,
@@ -50,7 +50,7 @@ pub struct Shape {
     pub node_timeout_ms: u32,
 }
 
-/// What the workers do: one for each client, one lock at a time.
+/// The workload: one for each client, one lock at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Work {
@@ -89,21 +89,21 @@ pub enum First {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// What has to happen first.
+    /// The trigger.
     #[serde(default)]
     pub when: Cue,
     /// How long after that it begins.
     pub at_ms: u32,
     /// How long it lasts.
     pub for_ms: u32,
-    /// What it strikes.
+    /// The target.
     #[serde(alias = "who")]
     pub target: Target,
-    /// What it is.
+    /// The kind.
     pub kind: FaultKind,
 }
 
-/// What a fault waits for. Clients on a real machine do not come to the same point at the same time
+/// The trigger of a fault. Clients on a real machine do not come to the same point at the same time
 /// twice; a fault that has to meet them at one is told by them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,4 +1,4 @@
-//! What is recorded of a run, for [`judge`](super::judge).
+//! The record of a run, for [`judge`](super::judge).
 //!
 //! All times are since the run's origin, on the one clock of the machine that it runs on.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::adapter::{Ability, FailureKind};
 use crate::history::{Event, Process, What};
 
-/// What one run left.
+/// The record of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// How many nodes the clients used.
@@ -24,16 +24,16 @@ pub struct Record {
     pub goes_on: Option<Range<Duration>>,
     /// When no lock could be granted, because no client reached a majority of nodes.
     pub outage: Option<Range<Duration>>,
-    /// What the client claims to do beyond acquire and release.
+    /// The abilities that the client claims beyond acquire and release.
     pub caps: Vec<Ability>,
     /// Every acquire, by client and in the order in which it was asked for.
     pub acquires: Vec<Acquire>,
-    /// What the nodes surely kept. Where nothing is said nothing is known.
+    /// The keys that the nodes certainly stored. Where nothing is said nothing is known.
     pub kept: Vec<Kept>,
     /// Nodes on which a key may be there again that was removed, because they were restored or got
     /// a command late.
     pub restored: Vec<usize>,
-    /// What happened to clients and resources, in order of time.
+    /// The events of clients and resources, in order of time.
     pub events: Vec<Event>,
     /// The faults, in the order of the plan.
     pub faults: Vec<FaultRecord>,
@@ -149,7 +149,7 @@ pub struct Extension {
     pub knew: Option<Duration>,
 }
 
-/// What a node kept of a resource, for a time.
+/// A node's key for a resource, during an interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The node.
@@ -158,11 +158,11 @@ pub struct Kept {
     pub resource: usize,
     /// The time for which it is certain.
     pub during: Range<Duration>,
-    /// What it kept.
+    /// Its content.
     pub content: Content,
 }
 
-/// What a node keeps of a resource.
+/// The content of a node's key for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     /// No key: the next client can lock it.
@@ -194,7 +194,7 @@ pub struct FaultRecord {
     pub began: Option<Duration>,
     /// When it was over.
     pub ended: Option<Duration>,
-    /// What shows that it struck; none if nothing does.
+    /// Evidence that it took effect; none if nothing does.
     pub evidence: Option<String>,
     /// Why it could not be injected, if it could not.
     pub trouble: Option<String>,
@@ -213,7 +213,7 @@ pub struct Demand {
     pub due: Duration,
     /// When it was.
     pub granted: Option<Duration>,
-    /// What the client said last, if it was not.
+    /// The client's last message, if it was not.
     pub last: String,
 }
 

@@ -89,7 +89,7 @@ impl Rehearsal {
         self.network.link(0, node)
     }
 
-    /// What each server was told so far.
+    /// Returns the commands that each server has received.
     #[must_use]
     pub fn log(&self) -> Log {
         self.network.log()

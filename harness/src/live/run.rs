@@ -52,7 +52,7 @@ const MIN_GRANTS: usize = 6;
 /// How many faults a finding names.
 const MAX_NAMED: usize = 3;
 
-/// What a plan is carried out with.
+/// The setup for running a plan.
 #[derive(Debug)]
 pub struct Setup {
     /// Where nodes come from.
@@ -66,15 +66,15 @@ pub struct Setup {
 /// The outcome.
 #[derive(Debug)]
 pub struct Run {
-    /// What was carried out.
+    /// The plan.
     pub plan: Plan,
-    /// What the client says of itself.
+    /// The client's description of itself.
     pub hello: Hello,
-    /// What is wrong, and how much there was to look at.
+    /// The findings, and the amount of evidence.
     pub judgement: Judgement,
-    /// What the client claims to prevent, and did not.
+    /// Findings that the client claims to prevent.
     pub violations: Vec<Finding>,
-    /// What went wrong beside that.
+    /// All other findings.
     pub warnings: Vec<Finding>,
     /// Why the run proves little, if it does.
     pub unknown: Option<String>,
@@ -174,7 +174,7 @@ struct Stage<'a> {
     recorder: Arc<Recorder>,
 }
 
-/// What was seen and logged.
+/// The raw observations and logs of a run.
 struct Outcome {
     hello: Hello,
     keys: Vec<String>,
@@ -512,7 +512,7 @@ fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
     history
 }
 
-/// What a client said last when it was not granted a lock.
+/// Returns the last message of a client that was not granted a lock.
 fn last_words(record: &Record, workers: &[Worker]) -> Option<String> {
     let broken = workers.iter().find_map(|worker| worker.broken.clone());
     broken.or_else(|| {

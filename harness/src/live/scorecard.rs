@@ -1,4 +1,4 @@
-//! What became of each client in each scenario, as a table for people and for programs.
+//! The result of each client in each scenario, as a table for people and for programs.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ pub const MIN_SEEN: usize = 2;
 /// The table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Scorecard {
-    /// What the nodes were.
+    /// A description of the nodes.
     pub nodes: String,
     /// How many of everything, and how long locks lived.
     pub shape: String,
@@ -36,13 +36,13 @@ pub struct Column {
     /// The library's name.
     #[serde(default)]
     pub library: String,
-    /// What it says of itself.
+    /// The name that it reports.
     pub title: String,
-    /// What it is made of, each with its version.
+    /// Its components, each with its version.
     pub versions: Vec<String>,
     /// One line about it.
     pub about: String,
-    /// What it says that it can.
+    /// The abilities that it claims.
     pub caps: Vec<Ability>,
     /// How many losses it had to tell, and how many of them it told in time.
     pub losses: (usize, usize),
@@ -50,14 +50,14 @@ pub struct Column {
     pub cells: Vec<Cell>,
 }
 
-/// What became of a client in a scenario.
+/// The result of a client in a scenario.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cell {
     /// The scenario.
     pub scenario: String,
     /// How many runs told something.
     pub runs: usize,
-    /// What was found, in how many of them, and the story of one; the gravest first.
+    /// Each finding, in how many of them, and the story of one; the gravest first.
     pub found: Vec<Found>,
     /// Why no run told anything, if none did.
     pub unknown: Option<String>,
@@ -70,7 +70,7 @@ pub struct Cell {
 /// Something that was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// What it amounts to, in the words of a cell.
+    /// The problem, in the words of a cell.
     pub problem: String,
     /// In how many runs.
     pub seen: usize,
@@ -107,7 +107,7 @@ impl Cell {
         self.found.iter().any(|found| found.seen < MIN_SEEN)
     }
 
-    /// What was seen often enough to be told.
+    /// Returns the findings that were seen often enough to be reported.
     pub fn told(&self) -> impl Iterator<Item = &Found> {
         self.found.iter().filter(|found| found.seen >= MIN_SEEN)
     }
@@ -208,8 +208,7 @@ fn clients(card: &Scorecard, out: &mut String) {
     }
 }
 
-/// What went wrong in one run of each cell, folded away.
-/// What [`json`] wrote.
+/// Parses the output of [`json`].
 ///
 /// # Errors
 /// If it is no scorecard.

@@ -1,5 +1,5 @@
-//! What the proxies and the observer saw of a run: whose keys the nodes kept, and which commands
-//! went to them.
+//! The observations of the proxies and the observer in a run: whose keys the nodes kept, and which
+//! commands went to them.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -371,7 +371,7 @@ const fn name(client: usize, acquire: u32) -> TokenName {
     TokenName { client: client as u8, acquire, attempt: 1 }
 }
 
-/// What a command asked for, after the first with its token, by what its client was doing.
+/// Classifies a command after the first with its token, by what its client was doing.
 fn asked(logged: &LoggedCommand, acquires: &[Acquire]) -> Asked {
     let is_its =
         |acquire: &&Acquire| acquire.client == logged.client && acquire.asked <= logged.seen;
@@ -388,7 +388,7 @@ fn asked(logged: &LoggedCommand, acquires: &[Acquire]) -> Asked {
     }
 }
 
-/// What an answer amounts to, whatever script it is of: no value and 0 are a no.
+/// Classifies an answer, whatever script it is of: no value and 0 are a no.
 fn answered(answer: Option<&Answer>) -> Answered {
     match answer {
         None | Some(Answer::Error(_)) => Answered::Unknown,

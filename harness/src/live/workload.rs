@@ -1,4 +1,4 @@
-//! What the clients are made to do: contend for a few resources, work under the lock, give it up.
+//! The workload of the clients: contend for a few resources, work under the lock, give it up.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -142,7 +142,7 @@ impl Cues {
     }
 }
 
-/// What a fault does to a client.
+/// The effect of a fault on a client.
 #[derive(Debug)]
 pub(super) enum Order {
     /// Pauses it until it is resumed. The answer tells whether it held a lock.
@@ -153,7 +153,7 @@ pub(super) enum Order {
     Kill(oneshot::Sender<bool>),
 }
 
-/// What all clients of a run share.
+/// State that all clients of a run share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) plan: Arc<Plan>,

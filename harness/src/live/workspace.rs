@@ -1,4 +1,4 @@
-//! What this process has on the machine while it lives, and who sees to it that it goes.
+//! The temporary files and processes of this process, and their cleanup.
 //!
 //! All folders lie in one, and all containers carry its name. When the last node is dropped it
 //! goes, also while a panic unwinds. Against every other end (SIGKILL, Ctrl-C, an abort) there is a
@@ -120,7 +120,7 @@ impl Workspace {
         TempDir::with_prefix_in(format!("{name}-"), &self.folder)
     }
 
-    /// What containers of this workspace carry as the value of [`LABEL`]; the cleaner is told to
+    /// Returns the value of [`LABEL`] for containers of this workspace; the cleaner is told to
     /// look for them.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
-/// What the names of our own keys begin with.
+/// The prefix of our own keys.
 const RESERVED_PREFIX: &[u8] = b"redlatch:";
 
 /// Prefix of the key in which a node keeps a resource's fence number.

@@ -175,7 +175,7 @@ impl fmt::Debug for Value<'_> {
     }
 }
 
-/// What a value means.
+/// The meaning of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The reply to hand to the [`Lock`](crate::Lock).

@@ -21,7 +21,7 @@ use crate::nodes::{NodeError, Value};
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a node answered.
+/// A node's answer.
 pub(super) struct Sighting {
     pub(super) key: KeyState,
     /// The token of the holder, if it is one of ours.

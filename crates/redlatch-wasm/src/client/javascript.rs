@@ -24,7 +24,7 @@ extern "C" {
 
 pub(super) struct JavaScript;
 
-/// What `setTimeout` takes at most; more would be 1 ms. Waking up early does no harm.
+/// The longest delay of `setTimeout`; more would be 1 ms. Waking up early does no harm.
 const MAX_TIMEOUT_MS: f64 = 2_147_483_647.0;
 
 /// Ends the timer when it is dropped, so that nothing is kept for it.

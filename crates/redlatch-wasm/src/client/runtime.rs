@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A future that runs on its own.
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// What a client needs of the engine that it runs in. The default is that of every JavaScript
+/// The services of the engine that a client runs in. The default is that of every JavaScript
 /// engine.
 pub trait Runtime: 'static {
     /// The wall clock: the time since 1970.

@@ -34,7 +34,7 @@ pub(super) struct Proxy {
     pub(super) content_type: &'static str,
 }
 
-/// What a proxy answers.
+/// An HTTP response of a proxy.
 pub(super) struct Page {
     pub(super) status: u16,
     pub(super) text: String,

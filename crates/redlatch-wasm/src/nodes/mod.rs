@@ -61,7 +61,7 @@ pub trait Node: 'static {
     }
 }
 
-/// What a node answers to a command.
+/// A node's answer to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// Null.

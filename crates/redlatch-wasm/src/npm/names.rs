@@ -3,7 +3,7 @@
 
 use redlatch_core::{Op as Command, Response};
 
-/// What a node is asked to do.
+/// The kind of a command.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Op {
@@ -59,7 +59,7 @@ impl Vote {
     }
 }
 
-/// What happened to a lock.
+/// The kind of an event.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {

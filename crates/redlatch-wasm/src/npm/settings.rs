@@ -51,7 +51,7 @@ pub(super) enum Setting {
 /// How long an `acquire` waits for a lock that is taken: as the native driver.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// What a lock is asked for with.
+/// The options of a lock.
 pub(super) struct Settings<'a>(pub(super) &'a [f64]);
 
 impl Settings<'_> {

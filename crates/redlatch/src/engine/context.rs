@@ -12,7 +12,7 @@ use crate::clock;
 use crate::node::{Node, NodeError, SharedSettings, value};
 use crate::sync::lock;
 
-/// What all commands of a lock need.
+/// The context that all commands of a lock share.
 pub(crate) struct LockContext {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     /// With the client's key prefix.

@@ -21,7 +21,7 @@ use crate::notify::Waiter;
 use crate::recorder::{End, LockMetrics};
 use crate::trace;
 
-/// What a guard sees of its lock.
+/// A guard's view of its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     Held {

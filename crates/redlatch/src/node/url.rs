@@ -59,7 +59,7 @@ impl Address {
     }
 }
 
-/// What every address consists of.
+/// The parts of an address.
 struct Parts<'a> {
     scheme: &'static str,
     /// User and password with the `@`, or empty.

@@ -17,7 +17,7 @@ use crate::history::Asked;
 use crate::model::{Bounds, FOR_GOOD};
 use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
 
-/// What is wrong with a client's lock.
+/// A bug in a client's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LockBug {
     /// Nothing: the bug is elsewhere.
@@ -92,7 +92,7 @@ pub enum LockBug {
     NeverWakes,
 }
 
-/// What finds each of them, and where.
+/// The invariant and the tier that find each bug.
 #[rustfmt::skip]
 pub(super) const BUGS: &[PlantedBug] = {
     use Invariant::*;
@@ -184,7 +184,7 @@ pub struct PlantedLock {
     yes: NodeSet,
     /// The fence of the round.
     fence: Option<Fence>,
-    /// What was sent last since the latest event.
+    /// The last request since the latest event.
     asked: Option<Asked>,
     token: Option<Token>,
     lease: Option<Lease>,
@@ -348,7 +348,7 @@ impl PlantedLock {
         }
     }
 
-    /// What is sent in place of `command`.
+    /// Returns the faulty replacement for `command`.
     fn spoil_command(&mut self, now: Instant, mut command: Command) -> Option<Command> {
         use LockBug as Bug;
         let node = command.id.node();

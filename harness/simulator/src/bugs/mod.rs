@@ -32,11 +32,11 @@ use crate::system::{CoreRequest, Environment, System};
 /// The shipped lock and nodes with a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Planted {
-    /// What is wrong with each client.
+    /// The bug in each client.
     pub lock: LockBug,
-    /// What is wrong with each node.
+    /// The bug in each node.
     pub node: NodeBug,
-    /// What surrounds them in the simulator.
+    /// Their environment in the simulator.
     pub environment: Environment,
 }
 

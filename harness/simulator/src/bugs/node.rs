@@ -11,7 +11,7 @@ use crate::check::Invariant;
 use crate::model::Bounds;
 use crate::system::{CoreRequest, Node};
 
-/// What is wrong with a node's scripts.
+/// A bug in a node's scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NodeBug {
     /// Nothing: the bug is elsewhere.
@@ -55,7 +55,7 @@ pub enum NodeBug {
     ReservesWhatIsHeld,
 }
 
-/// What finds each of them, and where.
+/// The invariant and the tier that find each bug.
 #[rustfmt::skip]
 pub(super) const BUGS: &[PlantedBug] = {
     use Invariant::*;

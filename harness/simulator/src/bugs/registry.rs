@@ -14,9 +14,9 @@ pub struct PlantedBug {
     /// M for the protocol, L for liveness, Q for queues, S for sessions, X for those that only one
     /// invariant sees.
     pub id: &'static str,
-    /// What is wrong, in a line.
+    /// A description in one line.
     pub description: &'static str,
-    /// What is run.
+    /// The system that has the bug.
     pub system: Planted,
     /// The invariant that finds it.
     pub found_by: Invariant,

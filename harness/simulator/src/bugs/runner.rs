@@ -32,7 +32,7 @@ pub enum Verdict {
 /// How a planted bug was found.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// What does not hold.
+    /// The violated invariant.
     pub by: Invariant,
     /// The end of the story, in a sentence.
     pub sentence: String,
@@ -42,11 +42,11 @@ pub struct Finding {
     pub tries: u64,
     /// How long it took.
     pub elapsed: Duration,
-    /// What there is to show.
+    /// The counterexample.
     pub evidence: Evidence,
 }
 
-/// What there is to show of a bug that was found.
+/// The counterexample that shows a bug.
 #[derive(Clone, Debug)]
 pub enum Evidence {
     /// The shortest way there.
@@ -60,9 +60,9 @@ pub enum Evidence {
 pub struct Row {
     /// The bug.
     pub bug: &'static PlantedBug,
-    /// What the invariant that should find it made of it.
+    /// The verdict of the invariant that should find it.
     pub verdict: Verdict,
-    /// What all others made of it, if they should miss it.
+    /// The verdict of all others, if they should miss it.
     pub others: Option<Verdict>,
 }
 

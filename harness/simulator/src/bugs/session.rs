@@ -5,7 +5,7 @@ use super::registry::{PlantedBug, SYNCHRONOUS, unique};
 use crate::check::Invariant;
 use crate::session::{SessionBug, Sessions};
 
-/// What finds each of them.
+/// The invariant that finds each bug.
 #[rustfmt::skip]
 const BUGS: [(&str, &str, SessionBug, Invariant); 8] = {
     use Invariant::*;

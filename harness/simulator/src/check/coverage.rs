@@ -24,7 +24,7 @@ macro_rules! situations {
                 }
             }
 
-            /// What came about, in a sentence.
+            /// Describes the situation in a sentence.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {
@@ -139,7 +139,7 @@ impl Coverage {
         self.0 & 1 << situation as u8 != 0
     }
 
-    /// What either of the two has met.
+    /// Returns the situations that either has covered.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)

@@ -1,4 +1,4 @@
-//! What has to hold, and what each of it assumes.
+//! Invariants and their assumptions.
 
 use std::fmt;
 
@@ -33,7 +33,7 @@ macro_rules! invariants {
                 }
             }
 
-            /// What has to hold, in a sentence for people who do not know the protocol.
+            /// States the invariant for people who do not know the protocol.
             #[must_use]
             pub const fn rule(self) -> &'static str {
                 match self {
@@ -41,7 +41,7 @@ macro_rules! invariants {
                 }
             }
 
-            /// What it assumes, beside unique tokens, atomic nodes and one list of nodes (A1 to
+            /// Its assumptions, beside unique tokens, atomic nodes and one list of nodes (A1 to
             /// A3).
             #[must_use]
             pub const fn needs(self) -> &'static [Assumption] {
@@ -121,7 +121,7 @@ invariants! {
     "What a client is told must make sense: it holds nothing before a grant or after a release."
 }
 
-/// What may be taken for granted.
+/// An assumption of an invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Assumption {

@@ -30,7 +30,7 @@ use operation::{Limits, Operation};
 use session::SessionView;
 pub(crate) use session::Sighting;
 
-/// What the checker may look at.
+/// The checker's view of the nodes.
 pub trait Nodes {
     /// How many there are.
     fn count(&self) -> usize;
@@ -52,13 +52,13 @@ pub trait Nodes {
 /// Something that must not happen did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What is violated.
+    /// The violated invariant.
     pub invariant: Invariant,
     /// When, in nanoseconds of true time.
     pub time: TrueTime,
     /// The client that it is about, if it is about one.
     pub client: Option<usize>,
-    /// What happened, in one plain sentence.
+    /// A description in one sentence.
     pub story: String,
 }
 
@@ -69,7 +69,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a client believes.
+/// A lease that a client believes it holds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Belief {
     pub(crate) token: Token,
@@ -80,7 +80,7 @@ pub(crate) struct Belief {
     pub(crate) ends: TrueTime,
 }
 
-/// What the checker knows of a client.
+/// The checker's view of a client.
 #[derive(Debug)]
 struct ClientView {
     resource: usize,
@@ -89,7 +89,7 @@ struct ClientView {
     belief: Option<Belief>,
     /// The largest fence granted when the acquire was asked for.
     floor: u64,
-    /// What nodes promised the token, by the checker's own arithmetic.
+    /// The token that nodes promised, by the checker's own arithmetic.
     promised_to: Option<Token>,
     /// The number of the latest acquire.
     acquire: u32,

@@ -56,7 +56,7 @@ impl Limits {
     }
 }
 
-/// What a client's lock is doing, seen from outside. Times are on its clock.
+/// The current operation of a client's lock, seen from outside. Times are on its clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     /// Nothing.
@@ -98,7 +98,7 @@ pub(crate) struct Answer {
     pub(crate) is_denied: bool,
 }
 
-/// What a client's lock has handled, as far as it matters to the checker.
+/// An input to a client's lock, as far as it matters to the checker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Handled {
     Notification,
@@ -445,7 +445,7 @@ impl Checker {
     }
 }
 
-/// What is wrong about a lock that says to hold `lease` where `believed` is known to be granted.
+/// Describes how a lock's `lease` contradicts the grant that is `believed`.
 fn wrong_belief(
     reading: u64,
     believed: Option<Token>,

@@ -9,7 +9,7 @@ use crate::history::{Answered, Asked, TokenName};
 use crate::plan::MAX_NODES;
 use crate::sim::clock::TrueTime;
 
-/// What the checker knows of a client's sessions.
+/// The checker's view of a client's sessions.
 #[derive(Debug, Default)]
 pub(super) struct SessionView {
     /// Whether an attempt has failed, and the next one has not begun.

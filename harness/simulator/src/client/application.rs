@@ -13,7 +13,7 @@ use super::machine::Machine;
 use super::{Bug, Command};
 use crate::sim::Outbox;
 
-/// What every client locks. The simulator knows which resource that is.
+/// The resource that every client locks. The simulator knows which resource that is.
 const RESOURCE: &str = "resource";
 
 type Call<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -189,7 +189,7 @@ impl Application {
         }
     }
 
-    /// What the guard says that it holds.
+    /// Returns the lease according to the guard.
     pub(super) fn lease(&self, now: Instant) -> Option<Lease> {
         let Doing::Holding { guard, .. } = &self.doing else { return None };
         let remaining = guard.remaining();

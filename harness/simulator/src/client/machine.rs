@@ -18,7 +18,7 @@ use redlatch_core::{Event, Instant};
 /// How often clients may read the clock until it has to show another time.
 const MAX_READS: u32 = 100_000;
 
-/// What a client sees of the machine that it runs on.
+/// The simulated machine of a client.
 #[derive(Clone, Default)]
 pub(super) struct Machine(Arc<Mutex<State>>);
 

@@ -204,7 +204,7 @@ pub struct NativeClient {
     options: Options,
 }
 
-/// What ends with the process. The runtime comes last, because the others have tasks on it.
+/// State that ends with the process. The runtime comes last, because the others have tasks on it.
 struct Process {
     application: Application,
     redlatch: Redlatch,

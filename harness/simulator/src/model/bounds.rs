@@ -1,4 +1,4 @@
-//! What a run of the model ranges over, and what it demands.
+//! The bounds of a model, and its invariants.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -21,7 +21,7 @@ pub(crate) const MAX_GRANTS: usize = 6;
 /// A tick is a millisecond, the step of Redis's clock.
 pub(crate) const TICK_MS: u64 = 1;
 pub(crate) const TICK_NANOS: u64 = TICK_MS * 1_000_000;
-/// What the protocol gives away for drift (with no allowance in proportion to the ttl), as the
+/// The protocol's margin for drift (with no allowance in proportion to the ttl), as the
 /// model understands it. A key is asked for by this much longer than it is believed in, and the
 /// model lets clocks eat all of it.
 pub(crate) const MARGIN_MS: u64 = 2;
@@ -41,13 +41,13 @@ pub struct Bounds {
     pub extensions: u8,
     /// For how many ticks a promise is believed in, and at least kept.
     pub validity_ticks: u8,
-    /// What is known of time.
+    /// The timing assumption.
     pub time: Time,
     /// Whether fences are asked for, and from where they count.
     pub fences: Option<Fences>,
     /// How many nodes crash.
     pub crashes: u8,
-    /// What a node has after a crash.
+    /// The data that survives a crash.
     pub keep: Keep,
     /// For how many ticks a node does not vote after a crash; `validity_ticks` is right,
     /// [`FOR_GOOD`] is for ever.
@@ -63,13 +63,13 @@ pub struct Bounds {
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,
-    /// What is left out because it cannot change the verdict.
+    /// State-space reductions, which cannot change the verdict.
     pub reductions: Reductions,
-    /// What must hold: some of [`MODELLED`].
+    /// The invariants to check: some of [`MODELLED`].
     pub invariants: Vec<Invariant>,
 }
 
-/// What is known of time.
+/// The timing assumption of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
     /// Clocks keep their bounds: a key lives for `validity_ticks` at least, and then for as long as
@@ -84,13 +84,13 @@ pub enum Time {
 /// How fences count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fences {
-    /// What each client proposes.
+    /// The proposal of each client.
     pub proposals: [u64; MAX_CLIENTS],
     /// The number on each node at the beginning.
     pub initial: [u64; MAX_NODES],
 }
 
-/// What a node has after a crash.
+/// The data that survives the crash of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Keep {
     /// Everything. It does not vote for a while, as after any crash.

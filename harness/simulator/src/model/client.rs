@@ -12,7 +12,7 @@ use super::node::PLACE;
 use crate::check::{Coverage, Situation};
 use crate::system::{CoreRequest, Input, ModelClient, Outbox, System};
 
-/// What the clients of a model have in common.
+/// Parameters that the clients of a model share.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules<M> {
     /// Each client's lock as it is when its process starts.
@@ -67,7 +67,7 @@ pub(crate) enum Stage {
 pub(crate) struct Message {
     pub(crate) node: u8,
     pub(crate) op: Op,
-    /// What the reply is handed in with; `None` if the client does not wait for it.
+    /// The id for the reply; `None` if the client does not wait for it.
     pub(crate) id: Option<CommandId>,
     /// The reply, once the node has carried out the request.
     pub(crate) reply: Option<Reply>,
@@ -78,7 +78,7 @@ impl Message {
         CoreRequest { id: self.id, op: self.op }
     }
 
-    /// What the client takes when `reply` arrives.
+    /// Returns the client's input for `reply`.
     fn replied(&self, reply: Reply) -> Input<CoreRequest> {
         Input::Reply { node: self.node.into(), request: self.request(), reply }
     }
@@ -89,7 +89,7 @@ impl Message {
     }
 }
 
-/// What a client does by itself.
+/// A local action of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     Acquire,
@@ -107,7 +107,7 @@ pub(crate) enum Act {
     },
 }
 
-/// What an input led to, as far as others can see it.
+/// The observable effects of an input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub(crate) granted: Option<Lease>,
@@ -180,7 +180,7 @@ impl<M: ModelClient> ClientState<M> {
         }
     }
 
-    /// What the client believes to hold, by its clock.
+    /// Returns the lease that the client believes it holds, by its clock.
     pub(crate) fn belief(&self) -> Option<Lease> {
         self.lock.lease().filter(|lease| self.now < lease.valid_until.as_nanos())
     }

@@ -47,7 +47,7 @@ impl Frame {
 #[derive(Clone, Debug)]
 pub(crate) struct Dissector {
     frame: Frame,
-    /// What each client is called, by the first byte of its nonce.
+    /// The new name of each client, by the first byte of its nonce.
     names: [u8; MAX_CLIENTS],
     /// Whether bytes are the names of nodes, to be left out.
     nodes_unnamed: bool,

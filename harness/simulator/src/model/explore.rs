@@ -32,7 +32,7 @@ impl Default for Budget {
     }
 }
 
-/// What a run found.
+/// The outcome of a run.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Outcome {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 const MIN_SLOTS: usize = 1 << 16;
 /// States that one state leads to, at most: more than five nodes and three clients can do.
 const MAX_SUCCESSORS: usize = 1 << 8;
-/// What an empty slot holds in place of a fingerprint.
+/// The fingerprint of an empty slot.
 const EMPTY: u64 = 0;
 
 /// Open addressing, linear probing; shared by threads as long as it does not grow.

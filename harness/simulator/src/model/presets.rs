@@ -30,7 +30,7 @@ pub fn every_commit() -> Vec<Bounds> {
     ]
 }
 
-/// What every commit is checked with, and the sizes that need minutes, and up to 8 GB. (A fence on
+/// The models of every commit, and the sizes that need minutes, and up to 8 GB. (A fence on
 /// five nodes has more than 110 million states, which is too much for a night's machine.)
 #[must_use]
 pub fn nightly() -> Vec<Bounds> {

@@ -69,7 +69,7 @@ pub(crate) struct ClientEntry<M> {
     swept: [OnceLock<u32>; MAX_NODES],
 }
 
-/// What a client believes to hold.
+/// A lease that a client believes it holds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Belief {
     pub(crate) token: Token,
@@ -130,7 +130,7 @@ pub(crate) enum How {
     NotYet,
 }
 
-/// What was worked out by one thread, to be looked up again.
+/// One thread's cache of transitions.
 #[derive(Debug, Default)]
 pub(crate) struct Memo {
     /// Node, operation, and which of the notified waiters is subscribed: node and reply.
@@ -441,7 +441,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         }
     }
 
-    /// What a node becomes by `op`, and what it answers, if it notifies so many waiters.
+    /// Returns the node after `op` and its reply, if it notifies so many waiters.
     fn applied(&self, node: u32, op: u32, waiter: u8, memo: &mut Memo) -> Option<(u32, u32)> {
         *memo.applied.entry((node, op, waiter)).or_insert_with(|| {
             let (next, reply) = self.node(node).state.apply(self.ops.get(op), waiter)?;

@@ -22,11 +22,11 @@ const OPEN: TrueTime = STEP * 1_000;
 /// The shortest way to break an invariant.
 #[derive(Clone, Debug)]
 pub struct Story {
-    /// What does not hold.
+    /// The violated invariant.
     pub invariant: Invariant,
-    /// What is wrong at the end, in a sentence.
+    /// The violation, in a sentence.
     pub end: String,
-    /// What happened, one sentence each.
+    /// The steps, one sentence each.
     pub steps: Vec<String>,
     /// The same as events; step k is at k times [`STEP`].
     pub history: History,
@@ -226,7 +226,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         }
     }
 
-    /// What a client believes and sends after a step, compared with before. `own` is the step, if
+    /// Describes how a step changes a client's belief and messages. `own` is the step, if
     /// it was this client's.
     fn tell_client(
         &mut self,
@@ -400,7 +400,7 @@ fn name(token: &Token) -> String {
     }
 }
 
-/// What is wrong at the end, in a sentence.
+/// Describes the violation in a sentence.
 fn end<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     state: &State,

@@ -17,14 +17,14 @@ pub struct Fault {
     pub at_us: u64,
     /// How long it lasts.
     pub for_us: u64,
-    /// What it strikes.
+    /// The target.
     #[serde(alias = "who")]
     pub target: Target,
-    /// What it is.
+    /// The kind.
     pub kind: FaultKind,
 }
 
-/// What a fault strikes.
+/// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
@@ -71,13 +71,13 @@ impl Target {
     }
 }
 
-/// What goes wrong.
+/// The kind of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
     /// The process dies, and is started again when the fault ends. A client keeps nothing.
     Crash {
-        /// What a node still has when it is started again.
+        /// The data that a node still has when it is started again.
         keep: Keep,
     },
     /// The process does not run. Its clock goes on, and messages wait for it.
@@ -196,7 +196,7 @@ pub enum Tier {
     Live,
 }
 
-/// What a fault does to its target while it lasts.
+/// The effect of a fault on its target while it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The target does not run.
@@ -207,13 +207,13 @@ pub enum Effect {
     Lasts,
 }
 
-/// What a node still has after a crash.
+/// The data that survives the crash of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keep {
     /// Everything that it acknowledged.
     All,
-    /// What it had when it last wrote to disk.
+    /// The data of its last write to disk.
     Synced,
     /// Nothing.
     Nothing,

@@ -1,4 +1,4 @@
-//! What a world is made of.
+//! The parameters of a simulated world.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -32,7 +32,7 @@ pub struct Shape {
     pub ttl_ms: u32,
     /// How long a node may take to answer.
     pub node_timeout_ms: u32,
-    /// What the lock allows for clocks, in parts per million of the ttl.
+    /// The lock's allowance for drift, in parts per million of the ttl.
     pub drift_ppm: u32,
     /// How often the lock tries.
     pub retries: Retries,
@@ -47,15 +47,15 @@ pub struct Shape {
     pub restart_guard_ms: Option<u32>,
     /// How often nodes write to disk what is kept by a crash that keeps what was synced.
     pub sync_ms: u32,
-    /// What the resource checks.
+    /// The checks of the resource.
     pub resource: ResourceMode,
-    /// What clocks are like.
+    /// The errors of clocks.
     pub clocks: Clocks,
-    /// What the network is like.
+    /// The properties of the network.
     pub network: Network,
-    /// What the workers do.
+    /// The workload.
     pub work: Work,
-    /// What clients with odd numbers still have, while a new release is rolled out.
+    /// The old settings of clients with odd numbers, while a new release is rolled out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older: Option<Older>,
 }
@@ -70,7 +70,7 @@ pub struct Older {
     pub ttl_ms: u32,
 }
 
-/// What of a shape is given, where the rest is drawn.
+/// The fixed parts of a shape, whose rest is drawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
     nodes: Option<u8>,
@@ -122,7 +122,7 @@ pub struct Retries {
     pub delay_max_ms: u32,
 }
 
-/// What the resource checks before it lets a holder in.
+/// The checks of the resource before it lets a holder in.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -137,7 +137,7 @@ pub enum ResourceMode {
     FencedReadsAndWrites,
 }
 
-/// What clocks are like.
+/// The errors of clocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clocks {
@@ -147,7 +147,7 @@ pub struct Clocks {
     pub wall_skew_ms: u32,
 }
 
-/// What the network is like, faults apart.
+/// The properties of the network without faults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
@@ -165,7 +165,7 @@ pub struct Network {
     pub ordered: bool,
 }
 
-/// What the workers do, one after the other: wait, acquire, hold, release.
+/// The workload, as steps that workers take one after the other: wait, acquire, hold, release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Work {

@@ -1,4 +1,4 @@
-//! What is simpler than a plan, and may still show what it shows.
+//! Candidates for shrinking a plan.
 
 use crate::plan::{FaultKind, Plan, Shape};
 

@@ -43,7 +43,7 @@ pub struct PlanTree {
     /// The simplest that is known to fail.
     failing: Plan,
     current: Plan,
-    /// What is simpler than `failing` by one step.
+    /// Plans that are simpler than `failing` by one step.
     candidates: Vec<Plan>,
     next: usize,
 }

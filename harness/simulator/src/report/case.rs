@@ -1,4 +1,4 @@
-//! What there is to report.
+//! The content of a report.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::sim::Counterexample;
 /// One run of one scenario: what was run, what happened, and what is wrong, if anything is.
 #[derive(Clone, Debug, Default)]
 pub struct Case {
-    /// What ran it: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran it: `sim`, `model`, `bugs`, `demo`.
     pub tier: String,
     /// The scenario, in a few words: the headline.
     pub title: String,
-    /// What it was drawn from.
+    /// The seed that it was drawn from.
     pub seed: Option<u64>,
     /// The version of the code.
     pub commit: Option<String>,
@@ -26,15 +26,15 @@ pub struct Case {
     pub shape: Shape,
     /// The plan as JSON, made as simple as possible, if there is a plan.
     pub plan: Option<String>,
-    /// What happened.
+    /// The history.
     pub history: History,
-    /// What the times in the history are.
+    /// The unit of time in the history.
     pub axis: Axis,
-    /// What is wrong.
+    /// The violation.
     pub violation: Option<Violation>,
-    /// What the run has shown, as the headline of a report without a violation.
+    /// The headline of a report without a violation.
     pub proven: Option<String>,
-    /// What happened, in sentences, where there is no history or where these say it better.
+    /// The steps in sentences, where there is no history or where these say it better.
     pub story: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ impl Case {
     }
 }
 
-/// What the times of a history are.
+/// The unit of time in a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Axis {
     /// Nanoseconds.
@@ -114,9 +114,9 @@ impl Shape {
 pub struct Fault {
     /// Its targets.
     pub who: Vec<Process>,
-    /// What it was, in a few words: `n1: crash, all lost`.
+    /// A description in a few words: `n1: crash, all lost`.
     pub text: String,
-    /// What it does to its targets.
+    /// The effect on its targets.
     pub effect: Effect,
 }
 

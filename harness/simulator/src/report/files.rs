@@ -37,7 +37,7 @@ impl Files {
         }
     }
 
-    /// What to attach to a report, the most telling first.
+    /// Returns the files to attach to a report, the most useful first.
     pub(super) fn attached(&self) -> impl Iterator<Item = &Path> {
         let plan = self.plan.as_deref();
         [&self.html, &self.history, &self.replay].into_iter().map(PathBuf::as_path).chain(plan)

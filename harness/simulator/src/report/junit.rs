@@ -10,7 +10,7 @@ use super::{Case, Files};
 /// A run: some scenarios and how they went.
 #[derive(Clone, Debug, Default)]
 pub struct Suite {
-    /// What ran.
+    /// The name of what ran.
     pub name: String,
     /// How each scenario went.
     pub outcomes: Vec<Outcome>,
@@ -19,7 +19,7 @@ pub struct Suite {
 /// How one scenario went.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What ran it: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran it: `sim`, `model`, `bugs`, `demo`.
     pub tier: String,
     /// The scenario.
     pub name: String,

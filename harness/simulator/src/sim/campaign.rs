@@ -18,7 +18,7 @@ const CHUNK: u64 = 32;
 /// A range of seeds to run.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// What the plans may break.
+    /// The profile of the plans.
     pub profile: Profile,
     /// How many nodes and clients, where they are not drawn.
     pub sizes: Sizes,
@@ -28,17 +28,17 @@ pub struct Campaign {
     pub seeds: u64,
     /// How many threads; 0 for one per core.
     pub jobs: usize,
-    /// What is checked, where it can hold.
+    /// The invariants to check, where they can hold.
     pub checked: Invariants,
     /// No seed is begun after this time. Where it ends the campaign, how many seeds were run, and
     /// so the hash, depends on the machine.
     pub max_time: Option<Duration>,
 }
 
-/// What a campaign found.
+/// The results of a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// What was run.
+    /// The profile of the plans.
     pub profile: Profile,
     /// Seeds run.
     pub runs: u64,
@@ -60,7 +60,7 @@ pub struct Report {
     pub failures: Vec<(u64, Violation)>,
 }
 
-/// What a report amounts to.
+/// The verdict on a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Nothing was violated, and everything that has to happen sometimes did.
@@ -87,7 +87,7 @@ impl Report {
         }
     }
 
-    /// What it amounts to.
+    /// Returns the verdict.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         if !self.failures.is_empty() {
@@ -220,7 +220,7 @@ impl Campaign {
     }
 }
 
-/// What the threads of a campaign share.
+/// State that the threads of a campaign share.
 #[derive(Debug)]
 struct Shared {
     next: AtomicU64,

@@ -10,7 +10,7 @@ const ONE: u64 = 1 << 32;
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     since: TrueTime,
-    /// What it read then, in nanoseconds.
+    /// Its reading then, in nanoseconds.
     reading: u64,
     /// Nanoseconds of reading per nanosecond of true time, 32 bits after the point.
     rate: u64,
@@ -27,7 +27,7 @@ impl Clock {
         clock
     }
 
-    /// What the clock reads at `now`, which must not lie before its last change.
+    /// Reads the clock at `now`, which must not lie before its last change.
     #[must_use]
     pub const fn read(&self, now: TrueTime) -> u64 {
         let elapsed = now.saturating_sub(self.since);

@@ -139,7 +139,7 @@ struct Simulation {
     options: Workers,
     config: Config,
     nodes: [Cell<ROOM>; NODES],
-    /// What each host knows of the nodes' clocks.
+    /// Each host's estimate of the nodes' clocks.
     clocks: [NodeClock; HOSTS],
     locks: Vec<Acquired>,
     workers: Vec<Worker>,
@@ -215,7 +215,7 @@ impl Simulation {
         self.schedule.add(self.schedule.now() + one_way * 9 / 10 + spread, (lock, due));
     }
 
-    /// What the clock of a worker's host shows at `now`, in microseconds.
+    /// Reads the clock of a worker's host at `now`, in microseconds.
     fn host_clock(&self, worker: usize, now: u64) -> u64 {
         let behind = if worker.is_multiple_of(HOSTS) { 0 } else { self.options.behind };
         (EPOCH_MS - behind) * 1_000 + now / 1_000

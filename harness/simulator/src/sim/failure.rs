@@ -23,7 +23,7 @@ pub enum Failure {
 pub struct Counterexample {
     /// The plan; run again, it gives the same history.
     pub plan: Plan,
-    /// What is violated.
+    /// The violation.
     pub violation: Violation,
     /// Everything that happened, up to the violation.
     pub history: History,

@@ -244,7 +244,7 @@ impl<S: System> World<'_, S> {
     }
 }
 
-/// What `fault` does to the link of this client and node.
+/// Applies `fault` to the link of this client and node.
 fn impair(
     link: &mut Impairment,
     fault: &Fault,

@@ -91,7 +91,7 @@ impl<S: System> World<'_, S> {
 }
 
 impl Sighting {
-    /// What the node answers, as a client reads it.
+    /// Returns the node's answer, as a client reads it.
     fn answer(&self) -> Option<KeyState> {
         let token = self.owner.map(|owner| owner.to_hex());
         let token = token.as_ref().map_or(Value::Nil, |token| Value::Bytes(token));

@@ -12,7 +12,7 @@ use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, World, topic};
 use crate::system::{Client, Input, Node, Request, System};
 
-/// What faults do to the messages between one client and one node, and how far these are.
+/// The faults and the progress of messages between one client and one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub(super) impairment: Impairment,
@@ -26,7 +26,7 @@ pub(super) struct Link {
     pub(super) unanswered: Option<Token>,
 }
 
-/// What faults do to the messages of a link.
+/// The effect of faults on the messages of a link.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Impairment {
     /// Requests are cut off until then.
@@ -54,7 +54,7 @@ pub(super) struct Message<R> {
     pub(super) asked: Asked,
     /// The run of the client's process that sent it.
     run: u16,
-    /// What the client's clock showed then.
+    /// The reading of the client's clock then.
     sent: u64,
     /// Whether it is one of two copies.
     is_twice: bool,

@@ -9,7 +9,7 @@ use crate::sim::clock::{Clock, TrueTime};
 use crate::system::{Node, Request};
 use redlatch_node::{Guard, Notify, WallMillis};
 
-/// What a node keeps, and what a crash may take back to an earlier state.
+/// A node's data, which a crash may take back to an earlier state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Data<N> {
     pub(crate) cells: [N; MAX_RESOURCES],
@@ -210,7 +210,7 @@ impl<N> Cluster<N> {
 }
 
 impl<N: Node> Cluster<N> {
-    /// What the clocks of the nodes show, in the middle.
+    /// Returns the median of the nodes' clocks.
     pub(super) fn median_wall(&self, now: TrueTime) -> WallMillis {
         let mut walls = [WallMillis::MAX; MAX_NODES];
         for (wall, node) in walls.iter_mut().zip(&self.nodes) {

@@ -8,19 +8,19 @@ use crate::history::Asked;
 use crate::system::{Node, Request};
 use redlatch_node::{Cell, Key, Notify, WallMillis};
 
-/// What a plain lock asks of a node.
+/// A request of a plain lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlainRequest {
     /// `SET key token NX PX ttl`.
     SetIfFree {
-        /// What to put into the key.
+        /// The value for the key.
         token: Token,
         /// How long it lives.
         ttl: Ttl,
     },
     /// `SET key token PX ttl`, whichever client has it.
     Set {
-        /// What to put into the key.
+        /// The value for the key.
         token: Token,
         /// How long it lives.
         ttl: Ttl,

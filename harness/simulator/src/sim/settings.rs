@@ -1,4 +1,4 @@
-//! What a plan says, in the units of the world.
+//! A plan, converted to the units of the world.
 
 use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};

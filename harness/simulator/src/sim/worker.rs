@@ -94,7 +94,7 @@ impl<L> SimClient<L> {
     }
 }
 
-/// What a worker is doing.
+/// The state of a worker.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Work {
     doing: Doing,
@@ -142,7 +142,7 @@ pub(super) struct Access {
     is_write: bool,
     is_answer: bool,
     accepted: bool,
-    /// What was read.
+    /// The value that was read.
     value: u64,
     luck: u64,
 }
@@ -434,7 +434,7 @@ impl<S: System> World<'_, S> {
         self.recheck_at(client, gone);
     }
 
-    /// What the worker does when its lock reports an event.
+    /// Lets the worker react to an event of its lock.
     fn handle_event(&mut self, client: usize, event: &Event) {
         match event {
             Event::Granted(lease) => {

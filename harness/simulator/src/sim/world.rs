@@ -19,7 +19,7 @@ use crate::system::{Outbox, System};
 const MAX_EVENTS: u64 = 20_000_000;
 /// Unix time at the beginning of every run, in nanoseconds.
 pub(super) const EPOCH: u64 = 1_790_000_000_000_000_000;
-/// What the monotonic clock of a client shows at least when a run begins.
+/// The lowest reading of a client's monotonic clock when a run begins.
 const CLIENT_EPOCH: u64 = 1_000_000_000_000_000;
 
 /// Keeps apart what is drawn for different purposes; see [`fate`].
@@ -48,11 +48,11 @@ pub struct Outcome {
     pub grants: u64,
     /// The faults that struck: they began while a lock was held or a message was under way.
     pub struck: Vec<&'static str>,
-    /// What the run has covered.
+    /// The coverage of the run.
     pub coverage: Coverage,
 }
 
-/// What happens next.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Due<R> {
     /// A request arrives at a node, or its reply at the client.
@@ -65,7 +65,7 @@ pub(super) enum Due<R> {
     Inspection(Inspect),
     /// A timer of a client's lock or worker fires.
     Timer(usize),
-    /// What a client believes is expected to lose its backing.
+    /// A client's belief is expected to lose its backing.
     Recheck(usize),
     /// A fault of the plan begins.
     FaultBegins(usize),
@@ -266,7 +266,7 @@ impl<'a, S: System> World<'a, S> {
         (outcome, self.history)
     }
 
-    /// What has happened so far.
+    /// Returns the history so far.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.history
@@ -315,7 +315,7 @@ impl<'a, S: System> World<'a, S> {
     }
 }
 
-/// What a clock shows, for the history.
+/// Reads a clock for the history.
 pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> What {
     let ahead = clock.read(now).cast_signed().wrapping_sub(now.cast_signed());
     What::Clock { ahead, ppm: ppm as i32 }

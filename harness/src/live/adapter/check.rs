@@ -30,7 +30,7 @@ pub struct Point {
     pub rule: &'static str,
     /// Whether it is kept.
     pub mark: Mark,
-    /// What was seen and what to do, if there is anything to be said.
+    /// The observation and its remedy, if there is any.
     pub details: String,
 }
 

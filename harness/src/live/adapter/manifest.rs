@@ -20,7 +20,7 @@ pub struct AdapterCommand {
     pub environment: BTreeMap<String, String>,
     /// Where it is described, if it is one of [`adapters`].
     pub folder: Option<PathBuf>,
-    /// What it is made of, each with its version.
+    /// Its components, each with its version.
     pub versions: BTreeMap<String, String>,
     /// One line about it.
     pub about: String,
@@ -193,7 +193,7 @@ impl AdapterCommand {
         self.argv.first().map_or("", String::as_str)
     }
 
-    /// What helps if the program is not there.
+    /// Returns advice for a program that is missing.
     pub(super) fn advice(&self) -> String {
         match &self.install {
             Some(_) => format!("Install it: redlatch-harness adapter install {}", self.name),

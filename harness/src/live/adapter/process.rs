@@ -28,7 +28,7 @@ const MAX_QUOTE: usize = 200;
 const MAX_LINES: usize = 64;
 /// Lost events that nobody has asked for yet. A client holds a few locks at a time.
 const MAX_LOSSES: usize = 1024;
-/// What is kept of stderr: the end, where the reason is.
+/// The limit for stored stderr: the end, where the reason is.
 const MAX_ERRORS: usize = 16 * 1024;
 /// How often an exit is looked for.
 const LOOK: Duration = Duration::from_millis(5);
@@ -51,7 +51,7 @@ pub struct Adapter {
     outstanding: Option<Outstanding>,
 }
 
-/// What was asked for and not answered yet.
+/// A request without a reply yet.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     id: u64,
@@ -59,7 +59,7 @@ struct Outstanding {
     sent: Instant,
 }
 
-/// What came from the process, and when.
+/// Output of the process, with its time.
 #[derive(Debug)]
 enum Arrived {
     Reply { id: u64, body: Body, read: Instant },
@@ -97,7 +97,7 @@ pub enum AdapterError {
         program: String,
         /// The system's reason.
         source: io::Error,
-        /// What helps.
+        /// The remedy.
         advice: String,
     },
     /// The process says that it cannot work with these nodes or options.
@@ -106,7 +106,7 @@ pub enum AdapterError {
     /// No reply so far. It may still come.
     #[error("no reply to {what} within {} ms", after.as_millis())]
     Hung {
-        /// What was asked for.
+        /// The name of the request.
         what: &'static str,
         /// How long a reply was waited for.
         after: Duration,
@@ -124,7 +124,7 @@ pub enum AdapterError {
     Nonsense {
         /// The line, without secrets.
         line: String,
-        /// What is wrong with it.
+        /// The reason why it is invalid.
         flaw: String,
     },
     /// An operation that had no reply in time is still going on.

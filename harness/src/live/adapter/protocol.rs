@@ -11,7 +11,7 @@ use super::redact::redact;
 /// The version of the protocol that this harness speaks.
 pub const VERSION: u32 = 1;
 
-/// What a client is told at its start.
+/// The first request to a client.
 #[derive(Clone, Debug)]
 pub struct Init {
     /// URLs of the nodes, in an order that all clients have.
@@ -39,12 +39,12 @@ impl Default for Options {
     }
 }
 
-/// What a client says of itself.
+/// A client's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// Name and version of the lock library.
     pub name: String,
-    /// What it can do beyond acquire and release.
+    /// Its abilities beyond acquire and release.
     pub abilities: Vec<Ability>,
     /// Where the lock of a resource is on each node: `{resource}` stands for the resource's name.
     pub key: String,
@@ -62,7 +62,7 @@ impl Hello {
     }
 }
 
-/// What a client may be able to do beyond acquire and release.
+/// An ability of a client beyond acquire and release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ability {
@@ -80,7 +80,7 @@ pub enum Ability {
     Cleanup,
 }
 
-/// What the client calls a lock that it holds.
+/// The client's name for a lock that it holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Handle(String);
@@ -101,7 +101,7 @@ impl fmt::Display for Handle {
 /// A lock as it was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// What the client calls it.
+    /// The client's name for it.
     pub handle: Handle,
     /// How long it is good for, from when the line was written.
     pub valid: Duration,
@@ -109,16 +109,16 @@ pub struct Grant {
     pub fence: Option<u64>,
 }
 
-/// What the client gave as the reason for not doing what it was asked for.
+/// A client's error for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What kind of reason it is.
+    /// The kind of the error.
     pub kind: FailureKind,
     /// The reason in the client's own words, without secrets.
     pub text: String,
 }
 
-/// What kind of reason it is.
+/// The kind of a client's error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
@@ -161,7 +161,7 @@ pub(super) struct Request<'a> {
     pub(super) op: Op<'a>,
 }
 
-/// What the client is asked for.
+/// A request to a client.
 #[derive(Debug, Serialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub(super) enum Op<'a> {
@@ -187,7 +187,7 @@ pub(super) enum Op<'a> {
         handle: &'a Handle,
     },
     Quit,
-    /// What no adapter knows, for the check.
+    /// An operation that no adapter knows, for the check.
     Dance {
         future_field: bool,
     },
@@ -223,7 +223,7 @@ pub(super) enum Line {
     Lost { handle: Handle },
 }
 
-/// What a reply says, before it is known what was asked.
+/// The body of a reply, before it is matched to its request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Body {
     Done(Fields),
@@ -250,7 +250,7 @@ pub(super) struct Fields {
     _definite: Option<bool>,
 }
 
-/// What is wrong with a line. It does not quote the line.
+/// The reason why a line is invalid. It does not quote the line.
 pub(super) type Flaw = String;
 
 impl Line {

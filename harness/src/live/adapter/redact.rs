@@ -1,6 +1,6 @@
 //! Texts of foreign programs, made fit to be shown.
 
-/// What is shown instead of a secret.
+/// The placeholder for a secret.
 const BLOT: &str = "***";
 /// Lock tokens and API tokens are at least this long; shorter words are words.
 const MIN_TOKEN: usize = 16;

@@ -20,12 +20,12 @@ pub trait Client: Sized {
 
     /// Library and version.
     const NAME: &'static str;
-    /// What it can do beyond acquire and release: the words of `caps`.
+    /// Its abilities beyond acquire and release: the words of `caps`.
     const CAPS: &'static [&'static str];
     /// Where the lock is on each node.
     const KEY: &'static str = "{resource}";
 
-    /// What it can do, if that is not always the same.
+    /// Returns its abilities, if they are not always the same.
     fn caps() -> Vec<&'static str> {
         Self::CAPS.to_vec()
     }
@@ -62,7 +62,7 @@ pub trait Client: Sized {
     /// Gives a lock back.
     fn release(&mut self, lock: Self::Lock) -> impl Future<Output = Result<(), Failure>>;
 
-    /// What there is to do before the process ends.
+    /// Cleans up before the process ends.
     fn quit(self) -> impl Future<Output = ()> {
         async {}
     }

@@ -29,7 +29,7 @@ impl WallClock {
         Self { since: SystemTime::now(), ahead_us: ahead_ms.saturating_mul(1_000), rate_ppm }
     }
 
-    /// What it shows at `now`.
+    /// Reads the clock at `now`.
     pub(super) fn shows(&self, now: SystemTime) -> SystemTime {
         let ahead = Duration::from_micros(self.ahead_us_at(now).unsigned_abs());
         let shown = match self.ahead_us_at(now) {
@@ -84,7 +84,7 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
     ]
 }
 
-/// What to preload on this machine, where it has the library.
+/// Returns the library to preload, if this machine has it.
 ///
 /// The C library comes right behind it: a server with the system's jemalloc would hang otherwise,
 /// because jemalloc asks for the time while it begins, before the library is ready to tell it.

@@ -1,4 +1,4 @@
-//! What works on every node, because it needs no more than commands.
+//! Faults that work on every node, because they need only commands.
 
 use std::thread;
 use std::time::{Duration, Instant};

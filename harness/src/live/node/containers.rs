@@ -49,7 +49,7 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
 /// An image is some 50 MB.
 const PULL_PATIENCE: Duration = Duration::from_secs(300);
 
-/// What to do where there is no engine.
+/// Advice for a machine without an engine.
 const NO_ENGINE: &str = "no Docker engine answers (just setup installs and starts one)";
 
 /// Containers of one image, each behind a fixed port of 127.0.0.1.

@@ -1,4 +1,4 @@
-//! What a server has on disk: its configuration, its append-only file, its clock. The same for a
+//! The files of a server: its configuration, its append-only file, its clock. The same for a
 //! process and for a container, which sees the folder under another name.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use super::{Fsync, Keep};
 /// The configuration, in the folder.
 pub(super) const CONFIGURATION: &str = "redis.conf";
 
-/// What the server prints, in the folder.
+/// The file in the folder with the server's output.
 pub(super) const OUTPUT: &str = "output";
 
 /// With `everysec`, Redis tells the disk once a second: what is older than this is there.

@@ -37,7 +37,7 @@ pub use crate::plan::Keep;
 ///
 /// All calls take `&self` and may come from any thread.
 pub trait Node: Send + Sync + fmt::Debug {
-    /// What reports call it, such as `n0`.
+    /// Returns its name in reports, such as `n0`.
     fn name(&self) -> &str;
 
     /// Where it listens; the same over all restarts.
@@ -116,7 +116,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     fn remember(&self, _name: &str, _value: &str) {}
 }
 
-/// What a node can be made to do.
+/// A fault that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ability {
     /// To die, end and start: [`Node::kill`], [`Node::stop`], [`Node::start`] with [`Keep::All`].
@@ -165,7 +165,7 @@ impl fmt::Display for Ability {
 
 /// Where nodes come from.
 pub trait Backend: fmt::Debug {
-    /// What reports call it, such as `processes`.
+    /// Returns its name in reports, such as `processes`.
     fn name(&self) -> &'static str;
 
     /// Starts `count` nodes, `n0` onwards, at the same time; all answer on return.
@@ -185,7 +185,7 @@ pub enum NodeError {
     Unable {
         /// Which node.
         node: String,
-        /// What it cannot do.
+        /// The missing ability.
         ability: Ability,
         /// Why, and what can be done.
         why: String,
@@ -195,7 +195,7 @@ pub enum NodeError {
     Failed {
         /// Which node, or which backend.
         node: String,
-        /// What it was to do.
+        /// The action that failed.
         what: String,
         /// Why it did not, and what can be done.
         why: String,

@@ -41,7 +41,7 @@ struct Expected {
     rule: Option<Arc<RuleShared>>,
 }
 
-/// What becomes of a reply.
+/// The treatment of a reply.
 enum Outcome {
     Pass,
     Delay(Duration),
@@ -85,7 +85,7 @@ impl Due {
 enum End {
     /// No more comes from there; the other half may go on.
     Closed,
-    /// What is left of this direction was lost in silence.
+    /// The rest of this direction was lost in silence.
     Silent,
     /// The client is to see a reset.
     Reset,
@@ -180,7 +180,7 @@ enum Route {
     Lost(Then),
 }
 
-/// What becomes of a command's frame by the rule that strikes it.
+/// Routes a command's frame by the rule that matches it.
 fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
     let copy = command.clone();
     let (entry, rule) = shared.strike(command);

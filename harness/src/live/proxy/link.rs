@@ -24,7 +24,7 @@ use crate::port::{self, Port};
 /// How long to wait after the system would not let a client in, for want of handles for example.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 
-/// What becomes of new connections of a [`Link`].
+/// The treatment of new connections of a [`Link`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connections {
     /// They are carried to the server.
@@ -74,7 +74,7 @@ pub(crate) struct Place {
     pub(crate) node: usize,
 }
 
-/// What the API's threads and the network's thread share.
+/// State that the API's threads and the network's thread share.
 #[derive(Debug)]
 pub(super) struct Shared {
     place: Place,
@@ -216,7 +216,7 @@ impl Link {
         self.connections(Connections::Pass)
     }
 
-    /// What the client told the node, by this link.
+    /// Returns the commands that the client sent over this link.
     ///
     /// The handshakes of clients (`CLIENT SETINFO`, `AUTH`, `HELLO`) are commands too. A duplicated
     /// command is there twice.

@@ -1,4 +1,4 @@
-//! What each node was told, in order and with times.
+//! The commands that each node received, in order and with times.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,10 +9,10 @@ use super::rule::{Command, Fault};
 /// How many bytes the log keeps: some hundred thousand commands of locks.
 const MAX_BYTES: usize = 128 << 20;
 
-/// What an entry takes beside its texts, roughly.
+/// The approximate size of an entry without its texts.
 const ENTRY_BYTES: usize = 256;
 
-/// What the nodes of a network were told.
+/// The commands that the nodes of a network received.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     /// In the order in which the commands came from the clients.
@@ -42,9 +42,9 @@ pub struct LoggedCommand {
     pub answered: Option<Duration>,
     /// When that answer went to the client; `None` if it has not, or never will.
     pub delivered: Option<Duration>,
-    /// What was said.
+    /// The command.
     pub command: Command,
-    /// What the node answered.
+    /// The node's answer.
     pub answer: Option<Answer>,
     /// Which fault it met.
     pub fate: Fate,

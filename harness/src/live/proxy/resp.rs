@@ -87,7 +87,7 @@ pub(super) fn is_push(frame: &[u8]) -> bool {
     frame.first() == Some(&b'>') && !confirms()
 }
 
-/// What a whole frame from the server says.
+/// Parses a whole frame from the server.
 pub(in crate::live) fn answer(frame: &[u8]) -> Answer {
     value(frame, 0, 0).map_or(Answer::Other, |(answer, _)| answer)
 }

@@ -117,7 +117,7 @@ impl fmt::Debug for Match {
     }
 }
 
-/// What happens to a command that a rule strikes.
+/// The fault for a command that a rule matches.
 ///
 /// All of these are things that a network, or a client that sends again, can do. A TCP connection
 /// may lose its tail but never its middle, and keeps its order: what is behind a delayed or held
@@ -141,7 +141,7 @@ pub enum Fault {
     Duplicate,
 }
 
-/// What the client sees after something was lost on its connection.
+/// The behavior of a connection after something was lost on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
     /// Silence.

@@ -23,17 +23,17 @@ pub use table::SCENARIOS;
 pub struct Scenario {
     /// Its name.
     pub name: &'static str,
-    /// What kind of fault it is.
+    /// The kind of its fault.
     pub group: Group,
-    /// What happens.
+    /// A description of the fault.
     pub fault: &'static str,
-    /// What must hold.
+    /// A description of the guarantees.
     pub holds: &'static str,
-    /// What users of a lock that does not stand it would notice.
+    /// The symptom for users of a lock that fails it.
     pub notice: &'static str,
     /// Which assumption of locks it breaks.
     pub breaks: Breaks,
-    /// What nodes must be able to do.
+    /// The abilities that it needs of nodes.
     pub needs: &'static [Ability],
     /// How many nodes must be there at least.
     min_nodes: u8,
@@ -49,7 +49,7 @@ pub struct Scenario {
     draw: fn(&Stage, &mut Rng) -> Vec<Fault>,
 }
 
-/// What kind of fault it is: what `--faults` picks from.
+/// The kind of a scenario's fault: what `--faults` picks from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Group {
@@ -123,7 +123,7 @@ enum Timing {
     Restart,
 }
 
-/// What a scenario is drawn for.
+/// The parameters for drawing a scenario.
 #[derive(Clone, Copy, Debug)]
 struct Stage {
     shape: Shape,
@@ -157,7 +157,7 @@ impl Stage {
             .collect()
     }
 
-    /// What happens to node 0 when the holder needs it.
+    /// A fault of node 0 when the holder needs it.
     fn at_grant(&self, rng: &mut Rng, kind: FaultKind) -> Vec<Fault> {
         let mut faults = self.no_vote_to_spare();
         let fault = self.fault(Cue::Granted, Target::Node(0), kind);
@@ -165,7 +165,7 @@ impl Stage {
         faults
     }
 
-    /// What happens to the next command of client 0 that takes the lock, on a majority of nodes.
+    /// A fault of the next command of client 0 that takes the lock, on a majority of nodes.
     fn at_asking(&self, for_ms: u32, kind: FaultKind) -> Vec<Fault> {
         self.majority(|node| Fault {
             for_ms,
@@ -285,7 +285,7 @@ impl Scenario {
         Plan { version: VERSION, scenario: self.name.to_owned(), seed, shape, work, faults }
     }
 
-    /// What a client of these abilities has to hold under it.
+    /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
     pub fn promised(&self, caps: &[Cap]) -> Invariants {
         let liveness = Invariants::NONE

@@ -28,10 +28,10 @@ const NODE_TIMEOUT: Duration = Duration::from_millis(300);
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// How long a task that has nothing more to do may take to end.
 const MAX_ENDED: Duration = Duration::from_secs(5);
-/// What a state of a lock takes.
+/// The size of the state of a lock.
 const STATE_BYTES: usize = 512;
 
-/// What the process is told first.
+/// The first message to the process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Init {
     /// For each way, the URL of each node.
@@ -45,7 +45,7 @@ pub(super) struct Init {
     pub(super) plant: Option<StressBug>,
 }
 
-/// What it tells at the end.
+/// Its final report.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) counts: Counts,
@@ -56,7 +56,7 @@ pub(super) struct Report {
     pub(super) tasks: usize,
 }
 
-/// What it tells.
+/// A line of its output.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Line {
@@ -163,7 +163,7 @@ async fn tasks_left() -> usize {
     metrics.num_alive_tasks()
 }
 
-/// What all workers have in common.
+/// State that all workers share.
 struct Shared {
     init: Init,
     resources: Arc<Vec<String>>,
@@ -472,7 +472,7 @@ impl Worker {
     }
 }
 
-/// What there is after a hold.
+/// The result of a hold.
 struct Held {
     guard: Option<Guard>,
     /// Whether it writes what it has worked for.

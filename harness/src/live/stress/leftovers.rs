@@ -1,4 +1,4 @@
-//! What is left when all clients have gone: nothing may be.
+//! Finds leaks after all clients have ended: nothing may be.
 
 use std::sync::Arc;
 use std::thread;
@@ -14,7 +14,7 @@ use crate::live::{LOOK_EVERY, count};
 /// other things as well.
 const MAX_GONE: Duration = Duration::from_secs(15);
 
-/// What there was before the clients.
+/// The baseline from before the clients.
 pub(super) struct Leftovers {
     descriptors: usize,
     threads: usize,
@@ -25,7 +25,7 @@ impl Leftovers {
         Ok(Self { descriptors: clients.descriptors()?, threads: clients.threads()? })
     }
 
-    /// What there is after them that was not there before, when they have had the time to go.
+    /// Returns the leaks, after the clients have had time to end.
     pub(super) fn after(
         &self,
         clients: &Clients,
@@ -73,7 +73,7 @@ impl Leftovers {
     }
 }
 
-/// What `count` comes to, once it is no more than `least`, or at the deadline.
+/// Returns `count` once it is no more than `least`, or at the deadline.
 fn waned(
     deadline: Instant,
     least: usize,

@@ -42,7 +42,7 @@ const WARM_PERCENT: u32 = 40;
 /// Into how many stretches the rest is divided.
 const STRETCHES: u32 = 6;
 
-/// What is to be done.
+/// The parameters of a stress test.
 #[derive(Clone, Debug)]
 pub struct Stress {
     /// How many clients.
@@ -53,7 +53,7 @@ pub struct Stress {
     pub nodes: u8,
     /// For how long.
     pub lasts: Duration,
-    /// What everything is drawn from.
+    /// The seed of all random choices.
     pub seed: u64,
     /// The words that run [`clients::run`] in a process of its own.
     pub command: Vec<String>,
@@ -97,9 +97,9 @@ impl StressBug {
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// What does not hold, or what is left, in one word.
+    /// The violation or the leak, in one word.
     pub what: String,
-    /// What happened, in one sentence.
+    /// A description in one sentence.
     pub story: String,
 }
 
@@ -109,7 +109,7 @@ impl Finding {
     }
 }
 
-/// What clients did, in numbers.
+/// Counters of the clients' operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     /// Acquires that were asked for.
@@ -145,9 +145,9 @@ pub struct Counts {
 /// stays, as buffers that had to hold what a node did not answer, grows once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// What it had from the system, in bytes, in the first stretch and in the last.
+    /// Resident bytes in the first stretch and in the last.
     pub resident: (u64, u64),
-    /// What it had allocated, in bytes, in the first stretch and in the last.
+    /// Allocated bytes in the first stretch and in the last.
     pub heap: (u64, u64),
     /// How much that grew from one to the next, in bytes: the median or the average, whichever is
     /// less, so that neither a single step nor ups and downs count as a leak.
@@ -242,13 +242,13 @@ impl fmt::Display for Memory {
 /// The outcome.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What the clients did.
+    /// Counters of the clients' operations.
     pub counts: Counts,
     /// How many faults of each kind struck.
     pub struck: BTreeMap<&'static str, u64>,
     /// The memory of their process.
     pub memory: Memory,
-    /// What is wrong; the first of them if there is much.
+    /// The findings; the first of them if there is much.
     pub findings: Vec<Finding>,
     /// How much was found in all.
     pub found: u64,

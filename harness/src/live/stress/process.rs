@@ -22,7 +22,7 @@ const MAX_STEP: Duration = Duration::from_secs(90);
 pub(super) struct Clients {
     process: Process,
     steps: Option<ChildStdin>,
-    /// What it told last, and what comes.
+    /// Its latest counters, and what comes.
     counts: Arc<Mutex<Counts>>,
     lines: Receiver<Line>,
 }
@@ -121,7 +121,7 @@ impl Clients {
         Ok(self.process.resume()?)
     }
 
-    /// What they have done so far.
+    /// Returns their counters so far.
     pub(super) fn counts(&self) -> Counts {
         *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -32,7 +32,7 @@ const LOOK: &str = "
     local is_withheld = not is_known or redis.call('EXISTS', KEYS[4]) == 1
     return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or '0', is_withheld and 1 or 0}";
 
-/// What a node says.
+/// A node's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Seen {
     /// Nothing, or that nobody can lock it.

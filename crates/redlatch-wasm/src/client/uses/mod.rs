@@ -1,4 +1,4 @@
-//! What people use locks for.
+//! Recipes on top of locks.
 
 mod lead;
 mod names;

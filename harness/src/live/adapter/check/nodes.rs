@@ -1,4 +1,4 @@
-//! What the nodes have under a key, asked directly.
+//! Reads a key directly from the nodes.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Nodes(Vec<Connection>);
 
-/// What a node says of a key.
+/// The state of a key on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Absent,
@@ -34,7 +34,7 @@ impl Nodes {
         self.0.len() / 2 + 1
     }
 
-    /// What each node has under `key` now.
+    /// Reads `key` from each node.
     pub(super) fn look(&mut self, key: &str) -> Result<Vec<Key>, (usize, RedisError)> {
         let ask = |(index, connection): (usize, &mut Connection)| {
             let remaining: Result<i64, _> = redis::cmd("PTTL").arg(key).query(connection);

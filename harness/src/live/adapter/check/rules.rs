@@ -42,7 +42,7 @@ pub(super) const RULES: &[(&str, &str)] = &[
     ("end", "the process ends when stdin ends"),
 ];
 
-/// What an attempt came to, if the rule is kept as far as it was tried.
+/// The result of an attempt that found no violation of the rule.
 pub(super) enum Found {
     Kept,
     Note(String),
@@ -57,7 +57,7 @@ pub(super) enum Trouble {
 
 type Attempt = Result<Found, Trouble>;
 
-/// What all attempts share.
+/// State that all attempts share.
 pub(super) struct Trial<'a> {
     pub(super) command: &'a AdapterCommand,
     pub(super) servers: &'a [String],
