@@ -134,7 +134,8 @@ const NOTES: &str = "
 ² Keys disappear before their ttl has passed. No client can stay exclusive; fencing tokens still protect the resource.\\
 – The failure does not affect this client, or is not possible with these nodes.
 
-A failure in one of these rows may not matter to you: many applications need less. On a faster or busier machine, results may differ.
+A failure in one of these rows may not matter to you: many applications need less. \
+The ttl is short, so a client that is merely slow when a node hangs, such as rslock, gets no lock. On a faster or busier machine, results may differ.
 ";
 
 /// As Markdown.
