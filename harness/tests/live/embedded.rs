@@ -102,7 +102,7 @@ async fn a_node_that_was_killed_refuses_connections_and_comes_back() {
     redlatch.acquire("a", TTL).await.unwrap().release().await.unwrap();
     cluster[1].kill();
     assert_eq!(cluster[1].state(), State::Down);
-    assert!(TcpStream::connect(cluster[1].address()).is_err());
+    refused(cluster[1].address()).await;
     let guard = redlatch.acquire("b", TTL).await.unwrap();
     assert_eq!(holders(&cluster, "b"), 2);
     guard.release().await.unwrap();
@@ -209,8 +209,8 @@ async fn nodes_notify_waiters() {
     .await;
 }
 
-#[test]
-fn everything_ends_with_the_cluster() {
+#[tokio::test]
+async fn everything_ends_with_the_cluster() {
     let cluster = cluster(2);
     let addresses: Vec<_> = cluster.iter().map(|node| node.address()).collect();
     let open = TcpStream::connect(addresses[0]).unwrap();
@@ -218,7 +218,9 @@ fn everything_ends_with_the_cluster() {
     drop(cluster);
     let end = std::io::Read::read(&mut &open, &mut [0]);
     assert!(end.is_err() || end.is_ok_and(|len| len == 0));
-    assert!(addresses.iter().all(|address| TcpStream::connect(address).is_err()));
+    for address in addresses {
+        refused(address).await;
+    }
 }
 
 #[test]
@@ -227,4 +229,9 @@ fn a_port_that_is_taken_is_told() {
     let port = cluster[0].address().port();
     let error = Cluster::builder(1).port(port).start().unwrap_err();
     assert!(error.to_string().contains(&port.to_string()), "{error}");
+}
+
+/// A child that another test is just starting has a copy of the listener until its `exec`.
+async fn refused(address: std::net::SocketAddr) {
+    eventually("connections are refused", async || TcpStream::connect(address).is_err()).await;
 }

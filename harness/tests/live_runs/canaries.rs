@@ -67,7 +67,7 @@ const PLANTED: [(&str, &str, Problem); 27] = [
 #[test]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
     // Here, many locks are held until they have expired.
-    let run = run_toy("slow-link", &["endless-validity"]);
+    let run = run_toy("slow-link", 1, &["endless-validity"]);
     assert!(!run.judgement.findings.is_empty());
 }
 
@@ -126,23 +126,27 @@ fn orphans_convict_a_flock_that_closes_its_file() {
     }
 }
 
-fn run_toy(scenario: &str, bugs: &[&str]) -> redlatch_harness::live::run::Run {
+fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> redlatch_harness::live::run::Run {
     let _alone = alone();
     let mut adapter = adapter("toy");
     adapter.argv.splice(1.., bugs.iter().map(|bug| (*bug).to_owned()));
     let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "toy".to_owned() };
-    run(&setup, &Scenario::named(scenario).expect("a scenario").plan(1, SIZES)).expect("a run")
+    run(&setup, &Scenario::named(scenario).expect("a scenario").plan(seed, SIZES)).expect("a run")
 }
 
 #[test]
 fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
-    let run = run_toy("clock-drift", &[]);
+    let run = run_toy("clock-drift", 1, &[]);
     assert!(run.judgement.counts.grants > 0);
     assert!(run.violations.iter().all(|it| it.problem != Problem::Hung), "{:?}", run.violations);
 }
 
 #[test]
 fn a_failure_names_the_fault_and_quotes_the_client() {
-    let story = run_toy("node-hung", &["all-nodes"]).case.violation.expect("no lock").story;
-    assert!(story.contains("Faults: n0") && story.contains(" failed at "), "{story}");
+    let violation = |seed| run_toy("node-down", seed, &["all-nodes"]).case.violation;
+    let story = (1..=MAX_RUNS).find_map(violation).expect("no lock").story;
+    assert!(
+        story.contains("Faults: n") && story.contains(": crash") && story.contains(" failed at "),
+        "{story}"
+    );
 }
