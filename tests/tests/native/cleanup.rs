@@ -896,7 +896,9 @@ async fn two_thousand_locks_use_one_connection_per_node() {
                 for cycle in 0..100 {
                     let resource = format!("{resource}:{worker}:{cycle}");
                     let mut acquire = Box::pin(redlatch.try_acquire(&resource, endless()));
-                    if cycle % 2 == 1 && begin(acquire.as_mut()).await.is_pending() {
+                    if cycle % 2 == 1 {
+                        // The client's thread may have got the lock within this one poll.
+                        drop(begin(acquire.as_mut()).await);
                         continue;
                     }
                     let guard = acquire.await.expect("a free lock");
