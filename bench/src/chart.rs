@@ -82,11 +82,13 @@ fn draw(run: &Run, panel: &Panel, top: usize, out: &mut String) -> Result<(), St
     let value = |client| figure(run, scenario, client, panel.figure).map(|ratio| ratio.median);
     let values = CLIENTS.map(|(client, ..)| value(client));
     let most = values.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
-    for (row, ((_, name, class), value)) in CLIENTS.iter().zip(values).enumerate() {
+    for (row, ((client, name, class), value)) in CLIENTS.iter().zip(values).enumerate() {
         let y = top + 46 + ROW * row;
         text(out, "", 0, y, name);
         let Some(value) = value else {
-            text(out, "s", LEFT, y, &format!("no lock in {} s", run.seconds));
+            let was_tried =
+                run.records.iter().any(|it| it.subject == *client && it.scenario == scenario);
+            text(out, "s", LEFT, y, if was_tried { "no lock in time" } else { "not measured" });
             continue;
         };
         let width = (LONGEST * value / most).max(2.0) as usize;

@@ -50,10 +50,10 @@ struct Measure {
     /// One short round of the scenarios and subjects that matter most, 20 s: for development.
     #[arg(long)]
     quick: bool,
-    /// How many rounds; 3, or 1 with `--quick`.
+    /// How many rounds; 11, or 1 with `--quick`.
     #[arg(long)]
     rounds: Option<usize>,
-    /// How long each measurement takes, and half of what one of contention takes; 0.8, or 0.4 with
+    /// How long each measurement takes, and half of what one of contention takes; 0.25, or 0.4 with
     /// `--quick`.
     #[arg(long)]
     seconds: Option<f64>,
@@ -138,7 +138,7 @@ fn plan(arguments: &Measure) -> Result<Plan, String> {
     if !arguments.subjects.is_empty() {
         subjects.retain(|subject| arguments.subjects.iter().any(|name| name == subject));
     }
-    let (rounds, seconds) = if arguments.quick { (1, 0.4) } else { (3, 0.8) };
+    let (rounds, seconds) = if arguments.quick { (1, 0.4) } else { (11, 0.25) };
     Ok(Plan {
         rounds: arguments.rounds.unwrap_or(rounds),
         seconds: arguments.seconds.unwrap_or(seconds),

@@ -283,16 +283,18 @@ impl<C: Client> Crowd<C> {
     }
 
     async fn measure(&self, task: &Task, seconds: f64) -> Measured {
+        // Before the clock runs: the histograms of 64 workers take 40 ms to allocate.
+        let tallies: Vec<_> = (0..self.workers).map(|_| Tally::new()).collect();
         let start = Instant::now() + Duration::from_secs_f64(task.settle_seconds);
         let window = Window { start, end: start + Duration::from_secs_f64(seconds) };
         let section = Arc::new(Section::default());
         let mut workers = JoinSet::new();
-        for worker in 0..self.workers {
+        for (worker, tally) in tallies.into_iter().enumerate() {
             let client = self.client_of(worker);
             match self.resource {
-                Resource::Each => workers.spawn(lock_own(client, worker, window)),
+                Resource::Each => workers.spawn(lock_own(client, worker, window, tally)),
                 Resource::Shared => {
-                    workers.spawn(lock_shared(client, worker, window, section.clone()))
+                    workers.spawn(lock_shared(client, worker, window, section.clone(), tally))
                 }
             };
         }
@@ -335,8 +337,7 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 /// Locks and unlocks a resource of its own until the end.
-async fn lock_own<C: Client>(client: C, worker: usize, window: Window) -> Tally {
-    let mut tally = Tally::new();
+async fn lock_own<C: Client>(client: C, worker: usize, window: Window, mut tally: Tally) -> Tally {
     let resource = format!("bench:{worker}");
     loop {
         let asked = Instant::now();
@@ -369,8 +370,8 @@ async fn lock_shared<C: Client>(
     worker: usize,
     window: Window,
     section: Arc<Section>,
+    mut tally: Tally,
 ) -> Tally {
-    let mut tally = Tally::new();
     let resource = "bench:shared";
     loop {
         let asked = Instant::now();

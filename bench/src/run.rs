@@ -76,7 +76,9 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     let load = Load::now();
     let mut ours = 0.0;
     for round in 0..plan.rounds {
-        for scenario in &plan.scenarios {
+        // Held locks take long, and are compared with nothing.
+        let is_due = |it: &&Scenario| round == 0 || !matches!(it.shape, Shape::Held);
+        for scenario in plan.scenarios.iter().filter(is_due) {
             let mut subjects: Vec<_> =
                 present.iter().filter(|(name, _)| Plan::has(name, scenario)).collect();
             let count = subjects.len().max(1);

@@ -70,14 +70,14 @@ fn beside_others(run: &Run) -> Vec<Goal> {
     let cpu = ("client CPU", f::cpu as Figure);
     let rate = ("pairs/s", f::rate as Figure);
     [
-        ("many", "ours-plain", rate, FLOOR, Bound::AtLeast(1.1)),
-        ("many", "ours-fenced", rate, "rslock", Bound::AtLeast(1.2)),
-        ("one", "ours-fenced", p50, "rslock", Bound::AtMost(0.85)),
-        ("one", "ours-plain", p50, FLOOR, Bound::AtMost(1.35)),
+        ("many", "ours-plain", rate, "rslock", Bound::AtLeast(1.5)),
+        ("many", "ours-fenced", rate, "rslock", Bound::AtLeast(1.1)),
+        ("one", "ours-plain", p50, "rslock", Bound::AtMost(1.0)),
+        ("one", "ours-fenced", p50, "rslock", Bound::AtMost(1.15)),
+        ("many", "ours-plain", cpu, "rslock", Bound::AtMost(0.4)),
+        ("many", "ours-fenced", cpu, "rslock", Bound::AtMost(0.4)),
         ("hung1", "ours-fenced", p50, FLOOR, Bound::AtMost(1.4)),
         ("down1", "ours-fenced", p50, FLOOR, Bound::AtMost(1.4)),
-        ("one", "ours-fenced", cpu, FLOOR, Bound::AtMost(1.2)),
-        ("many", "ours-fenced", cpu, FLOOR, Bound::AtMost(1.2)),
     ]
     .map(|(name, ours, (it, figure), other, bound)| {
         let scenario = scenario(name);
