@@ -24,14 +24,15 @@ mod lock;
 mod renewal;
 mod request;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use redlatch_core::{Instant, Lease};
 use redlatch_types::{Error, Resources};
+use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -40,12 +41,15 @@ pub(crate) use self::context::{ClientDialect, LockContext, command, unexpected};
 pub(crate) use self::lock::{Acquire, Caller, LockSession, ManagedLock, Status};
 use self::request::Outbox;
 use crate::clock;
+use crate::node::Socket;
 use crate::node::inbox::{Inbox, LockId, Message};
 use crate::sync;
 
 /// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond
 /// that, the keys on silent nodes expire.
 const MAX_LINGERING: usize = 4_096;
+/// After a turn with more locks, their callers come back together, and should share one write.
+const SMALL_BATCH: usize = 4;
 /// How long the thread continues after the client was dropped, to release its locks.
 const MAX_DRAIN: Duration = Duration::from_secs(10);
 /// How often to compare the clock while there are locks. Timers stop while the machine is
@@ -74,7 +78,7 @@ pub(crate) struct Shared {
 
 struct State {
     /// Boxed, because a growing map moves its values, and keeps room for many more.
-    locks: HashMap<LockId, Box<ManagedLock>>,
+    locks: FxHashMap<LockId, Box<ManagedLock>>,
     last_id: LockId,
     /// Locks that have changed since the last turn.
     changed: Vec<LockId>,
@@ -84,6 +88,8 @@ struct State {
     active: usize,
     lingering: usize,
     backlog: Backlog,
+    /// How many locks the latest turn has settled, unless it had none.
+    last_batch: usize,
     activity: Activity,
 }
 
@@ -147,7 +153,7 @@ impl Engine {
         alive: Option<oneshot::Sender<()>>,
     ) -> Self {
         let state = State {
-            locks: HashMap::new(),
+            locks: FxHashMap::default(),
             last_id: 0,
             changed: Vec::new(),
             timers: BTreeSet::new(),
@@ -155,6 +161,7 @@ impl Engine {
             active: 0,
             lingering: 0,
             backlog: Backlog::default(),
+            last_batch: 0,
             activity: Activity::Asleep { until: None },
         };
         let shared = Arc::new(Shared {
@@ -325,14 +332,16 @@ impl Shared {
             Activity::Asleep { until } => until.unwrap_or(Instant::MAX),
         };
         let result = change(&mut state);
-        let needs_loop = state.backlog.is_busy() || {
+        let needs_loop = state.backlog.is_busy() || state.last_batch > SMALL_BATCH || {
             let _context = self.handle.enter();
             state.turn(self);
             state.timers.first().is_some_and(|(at, _)| *at < until)
         };
         if needs_loop {
             state.activity = Activity::Awake;
-            drop(state);
+        }
+        unlock_and_flush(state);
+        if needs_loop {
             self.wake.notify_one();
         }
         Some(result)
@@ -409,23 +418,21 @@ impl State {
         }
     }
 
-    /// Starts the calls for which there is room, settles all locks that have changed, and writes
-    /// their commands to the sockets.
+    /// Starts the calls for which there is room, settles all locks that have changed, and queues
+    /// their commands for [`unlock_and_flush`].
     fn turn(&mut self, shared: &Shared) {
         self.start_calls();
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort_unstable();
         changed.dedup();
+        if !changed.is_empty() {
+            self.last_batch = changed.len();
+        }
         changed.drain(..).for_each(|id| self.settle(id));
         // Keeps the allocation.
         self.changed = changed;
         // Answers have made room.
         self.start_calls();
-        for connection in self.outbox.unsent.drain(..) {
-            if let Some(socket) = connection.socket() {
-                socket.flush();
-            }
-        }
         if self.active == 0 {
             shared.idle.notify_waiters();
         }
@@ -505,6 +512,7 @@ async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>
             }
             state.handle_timers(clock::now());
             state.turn(&shared);
+            unlock_and_flush(state);
         }
         // Tasks that this woke may have commands for the same write.
         tokio::task::yield_now().await;
@@ -512,10 +520,19 @@ async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>
         state.turn(&shared);
         until = state.next_wake(was_used);
         state.activity = Activity::Asleep { until };
-        if state.locks.is_empty() && !shared.has_owner.load(Ordering::SeqCst) {
+        let is_over = state.locks.is_empty() && !shared.has_owner.load(Ordering::SeqCst);
+        unlock_and_flush(state);
+        if is_over {
             return;
         }
     }
+}
+
+/// Writes the commands of a turn. That takes longer than the turn, so others need not wait for it.
+fn unlock_and_flush(mut state: MutexGuard<'_, State>) {
+    let sockets = std::mem::take(&mut state.outbox.unsent);
+    drop(state);
+    sockets.iter().for_each(Socket::flush);
 }
 
 /// Closes the engine when the loop ends for any reason, so that no caller waits for ever.

@@ -7,6 +7,7 @@ mod error;
 pub(crate) mod inbox;
 pub(crate) mod lookup;
 mod reporter;
+mod resp;
 pub(crate) mod script;
 mod server_info;
 mod shared_settings;
@@ -39,11 +40,11 @@ pub(crate) use self::endpoint::{Endpoint, connect_fn, display};
 pub(crate) use self::error::{NodeError, NodeErrorKind};
 use self::inbox::Inbox;
 pub(crate) use self::reporter::{Listener, Reporter};
+#[cfg(fuzzing)]
+pub use self::resp::fuzz_answers;
 pub(crate) use self::script::run_script;
 pub(crate) use self::server_info::ServerInfo;
 pub(crate) use self::shared_settings::SharedSettings;
-#[cfg(fuzzing)]
-pub use self::socket::fuzz_answers;
 use self::socket::{Channel, MAX_IN_FLIGHT};
 pub(crate) use self::socket::{Recipient, Socket};
 pub(crate) use self::url::Address;
@@ -328,7 +329,7 @@ impl Node {
         connection: &Connection,
         result: redis::RedisResult<redis::Value>,
     ) -> redis::RedisResult<redis::Value> {
-        let result = result.and_then(redis::Value::extract_error);
+        let result = result.and_then(value::without_errors);
         match &result {
             Err(error) if error.is_unrecoverable_error() => self.disconnect(connection, None),
             // The server has become a replica, so the node is probably another server now. If it is

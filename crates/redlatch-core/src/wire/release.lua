@@ -5,8 +5,8 @@
 -- the first waiter whose client listens, and this waiter is notified (R18). Returns {1}: deleted,
 -- or queued if that was asked; or {0}.
 local token, held = ARGV[1], redis.call('GET', KEYS[1])
--- The usual case: nobody waits.
-if held == token and not ARGV[3] and not (KEYS[2] and redis.call('ZRANGE', KEYS[2], 0, 0)[1]) then
+-- The usual case: nobody waits. Redis would format numbers as floats.
+if held == token and not ARGV[3] and not (KEYS[2] and redis.call('ZRANGE', KEYS[2], '0', '0')[1]) then
   return {redis.call('DEL', KEYS[1])}
 end
 local since, nonce, done = ARGV[3], string.sub(token, 1, 32), 0
@@ -37,7 +37,7 @@ elseif KEYS[2] then
 end
 -- However many waiters are gone, one release removes a hundred of them.
 for _ = 1, KEYS[2] and not held and 100 or 0 do
-  local waiter = redis.call('ZRANGE', KEYS[2], 0, 0)[1]
+  local waiter = redis.call('ZRANGE', KEYS[2], '0', '0')[1]
   if not waiter or #waiter ~= 32 then break end
   local client = string.sub(waiter, 1, 16)
   local channel = 'redlatch:notify:' .. client

@@ -37,7 +37,7 @@ pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c45
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "79a56efb40e42515487252a43006b08fe3cf5fdd");
+pub const RELEASE: Script = script!("release.lua", "f5ca0ceacff77381e2e32e92fb2409e0110a7b3a");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 

@@ -18,14 +18,14 @@ use tokio::task::AbortHandle;
 use super::context::{ClientDialect, LockContext, unexpected};
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
-use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, script};
+use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket, script};
 
 /// Sends the commands of all locks.
 pub(crate) struct Outbox {
     pub(crate) handle: Handle,
     pub(crate) inbox: Inbox,
-    /// Connections with commands that were not written yet.
-    pub(crate) unsent: Vec<Connection>,
+    /// Sockets with commands that were not written yet.
+    pub(crate) unsent: Vec<Socket>,
     /// The latest command in its encoded form, which is the same for all nodes of one dialect.
     pub(crate) encoded: Option<(LockId, Op, Dialect, Vec<u8>)>,
 }
@@ -125,7 +125,7 @@ impl Requests {
         let (lock, Command { id, op, deadline }) = (self.lock, request.command);
         let node = self.context.nodes.get(id.node().index()).ok_or_else(unexpected)?;
         request.connection = request.connection.take().or_else(|| node.working_connection());
-        let Some(connection) = request.connection.clone() else {
+        let Some(connection) = &request.connection else {
             let node = node.clone();
             return Ok(outbox.spawn(lock, id, async move {
                 node.connect_by(deadline).await.map_or_else(Progress::Failed, Progress::Connected)
@@ -133,7 +133,7 @@ impl Requests {
         };
         let dialect = self.context.dialect.with(connection.compare);
         let Some(socket) = connection.socket() else {
-            let answer = node.send_unnoted(&connection, request.encode(&self.context, dialect)?);
+            let answer = node.send_unnoted(connection, request.encode(&self.context, dialect)?);
             return Ok(outbox.spawn(lock, id, async { Progress::Answered(answer.await) }));
         };
         let is_usual = matches!(request.form, Script::Hash);
@@ -141,9 +141,10 @@ impl Requests {
             Some(last) if is_usual && (last.0, last.1, last.2) == (lock, op, dialect) => last.3,
             Some(_) | None => request.encode(&self.context, dialect)?.get_packed_command(),
         };
-        socket.queue(&bytes, Recipient::Lock(lock, id));
+        if socket.queue(&bytes, Recipient::Lock(lock, id)) {
+            outbox.unsent.push(socket.clone());
+        }
         outbox.encoded = is_usual.then_some((lock, op, dialect, bytes));
-        outbox.unsent.push(connection);
         Ok(None)
     }
 }

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use super::inbox::{Inbox, LockId, Message, Progress};
+use super::resp::{self, frame_len, unexpected};
 use super::stream::Stream;
 use crate::sync::lock;
 
@@ -32,8 +33,6 @@ const READ_SIZE: usize = 16 * 1024;
 /// The most bytes of one answer, so that a server cannot fill the memory. The longest that we
 /// expect is a section of `INFO`, with some kilobytes.
 const MAX_ANSWER: usize = 256 * 1024;
-/// The most values of one answer. We expect fewer than ten.
-const MAX_VALUES: usize = 1_024;
 
 const TOO_LONG: &str = "an answer of more than 256 KiB";
 
@@ -129,9 +128,12 @@ impl Socket {
     }
 
     /// Adds a command to the next write. The recipient gets its answer, or why there is none.
-    pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) {
+    /// Returns whether it is the first of that write, which the caller then has to
+    /// [flush](Self::flush).
+    pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) -> bool {
         let shared = &self.0.shared;
         let mut queue = lock(&shared.queue);
+        let is_first = queue.unsent.is_empty();
         if queue.is_broken {
             shared.deliver(recipient, Err(broken()));
         } else if queue.waiting.len() >= MAX_IN_FLIGHT {
@@ -140,6 +142,7 @@ impl Socket {
             queue.unsent.extend_from_slice(command);
             queue.waiting.push_back(recipient);
         }
+        is_first
     }
 
     pub(crate) fn is_broken(&self) -> bool {
@@ -221,10 +224,8 @@ impl Shared {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error.into()),
         }
-        let mut at = 0;
-        while let Some(len) = frame_len(&input.bytes[at..input.len])? {
-            let value = input.parser.parse_value(&input.bytes[at..at + len])?;
-            at += len;
+        let mut rest = &input.bytes[..input.len];
+        while let Some(value) = resp::next(&mut rest, &mut input.parser)? {
             // Pushes do not answer a command.
             if matches!(value, Value::Push { .. }) {
                 continue;
@@ -234,6 +235,7 @@ impl Shared {
             };
             self.deliver(recipient, Ok(value));
         }
+        let at = input.len - rest.len();
         input.bytes.copy_within(at..input.len, 0);
         input.len -= at;
         if input.len > MAX_ANSWER {
@@ -255,54 +257,6 @@ impl Shared {
     }
 }
 
-/// The length of the first value in `input`; `None` if it is not complete.
-fn frame_len(input: &[u8]) -> RedisResult<Option<usize>> {
-    let (mut at, mut values) = (0, 1_usize);
-    while values > 0 {
-        if values > MAX_VALUES {
-            return Err(unexpected("an answer with too many values"));
-        }
-        let Some(end) = input[at..].windows(2).position(|pair| pair == b"\r\n") else {
-            return Ok(None);
-        };
-        let Some((&kind, rest)) = input[at..at + end].split_first() else {
-            return Err(unexpected("an empty line"));
-        };
-        at += end + 2;
-        values -= 1;
-        let number = std::str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
-        // -1 stands for null.
-        let is_null = number == Some(-1) && matches!(kind, b'$' | b'*');
-        let len = number.and_then(|number| usize::try_from(number).ok());
-        let len = || len.ok_or_else(|| unexpected("an answer with a wrong length"));
-        match kind {
-            b'$' | b'*' if is_null => {}
-            b'$' | b'=' | b'!' => at += len()?.saturating_add(2),
-            b'*' | b'~' | b'>' => values = values.saturating_add(len()?),
-            b'%' => values = values.saturating_add(len()?.saturating_mul(2)),
-            b'|' => values = values.saturating_add(len()?.saturating_mul(2) + 1),
-            b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {}
-            _ => return Err(unexpected("an answer of an unknown kind")),
-        }
-        if at > input.len() {
-            return Ok(None);
-        }
-    }
-    Ok(Some(at))
-}
-
-/// Splits `bytes` as a socket does. redis-rs has to agree on where an answer ends.
-#[cfg(fuzzing)]
-pub fn fuzz_answers(mut bytes: &[u8]) {
-    while let Ok(Some(len)) = frame_len(bytes) {
-        let mut parser = redis::Parser::new();
-        if let Err(error) = parser.parse_value(&bytes[..len]) {
-            assert!(!error.is_io_error(), "{error}");
-        }
-        bytes = &bytes[len..];
-    }
-}
-
 fn broken() -> redis::RedisError {
     io::Error::from(io::ErrorKind::BrokenPipe).into()
 }
@@ -310,10 +264,6 @@ fn broken() -> redis::RedisError {
 /// The error of a command for which a node that hangs has no room. The connection stays.
 pub(super) fn full() -> redis::RedisError {
     (redis::ErrorKind::Client, "too many commands wait for an answer of this node").into()
-}
-
-fn unexpected(what: &'static str) -> redis::RedisError {
-    redis::RedisError::from((redis::ErrorKind::Parse, what))
 }
 
 impl Channel for Socket {
@@ -407,48 +357,5 @@ impl AsyncWrite for Limited {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_length_of_a_value_is_known_when_it_is_complete() {
-        let values = [
-            "+OK\r\n",
-            ":7\r\n",
-            "$-1\r\n",
-            "$4\r\n\r\n\r\n\r\n",
-            "*-1\r\n",
-            "*0\r\n",
-            "*2\r\n:1\r\n*2\r\n$3\r\nabc\r\n:2\r\n",
-            "%1\r\n+a\r\n:1\r\n",
-            "|1\r\n+a\r\n:1\r\n*1\r\n:2\r\n",
-        ];
-        for value in values {
-            let stream = format!("{value}+next\r\n");
-            assert_eq!(frame_len(stream.as_bytes()).unwrap(), Some(value.len()), "{value:?}");
-            for len in 0..value.len() {
-                assert_eq!(frame_len(&value.as_bytes()[..len]).unwrap(), None, "{value:?} {len}");
-            }
-        }
-    }
-
-    #[test]
-    fn invalid_values_are_errors() {
-        for text in [
-            "\r\n",
-            "$many\r\n",
-            "*1\r\n\r\n",
-            "*\r\n",
-            "*99999999999999999\r\n",
-            "=-1\r\n",
-            "OK\r\n",
-        ] {
-            assert!(frame_len(text.as_bytes()).is_err(), "{text:?}");
-        }
-        assert_eq!(frame_len(b"$99999999999999999\r\n").unwrap(), None, "the limit ends it later");
     }
 }

@@ -11,11 +11,18 @@ pub(crate) fn decode(
     result: redis::RedisResult<redis::Value>,
     decode: impl FnOnce(&Value<'_>) -> Answer,
 ) -> redis::RedisResult<Answer> {
-    match result.and_then(redis::Value::extract_error) {
+    match result.and_then(without_errors) {
         Ok(value) => Ok(with_value(&value, decode)),
         Err(error) if error.code() == Some("NOSCRIPT") => Ok(Answer::ScriptMissing),
         Err(error) => Err(error),
     }
+}
+
+/// Turns an error anywhere in `value` into the result. redis-rs builds each array anew for that.
+pub(crate) fn without_errors(value: redis::Value) -> redis::RedisResult<redis::Value> {
+    let is_number = |item| matches!(item, &redis::Value::Int(_));
+    let is_plain = matches!(&value, redis::Value::Array(items) if items.iter().all(is_number));
+    if is_plain { Ok(value) } else { value.extract_error() }
 }
 
 /// Passes `value` to `read` in the form of the protocol.

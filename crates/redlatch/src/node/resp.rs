@@ -1,0 +1,151 @@
+//! Splits the bytes of a server into answers, within limits.
+
+use redis::{Parser, RedisResult, Value};
+
+/// The most values of one answer. We expect fewer than ten.
+const MAX_VALUES: usize = 1_024;
+
+/// Takes the next answer off `input`; `None` if it is not complete.
+pub(super) fn next(input: &mut &[u8], parser: &mut Parser) -> RedisResult<Option<Value>> {
+    if let Some((value, rest)) = usual(input) {
+        *input = rest;
+        return Ok(Some(value));
+    }
+    let frame = frame_len(input)?.and_then(|len| input.split_off(..len));
+    frame.map(|frame| parser.parse_value(frame)).transpose()
+}
+
+/// Nearly all answers are `OK` or a few integers. The parser of redis-rs is slow for those.
+fn usual(input: &[u8]) -> Option<(Value, &[u8])> {
+    match input {
+        [b'+', b'O', b'K', b'\r', b'\n', rest @ ..] => Some((Value::Okay, rest)),
+        [b'*', count @ b'1'..=b'4', b'\r', b'\n', items @ ..] => {
+            let (mut values, mut rest) = (Vec::with_capacity((count - b'0').into()), items);
+            for _ in b'0'..*count {
+                let (value, after) = integer(rest)?;
+                values.push(value);
+                rest = after;
+            }
+            Some((Value::Array(values), rest))
+        }
+        _ => integer(input),
+    }
+}
+
+fn integer(input: &[u8]) -> Option<(Value, &[u8])> {
+    let input = input.strip_prefix(b":")?;
+    let (digits, rest) = input.split_at(input.iter().position(|byte| *byte == b'\r')?);
+    Some((Value::Int(str::from_utf8(digits).ok()?.parse().ok()?), rest.strip_prefix(b"\r\n")?))
+}
+
+/// The length of the first value in `input`; `None` if it is not complete.
+pub(super) fn frame_len(input: &[u8]) -> RedisResult<Option<usize>> {
+    let (mut at, mut values) = (0, 1_usize);
+    while values > 0 {
+        if values > MAX_VALUES {
+            return Err(unexpected("an answer with too many values"));
+        }
+        let Some(end) = input[at..].windows(2).position(|pair| pair == b"\r\n") else {
+            return Ok(None);
+        };
+        let Some((&kind, rest)) = input[at..at + end].split_first() else {
+            return Err(unexpected("an empty line"));
+        };
+        at += end + 2;
+        values -= 1;
+        let number = std::str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
+        // -1 stands for null.
+        let is_null = number == Some(-1) && matches!(kind, b'$' | b'*');
+        let len = number.and_then(|number| usize::try_from(number).ok());
+        let len = || len.ok_or_else(|| unexpected("an answer with a wrong length"));
+        match kind {
+            b'$' | b'*' if is_null => {}
+            b'$' | b'=' | b'!' => at += len()?.saturating_add(2),
+            b'*' | b'~' | b'>' => values = values.saturating_add(len()?),
+            b'%' => values = values.saturating_add(len()?.saturating_mul(2)),
+            b'|' => values = values.saturating_add(len()?.saturating_mul(2) + 1),
+            b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {}
+            _ => return Err(unexpected("an answer of an unknown kind")),
+        }
+        if at > input.len() {
+            return Ok(None);
+        }
+    }
+    Ok(Some(at))
+}
+
+/// Splits `bytes` as a socket does. redis-rs has to agree on where an answer ends.
+#[cfg(fuzzing)]
+pub fn fuzz_answers(mut bytes: &[u8]) {
+    while let Ok(Some(len)) = frame_len(bytes) {
+        let mut parser = Parser::new();
+        if let Some((value, rest)) = usual(bytes) {
+            assert_eq!((Ok(value), rest), (parser.parse_value(&bytes[..len]), &bytes[len..]));
+        }
+        if let Err(error) = parser.parse_value(&bytes[..len]) {
+            assert!(!error.is_io_error(), "{error}");
+        }
+        bytes = &bytes[len..];
+    }
+}
+
+pub(super) fn unexpected(what: &'static str) -> redis::RedisError {
+    redis::RedisError::from((redis::ErrorKind::Parse, what))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usual_answers_are_parsed_as_redis_rs_does() {
+        for text in ["+OK\r\n", ":-1\r\n", "*2\r\n:1\r\n:1790000000000000\r\n", "*2\r\n:1\r\n_\r\n"]
+        {
+            let (stream, mut parser) = (format!("{text}:"), Parser::new());
+            for len in 0..text.len() {
+                assert_eq!(next(&mut &text.as_bytes()[..len], &mut parser), Ok(None), "{text:?}");
+            }
+            let (mut rest, expected) = (stream.as_bytes(), parser.parse_value(text.as_bytes()));
+            assert_eq!(next(&mut rest, &mut parser), expected.map(Some));
+            assert_eq!(rest, b":");
+        }
+    }
+
+    #[test]
+    fn the_length_of_a_value_is_known_when_it_is_complete() {
+        let values = [
+            "+OK\r\n",
+            ":7\r\n",
+            "$-1\r\n",
+            "$4\r\n\r\n\r\n\r\n",
+            "*-1\r\n",
+            "*0\r\n",
+            "*2\r\n:1\r\n*2\r\n$3\r\nabc\r\n:2\r\n",
+            "%1\r\n+a\r\n:1\r\n",
+            "|1\r\n+a\r\n:1\r\n*1\r\n:2\r\n",
+        ];
+        for value in values {
+            let stream = format!("{value}+next\r\n");
+            assert_eq!(frame_len(stream.as_bytes()).unwrap(), Some(value.len()), "{value:?}");
+            for len in 0..value.len() {
+                assert_eq!(frame_len(&value.as_bytes()[..len]).unwrap(), None, "{value:?} {len}");
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_values_are_errors() {
+        for text in [
+            "\r\n",
+            "$many\r\n",
+            "*1\r\n\r\n",
+            "*\r\n",
+            "*99999999999999999\r\n",
+            "=-1\r\n",
+            "OK\r\n",
+        ] {
+            assert!(frame_len(text.as_bytes()).is_err(), "{text:?}");
+        }
+        assert_eq!(frame_len(b"$99999999999999999\r\n").unwrap(), None, "the limit ends it later");
+    }
+}
