@@ -438,7 +438,9 @@ impl<S: System> World<'_, S> {
         if is_answered {
             self.checker.observe_reply(client, self.now(), reading, &answer);
         }
-        let is_waiting = is_answered && reading < sent + self.settings.ttl;
+        // Older clients have another ttl.
+        let ttl = self.settings.config(client).ttl().as_duration().as_nanos() as u64;
+        let is_waiting = is_answered && reading < sent + ttl;
         let may_have_key = asked == Asked::Acquire && answered != Answered::Rejected;
         if self.settings.environment.has_connections && may_have_key && !is_waiting {
             self.links[client][node].unanswered = Some(token);
