@@ -67,9 +67,9 @@ class Api:
         if item is None:
             entry = self.crates[crate]["paths"].get(str(number), {"path": [""], "kind": ""})
             definition = self.definitions.get((tuple(entry["path"]), entry["kind"]))
-            if definition and definition[0] not in CRATES:
+            if definition:
                 yield from self.describe(*definition, path)
-            else:
+            if not definition or definition[0] in CRATES:
                 yield f"{path} is that of {entry['path'][0]}"
             return
         [(kind, inner)] = item["inner"].items()

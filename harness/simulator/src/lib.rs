@@ -6,6 +6,7 @@
 //! | [`model`] | every interleaving of small worlds |
 //! | `bugs` | planted bugs, each of which has to be found (feature `bugs`) |
 //! | `client` | the client for Rust, with its connections and tasks, as a lock under test (feature `client`) |
+//! | [`judge`] | the rules of safety, for simulated and for real runs |
 //! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines, which the live harness uses as well |
 //!
 //! `redlatch-harness` exports all of it, and adds real servers.
@@ -16,6 +17,7 @@ pub mod check;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod history;
+pub mod judge;
 pub mod model;
 pub mod plan;
 pub mod report;

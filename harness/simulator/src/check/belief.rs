@@ -1,9 +1,12 @@
 //! I1 witness, I2 mutex, I8 lease-sound: what stands behind a belief.
 
+use std::time::Duration;
+
 use redlatch_core::Lease;
 
 use crate::check::operation::Limits;
 use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, ms, name};
+use crate::judge::judge_exclusion;
 use crate::sim::clock::TrueTime;
 
 /// Why the backing of a belief is checked.
@@ -25,7 +28,7 @@ impl Checker {
         lease: &Lease,
         ends: TrueTime,
     ) -> Option<TrueTime> {
-        self.check_mutex(client, now, lease);
+        self.check_mutex(client, now, lease, ends);
         self.check_grant(nodes, client, now, lease);
         let valid_until = lease.valid_until.as_nanos();
         let belief = Belief { token: lease.token, fence: fence_of(lease), valid_until, ends };
@@ -127,24 +130,18 @@ impl Checker {
         Some(gone)
     }
 
-    fn check_mutex(&mut self, client: usize, now: TrueTime, lease: &Lease) {
+    fn check_mutex(&mut self, client: usize, now: TrueTime, lease: &Lease, ends: TrueTime) {
         let resource = self.clients[client].resource;
-        let other = (0..self.clients.len()).find(|&other| {
-            let view = &self.clients[other];
-            let rival = view.belief.filter(|it| !(it.token.is_shared() && lease.token.is_shared()));
-            let believes = rival.is_some_and(|belief| now < belief.ends);
-            other != client && view.resource == resource && believes
+        let overlaps = self.clients.iter().enumerate().filter_map(|(other, view)| {
+            let belief = view.belief.filter(|_| view.resource == resource)?;
+            let are_readers = belief.token.is_shared() && lease.token.is_shared();
+            let both = belief.ends.min(ends.max(now + 1)).saturating_sub(now);
+            (!are_readers).then_some((other, Duration::from_nanos(both)))
         });
-        let Some(other) = other else { return };
-        self.cover(Situation::TwoHolders);
-        let belief = self.clients[other].belief;
-        self.violate(Invariant::Mutex, now, Some(client), || {
-            let held = belief.map_or_else(String::new, |belief| {
-                format!("{} until {}", name(&belief.token), ms(belief.ends))
-            });
-            let granted = name(&lease.token);
-            format!("c{client} was granted {granted} while c{other} believes that it holds {held}")
-        });
+        if let Some(broken) = judge_exclusion(resource, client, overlaps, Duration::ZERO) {
+            self.cover(Situation::TwoHolders);
+            self.report(now, client, [broken]);
+        }
     }
 }
 

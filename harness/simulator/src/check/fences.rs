@@ -1,9 +1,12 @@
-//! I3 fence-unique, I4 fence-order, I5 hold-order, I6 fence-witness, I7 resource.
+//! Fences: evidence for I3 to I5 and I7, and I6 fence-witness, which only a simulator can see.
+
+use std::time::Duration;
 
 use redlatch_core::{Lease, Token};
 
 use crate::check::operation::Limits;
 use crate::check::{Checker, Invariant, Nodes, Situation, fence_of, name};
+use crate::judge::{self, Grant};
 use crate::plan::ResourceMode;
 use crate::sim::clock::TrueTime;
 
@@ -11,28 +14,9 @@ use crate::sim::clock::TrueTime;
 /// between the nodes' clocks: twice what a node tolerates of a client's clock, and what is rounded.
 pub(crate) const APART_MS: u64 = 2 * 250 + 2;
 
-/// The fences of one resource.
-#[derive(Debug, Default)]
-pub(super) struct Fences {
-    /// Every fence granted to a writer, sorted.
-    granted: Vec<u64>,
-    largest: u64,
-    /// After each grant, the latest time that any node's clock had shown, and the largest fence.
-    history: Vec<(u64, u64)>,
-    /// The largest fence that the resource accepted, and whose it was.
-    accepted: Option<(u64, Token)>,
-}
-
-impl Fences {
-    /// The largest fence of those that cannot hold the lock beside this token.
-    fn largest_rival(&self, token: &Token) -> u64 {
-        if token.is_shared() { self.granted.last().copied().unwrap_or(0) } else { self.largest }
-    }
-}
-
 /// A worker's access, as the resource decided it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resource {
+pub(crate) struct Accessed {
     pub(crate) client: usize,
     pub(crate) resource: usize,
     pub(crate) token: Token,
@@ -49,11 +33,9 @@ impl Checker {
     pub(super) fn note_floor(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime) {
         let fences = &self.fences[self.clients[client].resource];
         let earliest = (0..nodes.count()).map(|node| nodes.wall(node, now)).min().unwrap_or(0);
-        let count = fences.history.partition_point(|(latest, _)| latest + APART_MS < earliest);
-        self.clients[client].floor = match self.keeps_fences {
-            true => fences.largest,
-            false => fences.history[..count].last().map_or(0, |(_, largest)| *largest),
-        };
+        let apart = Duration::from_millis(earliest.saturating_sub(APART_MS));
+        self.clients[client].floor =
+            fences.largest_before(if self.keeps_fences { Duration::MAX } else { apart });
     }
 
     /// Notes the time on the nodes' clocks, before one of them changes or after a grant.
@@ -66,7 +48,7 @@ impl Checker {
     /// unless nodes keep their numbers.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if !self.keeps_fences {
-            self.clients.iter_mut().for_each(|client| client.floor = 0);
+            self.clients.iter_mut().for_each(|client| client.floor = None);
         }
     }
 
@@ -83,36 +65,21 @@ impl Checker {
         }
         let resource = self.clients[client].resource;
         let token = name(&lease.token);
-        let floor = self.clients[client].floor;
-        let largest = self.fences[resource].largest;
-        // R19: readers may have the fence of the last writer, and those of each other.
-        let is_reader = lease.token.is_shared();
-        match self.fences[resource].granted.binary_search(&fence) {
-            _ if is_reader => {}
-            Ok(_) => self.violate(Invariant::FenceUnique, now, Some(client), || {
-                format!(
-                    "c{client} was granted {token} with fence {fence}, which was granted before"
-                )
-            }),
-            Err(place) => self.fences[resource].granted.insert(place, fence),
-        }
+        self.note_node_clocks(nodes, now);
+        let at = Duration::from_millis(self.latest_wall);
+        let grant = Grant { at, client, fence, is_shared: lease.token.is_shared() };
+        self.report(now, client, self.fences[resource].judge_unique(&grant));
         // A node that has gone back to older data tells readers an older number.
-        let is_ordered = !is_reader || self.keeps_fences;
-        if is_ordered && fence + u64::from(is_reader) <= floor {
-            self.violate(Invariant::FenceOrder, now, Some(client), || {
-                format!(
-                    "c{client} was granted {token} with fence {fence}, but fence {floor} had been \
-                     granted before it asked"
-                )
-            });
+        if !grant.is_shared || self.keeps_fences {
+            let fences = &self.fences[resource];
+            let order = fences.judge_order(&grant, self.clients[client].floor);
+            let overtaken = fences.judge_holder(&grant, Duration::MAX);
+            if overtaken.is_some() {
+                self.cover(Situation::FenceOvertaken);
+            }
+            self.report(now, client, order.into_iter().chain(overtaken));
         }
-        let largest_rival = self.fences[resource].largest_rival(&lease.token);
-        if is_ordered && fence + u64::from(is_reader) <= largest_rival {
-            self.cover(Situation::FenceOvertaken);
-            self.violate(Invariant::HoldOrder, now, Some(client), || {
-                format!("c{client} holds {token} with fence {fence}, but {largest} was granted")
-            });
-        }
+        self.fences[resource].insert(grant);
         let Limits { nodes: count, majority, .. } = self.clients[client].limits;
         let witnesses = (0..count).filter(|&node| nodes.fence(node, resource) >= fence).count();
         if witnesses < majority {
@@ -123,17 +90,15 @@ impl Checker {
                 )
             });
         }
-        self.note_node_clocks(nodes, now);
-        let largest = largest.max(fence);
-        self.fences[resource].largest = largest;
-        self.fences[resource].history.push((self.latest_wall, largest));
     }
 
     /// I5, again: an extension must not bring an overtaken fence back.
     pub(crate) fn check_extended(&mut self, client: usize, now: TrueTime) {
         let view = &self.clients[client];
         let Some(belief) = view.belief else { return };
-        let largest = self.fences[view.resource].largest_rival(&belief.token);
+        let rival =
+            self.fences[view.resource].largest_rival(belief.token.is_shared(), Duration::MAX);
+        let largest = rival.map_or(0, |rival| rival.fence);
         let is_ordered = !belief.token.is_shared() || self.keeps_fences;
         if is_ordered && belief.fence != 0 && belief.fence < largest {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
@@ -160,36 +125,21 @@ impl Checker {
     }
 
     /// I7: what the resource decided.
-    pub(crate) fn accessed(&mut self, now: TrueTime, access: &Resource) {
-        let Resource { client, resource, token, fence, accepted, is_write, lost_update } = *access;
+    pub(crate) fn accessed(&mut self, now: TrueTime, access: &Accessed) {
+        let Accessed { client, resource, token, fence, accepted, is_write, lost_update } = *access;
         if !accepted {
             self.cover(Situation::OldFenceRejected);
             return;
         }
-        let fenced = match self.mode {
-            ResourceMode::Unfenced => false,
-            ResourceMode::FencedWrites => is_write,
-            ResourceMode::FencedReadsAndWrites => true,
-        };
-        if lost_update {
-            match self.mode {
-                ResourceMode::Unfenced | ResourceMode::FencedWrites => {
-                    self.cover(Situation::LostUpdate)
-                }
-                ResourceMode::FencedReadsAndWrites => {
-                    self.violate(Invariant::Resource, now, Some(client), || {
-                        format!(
-                            "c{client} overwrote, with fence {fence}, an update that it had not \
-                             read"
-                        )
-                    });
-                }
-            }
+        if lost_update && self.mode == ResourceMode::FencedReadsAndWrites {
+            self.report(now, client, [judge::lost_update(resource, client, Some(fence))]);
+        } else if lost_update {
+            self.cover(Situation::LostUpdate);
         }
-        if !fenced || token.is_shared() {
+        if !self.mode.fences(is_write) || token.is_shared() {
             return;
         }
-        match self.fences[resource].accepted {
+        match self.accepted[resource] {
             Some((highest, _)) if fence < highest => {
                 self.violate(Invariant::Resource, now, Some(client), || {
                     format!("the resource accepted fence {fence} of c{client} after {highest}")
@@ -201,7 +151,7 @@ impl Checker {
                     format!("the resource accepted fence {fence} of {owner} and of {token}")
                 });
             }
-            Some(_) | None => self.fences[resource].accepted = Some((fence, token)),
+            Some(_) | None => self.accepted[resource] = Some((fence, token)),
         }
     }
 }

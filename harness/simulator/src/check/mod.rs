@@ -20,11 +20,11 @@ pub use coverage::{Coverage, Situation};
 pub use invariant::{Assumption, Invariant, Invariants};
 
 use crate::history::TokenName;
+use crate::judge::{Broken, Fences, Grant};
 use crate::plan::{MAX_NODES, Plan, ResourceMode};
 use crate::sim::clock::TrueTime;
 pub(crate) use belief::first_time;
-use fences::Fences;
-pub(crate) use fences::{APART_MS, Resource};
+pub(crate) use fences::{APART_MS, Accessed};
 pub(crate) use operation::{Answer, Handled};
 use operation::{Limits, Operation};
 use session::SessionView;
@@ -88,7 +88,7 @@ struct ClientView {
     operation: Operation,
     belief: Option<Belief>,
     /// The largest fence granted when the acquire was asked for.
-    floor: u64,
+    floor: Option<Grant>,
     /// The token that nodes promised, by the checker's own arithmetic.
     promised_to: Option<Token>,
     /// The number of the latest acquire.
@@ -113,7 +113,10 @@ pub struct Checker {
     checked: Invariants,
     mode: ResourceMode,
     clients: Vec<ClientView>,
+    /// The time of a grant is `latest_wall`.
     fences: Vec<Fences>,
+    /// For each resource, the largest fence that it accepted, and whose it was.
+    accepted: Vec<Option<(u64, Token)>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
     /// The latest time that any node's clock has shown.
@@ -132,7 +135,7 @@ impl Checker {
             limits: Limits::of(&plan.shape.of_client(client), must_connect),
             operation: Operation::None,
             belief: None,
-            floor: 0,
+            floor: None,
             promised_to: None,
             acquire: 0,
             promises: [0; MAX_NODES],
@@ -147,7 +150,8 @@ impl Checker {
             checked: asked.under(plan),
             mode: plan.shape.resource,
             clients: (0..plan.shape.clients.into()).map(client).collect(),
-            fences: (0..resources).map(|_| Fences::default()).collect(),
+            fences: (0..resources).map(Fences::new).collect(),
+            accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
             latest_wall: 0,
             coverage: Coverage::default(),
@@ -177,6 +181,12 @@ impl Checker {
 
     pub(crate) fn belief(&self, client: usize) -> Option<&Belief> {
         self.clients[client].belief.as_ref()
+    }
+
+    fn report(&mut self, time: TrueTime, client: usize, broken: impl IntoIterator<Item = Broken>) {
+        for Broken { invariant, story } in broken {
+            self.violate(invariant, time, Some(client), || story);
+        }
     }
 
     /// The first violation counts; what follows from it is of no interest.

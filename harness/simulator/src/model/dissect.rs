@@ -7,6 +7,9 @@
 //! So the [`Dissector`] is a `Hasher` that writes down a lock as one list of scalars and one list
 //! for each node, with instants counted from now.
 //!
+//! A method of the core could name these fields, but `ModelClient` promises that any lock with a
+//! `Hash` can be checked.
+//!
 //! Two locks with equal lists behave alike, because the protocol compares instants only with each
 //! other, and treats nodes alike. `tests/sim/model.rs` checks that: with and without these
 //! symmetries, the verdicts agree.

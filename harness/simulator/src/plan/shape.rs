@@ -322,3 +322,14 @@ impl fmt::Display for Shape {
         write!(f, ", {horizon_ms} ms")
     }
 }
+
+impl ResourceMode {
+    /// Whether the resource looks at the fence of such an access.
+    pub(crate) const fn fences(self, is_write: bool) -> bool {
+        match self {
+            Self::Unfenced => false,
+            Self::FencedWrites => is_write,
+            Self::FencedReadsAndWrites => true,
+        }
+    }
+}

@@ -2,9 +2,10 @@
 
 use redlatch_core::{Event, Fence, Instant, Lease, Proposal, QueuePosition, Released, Token};
 
-use crate::check::{Handled, Resource, Situation};
+use crate::check::{Accessed, Handled, Situation};
 use crate::history::{Asked, Process, TokenName, What};
-use crate::plan::{MAX_NODES, ResourceMode};
+use crate::judge;
+use crate::plan::MAX_NODES;
 use crate::sim::clock::{Clock, TrueTime};
 use crate::sim::dice::{fate, happens, mix, part};
 use crate::sim::recovery::Stage;
@@ -122,14 +123,6 @@ enum Doing {
         /// The end of the lease on the client's clock, as the worker knew it at its last step.
         known_until: u64,
     },
-}
-
-/// A resource: a counter that workers read and write back, increased by one.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Register {
-    value: u64,
-    /// The largest fence it has seen.
-    highest: u64,
 }
 
 /// A read or a write on its way to the resource, or back.
@@ -547,26 +540,24 @@ impl<S: System> World<'_, S> {
         let resource = self.checker.resource_of(client);
         let register = &mut self.registers[resource];
         let Access { client: number, fence, token, is_write, .. } = access;
-        let is_fenced = match self.settings.mode {
-            ResourceMode::Unfenced => false,
-            ResourceMode::FencedWrites => is_write,
-            ResourceMode::FencedReadsAndWrites => true,
+        let is_fenced =
+            self.settings.mode.fences(is_write) && self.settings.environment.rejects_old_fences;
+        let shown = is_fenced.then_some(fence);
+        let (accepted, lost_update) = if is_write {
+            let result = register.write(shown, access.value);
+            (result != judge::Access::Rejected, result == judge::Access::LostUpdate)
+        } else if token.is_shared() {
+            (register.is_current(shown), false)
+        } else {
+            (register.read(shown).is_some(), false)
         };
-        let accepted = !is_fenced
-            || !self.settings.environment.rejects_old_fences
-            || fence >= register.highest;
-        if accepted && is_fenced && !token.is_shared() {
-            register.highest = register.highest.max(fence);
-        }
-        let lost_update = accepted && is_write && register.value != access.value;
-        register.value += u64::from(accepted && is_write);
-        let value = register.value;
+        let value = register.value();
         let what = match is_write {
             true => What::Written { client: number, fence, accepted, value, lost_update },
             false => What::Read { client: number, fence, accepted, value },
         };
         self.note(Process::Resource(resource as u8), what);
-        let accessed = Resource { client, resource, token, fence, accepted, is_write, lost_update };
+        let accessed = Accessed { client, resource, token, fence, accepted, is_write, lost_update };
         self.checker.accessed(self.now(), &accessed);
         self.send_access(Access { is_answer: true, accepted, value, ..access });
     }

@@ -2,6 +2,7 @@
 
 use crate::check::{Checker, Coverage, Invariants, Violation};
 use crate::history::{History, Process, What};
+use crate::judge::Resource;
 use crate::plan::{Fault, MAX_CLIENTS, MAX_NODES, Plan, PlanError, Shape};
 use crate::sim::clock::{Clock, TrueTime};
 use crate::sim::dice::fate;
@@ -12,7 +13,7 @@ use crate::sim::node::{Cluster, SimNode};
 use crate::sim::recovery::Stage;
 use crate::sim::schedule::Schedule;
 use crate::sim::settings::Settings;
-use crate::sim::worker::{Access, Register, SimClient};
+use crate::sim::worker::{Access, SimClient};
 use crate::system::{Outbox, System};
 
 /// More events than this in one run are a livelock: of the lock under test, or of the harness.
@@ -103,7 +104,7 @@ pub struct World<'a, S: System> {
     pub(super) cluster: Cluster<S::Node>,
     pub(super) clients: Vec<SimClient<S::Client>>,
     pub(super) links: [[Link; MAX_NODES]; MAX_CLIENTS],
-    pub(super) registers: Vec<Register>,
+    pub(super) registers: Vec<Resource>,
     pub(super) faults: Vec<Fault>,
     /// Which faults have begun and not ended.
     pub(super) active: Vec<bool>,
@@ -162,7 +163,7 @@ impl<'a, S: System> World<'a, S> {
             cluster: Cluster::new(plan.shape.restart_guard_ms.is_some()),
             clients: Vec::with_capacity(plan.shape.clients.into()),
             links: [[Link::default(); MAX_NODES]; MAX_CLIENTS],
-            registers: vec![Register::default(); settings.resources],
+            registers: vec![Resource::default(); settings.resources],
             faults: plan.faults.clone(),
             active: vec![false; plan.faults.len()],
             checker: Checker::new(plan, checked, system.environment().has_connections),

@@ -1,0 +1,320 @@
+//! The rules of safety, for simulated and for real runs.
+//!
+//! What differs between them is the evidence. The simulator's [checker](crate::check) sees each
+//! node and clock. Real clients are seen from outside, through a [`Lock`] with a [`Tolerance`].
+//! Both pass what they see to the same rules, so the simulator's planted bugs also test the judge
+//! of real runs.
+
+mod fences;
+mod resource;
+
+use std::fmt;
+use std::time::Duration;
+
+pub(crate) use self::fences::{Fences, Grant};
+pub use self::resource::{Access, Resource};
+use crate::check::Invariant;
+
+/// Returns for how long a holder may still rely on its lock, at the time given; zero if it may not.
+pub type Lease = Box<dyn Fn(Duration) -> Duration + Send>;
+
+/// A broken invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broken {
+    /// Which one.
+    pub invariant: Invariant,
+    /// A description in one sentence.
+    pub story: String,
+}
+
+/// One lock over time: who holds it, and which fencing tokens were granted.
+///
+/// Times may be counted from any origin. What is over is forgotten, so a lock takes no more memory
+/// after an hour than after a second.
+#[derive(Debug)]
+pub struct Lock {
+    resource: usize,
+    tolerance: Tolerance,
+    holders: Vec<Holder>,
+    fences: Fences,
+    /// The clients whose acquire goes on, and since when.
+    asking: Vec<(usize, Duration)>,
+}
+
+/// Tolerances for clients that are observed from outside.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tolerance {
+    /// How late a claim may be noted.
+    pub delay: Duration,
+    /// Two holders at once are no violation if it lasts no longer than this.
+    pub overlap: Duration,
+}
+
+struct Holder {
+    client: usize,
+    fence: Option<u64>,
+    lease: Lease,
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "c{}", self.client)
+    }
+}
+
+impl Lock {
+    /// Creates the lock of resource number `resource`.
+    #[must_use]
+    pub const fn new(resource: usize, tolerance: Tolerance) -> Self {
+        Self {
+            resource,
+            tolerance,
+            holders: Vec::new(),
+            fences: Fences::new(resource),
+            asking: Vec::new(),
+        }
+    }
+
+    /// Notes that `client` is about to ask for the lock. [`grant`](Self::grant) or
+    /// [`reject`](Self::reject) has to follow.
+    pub fn ask(&mut self, now: Duration, client: usize) {
+        self.asking.push((client, now));
+    }
+
+    /// Notes that `client` was not granted the lock.
+    pub fn reject(&mut self, client: usize) {
+        self.asking.retain(|(other, _)| *other != client);
+    }
+
+    /// Notes that `client` was granted the lock, and judges it: I2 to I5.
+    pub fn grant(
+        &mut self,
+        now: Duration,
+        client: usize,
+        fence: Option<u64>,
+        lease: Lease,
+    ) -> Vec<Broken> {
+        let asked = self.asking.iter().find(|(other, _)| *other == client);
+        let asked = asked.map_or(now, |(_, asked)| *asked);
+        let holds = lease(now) > Duration::ZERO;
+        let mut broken = Vec::new();
+        if let Some(fence) = fence {
+            let grant = Grant { at: now + self.tolerance.delay, client, fence, is_shared: false };
+            let fences = &mut self.fences;
+            broken.extend(
+                fences
+                    .judge_unique(&grant)
+                    .or_else(|| fences.judge_order(&grant, fences.largest_before(asked)))
+                    .or_else(|| fences.judge_holder(&grant, now).filter(|_| holds)),
+            );
+            fences.insert(grant);
+        }
+        self.reject(client);
+        self.fences.forget_before(self.asking.iter().map(|(_, asked)| *asked).min().unwrap_or(now));
+        broken.extend(self.hold(now, client, fence, lease));
+        broken
+    }
+
+    /// Notes that `client` relies on the lock from now on, and judges whether another one does: I2.
+    pub fn hold(
+        &mut self,
+        now: Duration,
+        client: usize,
+        fence: Option<u64>,
+        lease: Lease,
+    ) -> Option<Broken> {
+        // In this order: the other lease is still valid, and this one is afterwards.
+        let overlaps = self.holders.iter().map(|it| (it.client, (it.lease)(now).min(lease(now))));
+        let broken = judge_exclusion(self.resource, client, overlaps, self.tolerance.overlap);
+        self.holders.push(Holder { client, fence, lease });
+        broken
+    }
+
+    /// Notes that `client` does not rely on the lock any more. Call it before the lock is released.
+    pub fn give_up(&mut self, client: usize) {
+        self.holders.retain(|holder| holder.client != client);
+    }
+
+    /// Returns a client that relies on the lock now, and its fencing token.
+    #[must_use]
+    pub fn holder(&self, now: Duration) -> Option<(usize, Option<u64>)> {
+        let holder = self.holders.iter().find(|holder| (holder.lease)(now) > Duration::ZERO);
+        holder.map(|holder| (holder.client, holder.fence))
+    }
+
+    /// Returns whether `client` relies on the lock now.
+    #[must_use]
+    pub fn is_held_by(&self, now: Duration, client: usize) -> bool {
+        let mut own = self.holders.iter().filter(|holder| holder.client == client);
+        own.any(|holder| (holder.lease)(now) > Duration::ZERO)
+    }
+
+    /// Judges what the resource did with an access of `client`: I5 and I7.
+    #[must_use]
+    pub fn judge_access(
+        &self,
+        now: Duration,
+        client: usize,
+        fence: Option<u64>,
+        access: Access,
+    ) -> Option<Broken> {
+        match access {
+            Access::Rejected if self.is_held_by(now, client) => Some(Broken {
+                invariant: Invariant::HoldOrder,
+                story: format!(
+                    "c{client} held r{} with {}, but the resource had seen a larger one",
+                    self.resource,
+                    describe(fence)
+                ),
+            }),
+            Access::LostUpdate => Some(lost_update(self.resource, client, fence)),
+            Access::Accepted | Access::Rejected => None,
+        }
+    }
+}
+
+/// I2, given for how long each holder's lease overlaps with the new one of `client`.
+pub(crate) fn judge_exclusion(
+    resource: usize,
+    client: usize,
+    mut overlaps: impl Iterator<Item = (usize, Duration)>,
+    tolerated: Duration,
+) -> Option<Broken> {
+    let (other, both) = overlaps.find(|(other, both)| *other != client && *both > tolerated)?;
+    let story = format!(
+        "c{client} was granted r{resource} while c{other} still held it: an overlap of {} ms",
+        both.as_millis().max(1)
+    );
+    Some(Broken { invariant: Invariant::Mutex, story })
+}
+
+/// I7.
+pub(crate) fn lost_update(resource: usize, client: usize, fence: Option<u64>) -> Broken {
+    let story = format!(
+        "c{client} wrote to r{resource} with {}, over a write that it had not read, and the \
+         resource accepted it",
+        describe(fence)
+    );
+    Broken { invariant: Invariant::Resource, story }
+}
+
+fn describe(fence: Option<u64>) -> String {
+    fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}"))
+}
+
+/// Judges whether enough nodes back `client`, which holds the lock of resource number `resource`:
+/// I1. `bare` of `nodes` surely do not.
+#[must_use]
+pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
+    let majority = nodes / 2 + 1;
+    (bare > nodes - majority).then(|| Broken {
+        invariant: Invariant::Witness,
+        story: format!(
+            "c{client} held r{resource}, but at most {} of {nodes} nodes kept its key ({majority} needed)",
+            nodes - bare
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    const NOW: Duration = Duration::ZERO;
+
+    fn at(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn until(end: u64) -> Lease {
+        Box::new(move |now| at(end).saturating_sub(now))
+    }
+
+    fn invariants(broken: impl IntoIterator<Item = Broken>) -> Vec<Invariant> {
+        broken.into_iter().map(|broken| broken.invariant).collect()
+    }
+
+    fn lock() -> Lock {
+        Lock::new(0, Tolerance::default())
+    }
+
+    #[test]
+    fn two_holders_at_once_are_found() {
+        let is_held = Arc::new(AtomicBool::new(true));
+        let lease = |is_held: &Arc<AtomicBool>| -> Lease {
+            let is_held = Arc::clone(is_held);
+            Box::new(move |_| at(if is_held.load(Ordering::SeqCst) { 50 } else { 0 }))
+        };
+        let mut lock = lock();
+        assert_eq!(invariants(lock.grant(NOW, 0, Some(1), lease(&is_held))), []);
+        assert_eq!(lock.holder(NOW), Some((0, Some(1))));
+        assert_eq!(invariants(lock.grant(NOW, 1, Some(2), lease(&is_held))), [Invariant::Mutex]);
+        is_held.store(false, Ordering::SeqCst);
+        assert_eq!((lock.holder(NOW), lock.is_held_by(NOW, 1)), (None, false));
+        assert_eq!(invariants(lock.grant(NOW, 2, Some(3), until(50))), []);
+    }
+
+    #[test]
+    fn a_fence_is_granted_once_and_grows() {
+        // Client 1 asks at `asked`, and is granted the lock at 30 ms. Client 0 was granted fence 7
+        // at 20 ms.
+        let grant = |fence, asked| {
+            let mut lock = lock();
+            lock.ask(at(5), 1);
+            lock.reject(1);
+            if asked < 20 {
+                lock.ask(at(asked), 1);
+            }
+            lock.ask(at(10), 0);
+            lock.grant(at(20), 0, Some(7), until(25));
+            if asked >= 20 {
+                lock.ask(at(asked), 1);
+            }
+            invariants(lock.grant(at(30), 1, Some(fence), until(90)))
+        };
+        assert_eq!(grant(8, 25), []);
+        assert_eq!(grant(7, 25), [Invariant::FenceUnique]);
+        assert_eq!(grant(6, 25), [Invariant::FenceOrder]);
+        assert_eq!(grant(6, 15), [Invariant::HoldOrder], "asked for before");
+    }
+
+    #[test]
+    fn a_late_write_is_rejected_and_one_that_is_accepted_is_found() {
+        let (mut lock, mut resource) = (lock(), Resource::default());
+        lock.grant(NOW, 0, Some(1), until(10));
+        let read = resource.read(Some(1)).expect("the first fence");
+        lock.grant(at(20), 1, Some(2), until(50));
+        let again = resource.read(Some(2)).expect("a larger fence");
+        let late = resource.write(Some(1), read);
+        assert_eq!((late, lock.judge_access(at(20), 0, Some(1), late)), (Access::Rejected, None));
+        let own = resource.write(Some(2), again);
+        assert_eq!((own, lock.judge_access(at(20), 1, Some(2), own)), (Access::Accepted, None));
+        // Without a fence it cannot be told that it is late.
+        let lost = resource.write(None, read);
+        let broken = lock.judge_access(at(20), 0, None, lost);
+        assert_eq!((lost, invariants(broken)), (Access::LostUpdate, vec![Invariant::Resource]));
+        let broken = lock.judge_access(at(20), 1, Some(2), Access::Rejected);
+        assert_eq!(invariants(broken), [Invariant::HoldOrder], "it holds the lock");
+    }
+
+    #[test]
+    fn a_majority_has_to_back_a_holder() {
+        let broken = |bare| judge_backing(0, 0, bare, 5).is_some();
+        assert_eq!((broken(2), broken(3)), (false, true));
+    }
+
+    #[test]
+    fn nothing_is_kept_of_what_is_over() {
+        let mut lock = lock();
+        for fence in 1..=10_000 {
+            lock.ask(at(fence), 0);
+            assert_eq!(lock.grant(at(fence), 0, Some(fence), until(fence + 5)), []);
+            lock.give_up(0);
+        }
+        assert!(lock.holders.is_empty() && lock.asking.is_empty());
+        assert!(lock.fences.len() <= 2, "{:?}", lock.fences);
+    }
+}

@@ -1,0 +1,103 @@
+//! I3 fence-unique, I4 fence-order, I5 hold-order.
+
+use std::time::Duration;
+
+use super::Broken;
+use crate::check::Invariant;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    /// When it had surely happened, on a clock that does not go back.
+    pub(crate) at: Duration,
+    pub(crate) client: usize,
+    pub(crate) fence: u64,
+    /// Readers may have the fence of the last writer, and those of each other (R19).
+    pub(crate) is_shared: bool,
+}
+
+/// The fences that were granted for one resource.
+#[derive(Debug)]
+pub(crate) struct Fences {
+    resource: usize,
+    /// Those of writers, sorted by fence.
+    writers: Vec<Grant>,
+    /// Each that was larger than all before it, in order of time.
+    peaks: Vec<Grant>,
+}
+
+impl Fences {
+    pub(crate) const fn new(resource: usize) -> Self {
+        Self { resource, writers: Vec::new(), peaks: Vec::new() }
+    }
+
+    pub(crate) fn insert(&mut self, grant: Grant) {
+        if let (Err(index), false) = (self.find(grant.fence), grant.is_shared) {
+            self.writers.insert(index, grant);
+        }
+        if self.peaks.last().is_none_or(|peak| peak.fence < grant.fence) {
+            self.peaks.push(grant);
+        }
+    }
+
+    pub(crate) fn largest_before(&self, time: Duration) -> Option<Grant> {
+        self.peaks[..self.peaks.partition_point(|peak| peak.at < time)].last().copied()
+    }
+
+    /// Keeps only the largest of the old fences: one that repeats another is also below that.
+    pub(super) fn forget_before(&mut self, time: Duration) {
+        let Some(largest) = self.largest_before(time) else { return };
+        for grants in [&mut self.writers, &mut self.peaks] {
+            grants.retain(|grant| grant.at >= time || grant.fence >= largest.fence);
+        }
+    }
+
+    /// I3.
+    pub(crate) fn judge_unique(&self, new: &Grant) -> Option<Broken> {
+        let same = self.find(new.fence).ok().filter(|_| !new.is_shared)?;
+        Some(self.broken(Invariant::FenceUnique, new, &self.writers[same], "already"))
+    }
+
+    /// I4. `floor` is the largest fence from before `new` was asked for.
+    pub(crate) fn judge_order(&self, new: &Grant, floor: Option<Grant>) -> Option<Broken> {
+        let floor = floor.filter(|floor| !new.may_follow(floor))?;
+        Some(self.broken(Invariant::FenceOrder, new, &floor, "before that was asked for"))
+    }
+
+    /// I5.
+    pub(crate) fn judge_holder(&self, new: &Grant, now: Duration) -> Option<Broken> {
+        let rival = self.largest_rival(new.is_shared, now).filter(|it| !new.may_follow(it))?;
+        Some(self.broken(Invariant::HoldOrder, new, &rival, "before"))
+    }
+
+    /// The largest fence of those that cannot hold the lock beside a reader, or beside a writer.
+    pub(crate) fn largest_rival(&self, is_shared: bool, now: Duration) -> Option<Grant> {
+        if is_shared {
+            self.writers.iter().rfind(|writer| writer.at < now).copied()
+        } else {
+            self.largest_before(now)
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.writers.len().max(self.peaks.len())
+    }
+
+    fn find(&self, fence: u64) -> Result<usize, usize> {
+        self.writers.binary_search_by_key(&fence, |grant| grant.fence)
+    }
+
+    fn broken(&self, invariant: Invariant, new: &Grant, old: &Grant, when: &str) -> Broken {
+        let story = format!(
+            "c{} was granted r{} with fence {}, but c{} had been granted fence {} {when}",
+            new.client, self.resource, new.fence, old.client, old.fence
+        );
+        Broken { invariant, story }
+    }
+}
+
+impl Grant {
+    const fn may_follow(&self, earlier: &Self) -> bool {
+        self.fence > earlier.fence || self.is_shared && self.fence == earlier.fence
+    }
+}

@@ -1,0 +1,54 @@
+//! The fenced resource.
+
+/// The resource that a lock protects: a value that rejects lower fencing tokens than the largest it
+/// has seen.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Resource {
+    highest: u64,
+    value: u64,
+}
+
+/// The result of an access to a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// It accepted it.
+    Accepted,
+    /// It accepted a write over another one that the client had not read.
+    LostUpdate,
+    /// It had seen a larger fencing token.
+    Rejected,
+}
+
+impl Resource {
+    /// Reads the value, unless the resource rejects the fencing token.
+    pub fn read(&mut self, fence: Option<u64>) -> Option<u64> {
+        self.accepts(fence).then_some(self.value)
+    }
+
+    /// Writes a new value, which is based on what was `read`.
+    pub fn write(&mut self, fence: Option<u64>, read: u64) -> Access {
+        if !self.accepts(fence) {
+            return Access::Rejected;
+        }
+        let before = self.value;
+        self.value += 1;
+        if before == read { Access::Accepted } else { Access::LostUpdate }
+    }
+
+    /// Returns the value, which is another one after each write.
+    #[must_use]
+    pub const fn value(&self) -> u64 {
+        self.value
+    }
+
+    /// Whether it has seen no larger fencing token. Unlike a read, this leaves no trace.
+    pub(crate) fn is_current(&self, fence: Option<u64>) -> bool {
+        fence.is_none_or(|fence| fence >= self.highest)
+    }
+
+    /// Without a fencing token it cannot tell who is late.
+    fn accepts(&mut self, fence: Option<u64>) -> bool {
+        self.highest = self.highest.max(fence.unwrap_or(0));
+        self.is_current(fence)
+    }
+}
