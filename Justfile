@@ -42,6 +42,8 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1") \
     (run "live --smoke --seed 1 --adapter wasm") \
     (run "scripted mixed-answers --adapter wasm") \
+    (run "scripted different-lists --adapter wasm") \
+    (run "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
     (run "scripted orphans -- target/debug/redlatch run --quiet job --")
 
 # 200 clients, 50 resources, ten minutes of random faults on real servers, and nothing left behind, e.g. `just stress --seed 7`
@@ -59,7 +61,7 @@ run ARGS:
     target/debug/redlatch-harness {{ ARGS }}
 
 # docs/scorecard.md, from runs of every client that comes with the harness: 45 minutes on a machine that does nothing else
-[group('test')]
+[group('measure')]
 scorecard: (run "scorecard --runs 5 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
     --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json")
 

@@ -8,7 +8,7 @@
 //! | `bugs` | planted bugs, each of which has to be found (feature `bugs`) |
 //! | `client` | the client for Rust in the simulator, with its connections and tasks (feature `client`) |
 //! | `embedded` | nodes for Redlatch's clients, to test your own code without Redis (feature `embedded`) |
-//! | [`judge`] | the rules of locks in real time, which the live harness and the demo share |
+//! | [`judge`] | the rules of safety, for simulated and for real runs |
 //! | `live` | real Redis servers, faults between them and any lock client (feature `live`) |
 //! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines of all of them |
 //!
@@ -18,13 +18,14 @@
 pub use redlatch_simulator::bugs;
 #[cfg(feature = "client")]
 pub use redlatch_simulator::client;
-pub use redlatch_simulator::{check, history, model, plan, report, sim, system};
+pub use redlatch_simulator::{check, history, judge, model, plan, report, sim, system};
 
 #[cfg(feature = "demo")]
 pub mod demo;
 #[cfg(feature = "embedded")]
 pub mod embedded;
-pub mod judge;
+#[cfg(any(feature = "embedded", feature = "live"))]
+mod frames;
 #[cfg(feature = "live")]
 pub mod live;
 #[cfg(any(feature = "embedded", feature = "live"))]

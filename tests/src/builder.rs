@@ -1,10 +1,13 @@
 //! How a server is configured, and the command line that makes it so.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::io;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
+use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult};
+use redlatch_harness::live::node::launch;
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;
@@ -13,7 +16,11 @@ use crate::server::RedisServer;
 use crate::tls::{Certificates, ClientAuth};
 
 /// The user that the fixture itself logs in as: it may do everything, whatever a test forbids.
-pub(crate) const ORACLE: &str = "fixture";
+const ORACLE: &str = "fixture";
+
+/// Longest silence that [`RedisServer::command`] bears: more than a `DEBUG SLEEP` of a test, less
+/// than `PATIENCE`, so that the panic names the command and not the wait around it.
+const ORACLE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How often a start may lose its port to another process. On Linux that cannot happen.
 const MAX_PORTS: usize = 5;
@@ -21,7 +28,7 @@ const MAX_PORTS: usize = 5;
 /// How a server is to be started; made by [`RedisServer::builder`].
 #[derive(Clone, Debug)]
 pub struct RedisServerBuilder {
-    pub(crate) program: OsString,
+    program: OsString,
     pub(crate) tcp: Tcp,
     tls: Option<ClientAuth>,
     pub(crate) password: Option<String>,
@@ -168,10 +175,9 @@ impl RedisServerBuilder {
     pub fn start(self) -> RedisServer {
         let mut reason = String::new();
         for _ in 0..MAX_PORTS {
-            let server = RedisServer::launch(self.clone());
-            match server.wait_ready() {
-                Ok(()) => return server,
-                Err(why) => reason = why,
+            match RedisServer::launch(self.clone()) {
+                Ok(server) => return server,
+                Err(error) => reason = error.to_string(),
             }
             if !reason.contains("Address already in use") {
                 break;
@@ -181,23 +187,15 @@ impl RedisServerBuilder {
     }
 
     /// Starts the process at its place, for the first time or again.
-    pub(crate) fn spawn(&self, place: &Place) -> Process {
-        let output = File::options().create(true).append(true).open(place.output());
-        let output = output.expect("the output file can be written");
+    pub(crate) fn spawn(&self, place: &Place) -> io::Result<Process> {
         let mut command = Command::new(&self.program);
-        command.stdin(Stdio::null());
-        command.stderr(output.try_clone().expect("a second handle of the output file"));
-        command.stdout(output);
         self.write_args(&mut command, place);
         if let (Some(certificates), Some(client_auth)) = (&place.certificates, self.tls) {
             write_tls_args(&mut command, certificates, client_auth, place.tls_port.number());
         }
         // Last, so that a test can overrule anything above.
         command.args(&self.args);
-        Process::start(command).unwrap_or_else(|error| {
-            let program = self.program.display();
-            panic!("cannot run {program} ({error}); `just setup` installs redis-server")
-        })
+        launch(command, place.directory.path(), || place.query::<String>(&["PING"]))
     }
 
     fn write_args(&self, command: &mut Command, place: &Place) {
@@ -272,9 +270,21 @@ impl Place {
         self.directory.path().join("redis.sock")
     }
 
-    /// The file that takes what the server prints.
-    pub(crate) fn output(&self) -> PathBuf {
-        self.directory.path().join("output")
+    /// Sends a command as the fixture's own user.
+    pub(crate) fn query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
+        // Without the library's name the login is the whole handshake: redis-rs would wait anew for
+        // every reply that a silent server owes.
+        let login = RedisConnectionInfo::default()
+            .set_username(ORACLE)
+            .set_password("any")
+            .set_skip_set_lib_name();
+        let address = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
+        let client = redis::Client::open(address.set_redis_settings(login))?;
+        let mut connection = client.get_connection_with_timeout(ORACLE_PATIENCE)?;
+        connection.set_read_timeout(Some(ORACLE_PATIENCE))?;
+        connection.set_write_timeout(Some(ORACLE_PATIENCE))?;
+        let (name, rest) = args.split_first().expect("a command has a name");
+        redis::cmd(name).arg(rest).query(&mut connection)
     }
 }
 

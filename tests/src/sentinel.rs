@@ -1,19 +1,17 @@
 //! Sentinels, which know where the master is.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::Instant;
+use std::process::Command;
 
 use redis::{Client, FromRedisValue, RedisResult};
 use redlatch_harness::live::PATIENCE;
+use redlatch_harness::live::node::launch;
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;
 
 use crate::server::RedisServer;
-use crate::wait::LOOK_EVERY;
 
 /// Real sentinels (`redis-server --sentinel`) that watch one master; gone when this is dropped.
 #[derive(Debug)]
@@ -141,18 +139,10 @@ impl Sentinel {
         );
         let path = directory.path().join("sentinel.conf");
         fs::write(&path, config).expect("the sentinel's configuration");
-        let output = File::create(directory.path().join("output")).expect("an output file");
         let mut command = Command::new("redis-server");
         command.arg(path).arg("--sentinel").current_dir(directory.path());
-        command.stdin(Stdio::null()).stdout(output).stderr(Stdio::null());
-        let process = Process::start(command).unwrap_or_else(|error| {
-            panic!("cannot run redis-server ({error}); `just setup` installs it")
-        });
-        let deadline = Instant::now() + PATIENCE;
-        while TcpStream::connect(port.addr()).is_err() {
-            assert!(Instant::now() < deadline, "the sentinel does not listen");
-            thread::sleep(LOOK_EVERY);
-        }
+        let process = launch(command, directory.path(), || TcpStream::connect(port.addr()));
+        let process = process.unwrap_or_else(|error| panic!("{error}"));
         Self { process, port, _directory: directory }
     }
 }

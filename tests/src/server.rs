@@ -1,24 +1,14 @@
 //! One real `redis-server` process.
 
-use std::fs;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use crate::builder::{ORACLE, Place, RedisServerBuilder, Tcp};
+use crate::builder::{Place, RedisServerBuilder, Tcp};
 use crate::tls::Certificates;
-use crate::wait::LOOK_EVERY;
-use redis::{
-    ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult, Value,
-};
-use redlatch_harness::live::PATIENCE;
+use redis::{FromRedisValue, RedisResult, Value};
 use redlatch_harness::live::process::Process;
-
-/// Longest silence that [`RedisServer::command`] bears: more than a `DEBUG SLEEP` of a test, less
-/// than [`PATIENCE`], so that the panic names the command and not the wait around it.
-const ORACLE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A running `redis-server` on 127.0.0.1 with a data directory of its own.
 ///
@@ -203,12 +193,9 @@ impl RedisServer {
     ///
     /// As [`RedisServerBuilder::start`].
     pub fn restart(&self) {
-        {
-            let mut process = self.process();
-            process.kill();
-            *process = self.config.spawn(&self.place);
-        }
-        self.wait_ready().unwrap_or_else(|reason| panic!("{reason}"));
+        let mut process = self.process();
+        process.kill();
+        *process = self.config.spawn(&self.place).unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Runs one command as an all-powerful user over a fresh connection and returns its reply.
@@ -236,19 +223,7 @@ impl RedisServer {
     ///
     /// Whatever the server answered, or why it did not within 5 s.
     pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
-        // Without the library's name the login is the whole handshake: redis-rs would wait anew for
-        // every reply that a silent server owes.
-        let login = RedisConnectionInfo::default()
-            .set_username(ORACLE)
-            .set_password("any")
-            .set_skip_set_lib_name();
-        let address = ConnectionAddr::Unix(self.place.socket()).into_connection_info()?;
-        let client = redis::Client::open(address.set_redis_settings(login))?;
-        let mut connection = client.get_connection_with_timeout(ORACLE_PATIENCE)?;
-        connection.set_read_timeout(Some(ORACLE_PATIENCE))?;
-        connection.set_write_timeout(Some(ORACLE_PATIENCE))?;
-        let (name, rest) = args.split_first().expect("a command has a name");
-        redis::cmd(name).arg(rest).query(&mut connection)
+        self.place.query(args)
     }
 
     /// Who holds `resource` on this node.
@@ -280,29 +255,10 @@ impl RedisServer {
         self.process.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Polls `PING` until it is answered; the error is for a person.
-    pub(crate) fn wait_ready(&self) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            // Looked at first: an error is worth reporting only of a server that still runs.
-            let running = self.is_running();
-            let Err(error) = self.try_query::<String>(&["PING"]) else { return Ok(()) };
-            if !running || Instant::now() > deadline {
-                let output = fs::read_to_string(self.place.output()).unwrap_or_default();
-                let program = self.config.program.display();
-                return Err(format!("{program} did not start: {error}; its output:\n{output}"));
-            }
-            thread::sleep(LOOK_EVERY);
-        }
-    }
-}
-
-impl RedisServer {
-    /// Starts the process and does not wait for an answer.
-    pub(crate) fn launch(config: RedisServerBuilder) -> Self {
+    pub(crate) fn launch(config: RedisServerBuilder) -> io::Result<Self> {
         let place = Place::new(&config);
-        let process = Mutex::new(config.spawn(&place));
-        Self { config, process, place }
+        let process = Mutex::new(config.spawn(&place)?);
+        Ok(Self { config, process, place })
     }
 }
 

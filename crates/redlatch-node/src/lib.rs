@@ -39,6 +39,7 @@ mod guard;
 mod node;
 mod queue;
 mod readers;
+pub mod resp;
 
 pub use cell::{
     Cell, Key, RESERVATION_MS, WallMillis, apply, correct_proposal, is_reservation, reservation,

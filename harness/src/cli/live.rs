@@ -4,29 +4,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
-use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::count;
 use redlatch_harness::live::judge::{Finding, Problem};
-#[cfg(feature = "containers")]
-use redlatch_harness::live::node::Containers;
-use redlatch_harness::live::node::{Ability, Backend, External, Processes};
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Run, Setup};
-use redlatch_harness::live::scenario::{Group, Pace, SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::scenario::{Group, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::plan::parse_seed;
 use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
 
-use super::adapter::{self, Where};
 use super::artefacts::{Place, folder as as_folder};
-use super::{Error, Verdict, heading};
+use super::client::Client;
+use super::nodes::Nodes;
+use super::{Error, Verdict, heading, stress};
 
 /// How many seeds each scenario runs with, unless `--smoke` is given.
 const ROUNDS: u64 = 3;
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    workload: Option<Workload>,
     /// Runs only these scenarios; `--list` shows them
     #[arg(long, value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = scenario)]
     scenario: Vec<&'static Scenario>,
@@ -68,58 +67,18 @@ pub(crate) struct Args {
     place: Place,
 }
 
+/// Workloads besides the scenarios.
+#[derive(Clone, Debug, clap::Subcommand)]
+enum Workload {
+    /// Runs hundreds of Redlatch clients for minutes, with random faults
+    Stress(stress::Args),
+}
+
 impl Args {
     /// The same, with the plan in this file.
     pub(crate) fn of_plan(self, plan: &Path) -> Self {
         Self { plan: Some(plan.to_owned()), scenario: Vec::new(), seed: None, ..self }
     }
-}
-
-/// Where nodes come from.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Nodes {
-    /// How to start nodes
-    #[arg(long, value_enum, default_value_t = Source::Processes)]
-    backend: Source,
-    /// URL of one of your own servers, for `--backend external`; one per node
-    #[arg(long = "node", value_name = "URL", num_args = 1.., required_if_eq("backend", "external"))]
-    urls: Vec<String>,
-    /// Allows the harness to flush and configure your servers
-    #[arg(long)]
-    disposable: bool,
-    /// Number of nodes
-    #[arg(long = "nodes", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=9))]
-    count: u8,
-    /// Program to run as a server, or container image
-    #[arg(long, value_name = "PROGRAM|IMAGE")]
-    server: Option<String>,
-    /// Programs that bring a C library of their own do not start with libfaketime.
-    #[arg(skip)]
-    has_true_clocks: bool,
-}
-
-/// Where nodes come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Source {
-    /// redis-server processes on this machine
-    Processes,
-    /// Containers; needs the feature `containers`
-    Containers,
-    /// Your own servers
-    External,
-}
-
-/// Which client is put to the test.
-#[derive(Clone, Debug, clap::Args)]
-struct Client {
-    /// Name of an adapter that comes with the harness [default: native, which is Redlatch]
-    #[arg(long, value_name = "NAME", conflicts_with = "command")]
-    adapter: Option<String>,
-    #[command(flatten)]
-    at: Where,
-    /// Command that starts your own adapter, after --; see docs/adapters.md
-    #[arg(last = true, value_name = "CMD")]
-    command: Vec<String>,
 }
 
 fn group(name: &str) -> Result<Group, String> {
@@ -136,137 +95,6 @@ fn scenario(name: &str) -> Result<&'static Scenario, String> {
 
 fn names(scenarios: &[Scenario]) -> String {
     scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ")
-}
-
-impl Nodes {
-    pub(crate) fn backend(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
-        Ok(match self.backend {
-            Source::Processes => match &self.server {
-                Some(program) if self.has_true_clocks => {
-                    Arc::new(Processes::new().program(program).without_clocks())
-                }
-                Some(program) => Arc::new(Processes::new().program(program)),
-                None => Arc::new(Processes::new()),
-            },
-            Source::Containers => self.containers()?,
-            Source::External => {
-                let external = External::new(self.urls.clone());
-                Arc::new(if self.disposable { external.disposable() } else { external })
-            }
-        })
-    }
-
-    #[cfg(feature = "containers")]
-    fn containers(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
-        Ok(match &self.server {
-            Some(image) => Arc::new(Containers::new().image(image)),
-            None => Arc::new(Containers::new()),
-        })
-    }
-
-    #[cfg(not(feature = "containers"))]
-    #[expect(clippy::unused_self, reason = "with the feature it is used")]
-    fn containers(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
-        Err("this build does not support containers: build the harness with --features containers"
-            .into())
-    }
-
-    pub(crate) fn with_server(self, server: &str) -> Self {
-        Self { server: Some(server.to_owned()), has_true_clocks: true, ..self }
-    }
-
-    pub(crate) fn count(&self) -> u8 {
-        match self.backend {
-            Source::Processes | Source::Containers => self.count,
-            Source::External => u8::try_from(self.urls.len()).unwrap_or(u8::MAX),
-        }
-    }
-
-    /// Returns how many runs may go on at a time. On your own servers, they would share keys and
-    /// faults.
-    pub(crate) fn jobs(&self, jobs: u8) -> usize {
-        if self.backend == Source::External { 1 } else { jobs.into() }
-    }
-
-    pub(crate) const fn pace(&self) -> Pace {
-        match self.backend {
-            Source::Processes | Source::External => Pace::Quick,
-            Source::Containers => Pace::Containers,
-        }
-    }
-
-    /// As words of a command, without what may have a password in it.
-    pub(crate) fn words(&self) -> String {
-        let server = self.server.as_ref().map(|server| format!(" --server '{server}'"));
-        let server = server.unwrap_or_default();
-        match self.backend {
-            Source::Processes => format!(" --nodes {}{server}", self.count),
-            Source::Containers => format!(" --backend containers --nodes {}{server}", self.count),
-            Source::External => {
-                let disposable = if self.disposable { " --disposable" } else { "" };
-                format!(" --backend external --node URL…{disposable}")
-            }
-        }
-    }
-
-    /// The product and version of the nodes.
-    pub(crate) fn version(&self) -> Result<String, Error> {
-        let backend = self.backend()?;
-        let nodes = backend.start(1)?;
-        let [node, ..] = nodes.as_slice() else { return Ok(backend.name().to_owned()) };
-        let info: String = node.query(&["INFO", "server"])?;
-        let tell = |name: &str| {
-            info.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
-        };
-        Ok(match (tell("valkey_version:"), tell("redis_version:")) {
-            (Some(version), _) => format!("Valkey {version}"),
-            (None, Some(version)) => format!("Redis {version}"),
-            (None, None) => "servers of an unknown version".to_owned(),
-        })
-    }
-
-    /// Returns the abilities of this backend's nodes.
-    pub(crate) fn abilities(&self) -> Result<Vec<Ability>, Error> {
-        let nodes = self.backend()?.start(1)?;
-        let can = |ability: &Ability| nodes.iter().all(|node| node.can(*ability));
-        Ok(Ability::ALL.into_iter().filter(can).collect())
-    }
-}
-
-impl Client {
-    fn command(&self) -> Result<AdapterCommand, Error> {
-        match (&self.adapter, self.command.as_slice()) {
-            (None, []) => native(),
-            // It needs no folder of adapters.
-            (Some(name), _) if name == "native" => native(),
-            (Some(name), _) => {
-                let adapter = adapter::named(name, &self.at)?;
-                adapter::install_if_missing(&adapter)?;
-                Ok(adapter)
-            }
-            (None, words) => Ok(AdapterCommand::new(words.to_vec())),
-        }
-    }
-
-    /// As the last words of a command.
-    fn words(&self) -> String {
-        match (&self.adapter, self.command.as_slice()) {
-            (Some(name), _) => format!("{} --adapter {name}", self.at.words()),
-            (None, []) => String::new(),
-            (None, words) => {
-                let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
-                format!(" -- {}", words.join(" "))
-            }
-        }
-    }
-}
-
-/// The driver of this project needs nothing but this program.
-fn native() -> Result<AdapterCommand, Error> {
-    let program = std::env::current_exe()?.to_string_lossy().into_owned();
-    let mut command = AdapterCommand::new(vec![program, "adapter".to_owned(), "native".to_owned()]);
-    command.name = "native".to_owned();
-    Ok(command)
 }
 
 /// Which runs are to be made, and which scenarios are not possible here.
@@ -309,6 +137,9 @@ fn todo(args: &Args, seed: u64, setup: &Arc<Setup>) -> Result<(Vec<Job>, Vec<Str
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
+    if let Some(Workload::Stress(args)) = &args.workload {
+        return stress::run(args);
+    }
     if args.list {
         list();
         return Ok(Verdict::Valid);

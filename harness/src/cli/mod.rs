@@ -19,8 +19,10 @@ macro_rules! tell {
 mod adapter;
 mod artefacts;
 mod bugs;
+mod client;
 mod live;
 mod model;
+mod nodes;
 mod replay;
 mod scorecard;
 mod scripted;
@@ -57,10 +59,10 @@ enum Command {
     Replay(replay::Args),
     /// Tests a lock client, in any language, on real servers that fail
     Live(live::Args),
-    /// Tests a lock client behind HTTP proxies, or a program that runs commands under a lock
+    /// Runs a scenario with fixed steps: HTTP proxies, lists of servers, children, readers
     #[command(subcommand)]
     Scripted(scripted::Scenario),
-    /// Runs hundreds of Redlatch clients for minutes on real servers that fail
+    /// Short for `live stress`
     Stress(stress::Args),
     /// Runs all checks again and again with new seeds, and writes a page that says what they
     /// covered

@@ -20,7 +20,7 @@ use redlatch_harness::report::{self, Case};
 
 use super::adapter::{self, Where};
 use super::artefacts::folder as as_folder;
-use super::live::Nodes;
+use super::nodes::Nodes;
 use super::{Error, Verdict, commit, heading};
 
 /// Adapters that are no libraries.

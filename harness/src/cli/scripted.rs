@@ -1,23 +1,22 @@
 //! `scripted`: scenarios with fixed steps.
 
-use redlatch_harness::live::adapter::AdapterCommand;
-use redlatch_harness::live::scripted::{mixed_answers, orphans};
+use redlatch_harness::live::scripted::{different_lists, mixed_answers, orphans, readers};
 
-use super::adapter::{Where, install_if_missing, named, runtime};
+use super::adapter::runtime;
+use super::client::Client;
 use super::{Error, Verdict};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Scenario {
     /// HTTP proxies with the interface of Webdis give one client the answers to another
-    MixedAnswers {
-        /// Name of an adapter that comes with the harness
-        #[arg(long, required_unless_present = "command", conflicts_with = "command")]
-        adapter: Option<String>,
-        /// Command that starts your own adapter, after --
-        #[arg(last = true, value_name = "CMD")]
-        command: Vec<String>,
-        #[command(flatten)]
-        at: Where,
+    MixedAnswers(Client),
+    /// Two clients have lists of servers with only one in common
+    DifferentLists(Client),
+    /// Readers share a lock and a writer waits, while a node fails
+    Readers {
+        /// The program that wraps a reader, after --, such as `redlatch run --shared job --`
+        #[arg(last = true, required = true, value_name = "WRAPPER")]
+        wrapper: Vec<String>,
     },
     /// A command that runs under a lock leaves a child behind
     Orphans {
@@ -29,14 +28,13 @@ pub(crate) enum Scenario {
 
 pub(crate) fn run(scenario: &Scenario) -> Result<Verdict, Error> {
     let (name, violation) = match scenario {
-        Scenario::MixedAnswers { adapter, command, at } => {
-            let adapter = match adapter {
-                Some(name) => named(name, at)?,
-                None => AdapterCommand::new(command.clone()),
-            };
-            install_if_missing(&adapter)?;
-            ("mixed-answers", runtime()?.block_on(mixed_answers(&adapter))?)
+        Scenario::MixedAnswers(client) => {
+            ("mixed-answers", runtime()?.block_on(mixed_answers(&client.command()?))?)
         }
+        Scenario::DifferentLists(client) => {
+            ("different-lists", runtime()?.block_on(different_lists(&client.command()?))?)
+        }
+        Scenario::Readers { wrapper } => ("readers", readers(wrapper)?),
         Scenario::Orphans { wrapper } => ("orphans", orphans(wrapper)?),
     };
     let Some(violation) = violation else {

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::stress::{Outcome, Stress, StressBug, clients, stress};
+use redlatch_harness::live::stress::{Outcome, Stress, StressBug, clients, stress_on};
 use redlatch_harness::plan::parse_seed;
 
+use super::nodes::Nodes;
 use super::{Error, Verdict, heading, progress};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -19,9 +20,8 @@ pub(crate) struct Args {
     /// Number of resources that they compete for
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     resources: u16,
-    /// Number of nodes, each a redis-server process on this machine
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=9))]
-    nodes: u8,
+    #[command(flatten)]
+    nodes: Nodes,
     /// Seed for workloads and faults, such as 17 or 0x11 [default: random]
     #[arg(long, value_parser = parse_seed)]
     seed: Option<u64>,
@@ -47,7 +47,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         return Ok(Verdict::Valid);
     }
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
-    let Args { lasts, clients, resources, nodes, plant, .. } = *args;
+    let Args { lasts, clients, resources, plant, .. } = *args;
+    let (nodes, backend) = (args.nodes.count(), args.nodes.clone().without_clocks().backend()?);
     let time = humantime::format_duration(lasts);
     say!(
         "{}  {clients} clients, {resources} resources, {nodes} nodes, {time} of faults",
@@ -57,7 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let all = Stress { clients, resources, nodes, lasts, seed, command, plant };
     let began = Instant::now();
     let bar = progress(lasts.as_secs(), "s")?;
-    let outcome = stress(&all, |counts| {
+    let outcome = stress_on(&*backend, &all, |counts| {
         bar.set_position(began.elapsed().as_secs());
         bar.set_message(format!("{} locks granted", counts.grants));
     })?;

@@ -1,4 +1,4 @@
-//! The thread of a node: its port, its connections, and as much of RESP as Redlatch's clients need.
+//! The thread of a node: its port and its connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use redlatch_node::resp;
+use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::node::Shared;
+use crate::frames::Frames;
 use crate::port::listen;
 
 /// How long to wait when the system has no more sockets to give.
 const ACCEPT_RETRY: Duration = Duration::from_millis(10);
-/// The longest string or array of a command.
-const MAX_LENGTH: usize = 1 << 20;
 
 /// Where to send bytes to a client, as long as it is connected.
 pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
@@ -82,11 +82,11 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     tokio::join!(read(input, commands), run(received, shared, replies), write(sent, output));
 }
 
-type Received = (Instant, Vec<Vec<u8>>);
+type Received = (Instant, Vec<u8>);
 
 async fn read(input: OwnedReadHalf, commands: mpsc::UnboundedSender<Received>) {
-    let mut input = BufReader::new(input);
-    while let Ok(command) = read_command(&mut input).await {
+    let mut input = Frames::new(input);
+    while let Ok(Some(command)) = input.next().await {
         if commands.send((Instant::now(), command)).is_err() {
             return;
         }
@@ -103,7 +103,7 @@ async fn run(
         if !delay.is_zero() {
             sleep_until(received_at + delay).await;
         }
-        let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+        let Ok(args) = resp::arguments(&command) else { return };
         let reply = loop {
             // Made first, so that it does not miss a node that resumes right after the command was
             // refused.
@@ -125,23 +125,4 @@ async fn write(mut replies: mpsc::UnboundedReceiver<Vec<u8>>, mut output: OwnedW
             return;
         }
     }
-}
-
-/// Reads one command: an array of strings.
-async fn read_command(input: &mut BufReader<OwnedReadHalf>) -> io::Result<Vec<Vec<u8>>> {
-    let mut args = Vec::new();
-    for _ in 0..read_length(input, '*').await? {
-        let mut arg = vec![0; read_length(input, '$').await? + 2];
-        input.read_exact(&mut arg).await?;
-        arg.truncate(arg.len() - 2);
-        args.push(arg);
-    }
-    Ok(args)
-}
-
-async fn read_length(input: &mut BufReader<OwnedReadHalf>, kind: char) -> io::Result<usize> {
-    let mut line = String::new();
-    input.read_line(&mut line).await?;
-    let length = line.trim_end().strip_prefix(kind).and_then(|length| length.parse().ok());
-    length.filter(|length| *length <= MAX_LENGTH).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }

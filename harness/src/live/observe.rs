@@ -15,7 +15,8 @@ use tokio::time;
 use super::PATIENCE;
 use super::host::Host;
 use super::node::Node;
-use super::proxy::{Answer, Frames, resp};
+use super::proxy::{Answer, reply};
+use crate::frames::Frames;
 
 /// Time between two looks at a node: less than a command takes over any network, and some percent
 /// of a server.
@@ -254,7 +255,7 @@ impl NodeObserver {
             }
         };
         let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((at, resp::answer(&frame)))
+        Ok((at, reply::answer(&frame)))
     }
 
     fn note_answer(&mut self, at: Duration, answer: Answer) -> io::Result<()> {

@@ -29,7 +29,7 @@ use super::node::{Backend, Node, Processes};
 use super::plan::Plan;
 use super::proxy::{Link, Log};
 use super::record::FaultRecord;
-use super::run::{RunError, keep_on_disk};
+use super::run::{RunError, nodes::keep_on_disk};
 use super::scenario::{Pace, Scenario, Sizes};
 use crate::plan::FaultKind;
 

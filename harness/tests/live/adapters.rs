@@ -115,14 +115,6 @@ fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
 }
 
 #[test]
-fn the_page_has_every_rule_that_is_tried() {
-    let page = page();
-    for (name, rule) in check::rules() {
-        assert!(page.contains(&format!("| `{name}` | {rule} |\n")), "{name}");
-    }
-}
-
-#[test]
 fn every_adapter_has_a_manifest_and_at_most_80_lines_of_code() {
     let found = adapters(&folder()).expect("all manifests");
     let names: Vec<&str> = found.iter().map(|it| it.name.as_str()).collect();

@@ -10,13 +10,13 @@ use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::run::{Setup, run};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scripted::{mixed_answers, orphans};
+use redlatch_harness::live::scripted::{different_lists, mixed_answers, orphans, readers};
 
 use crate::alone;
 
 /// Faults wait for clients, but processes wait for processors: a run in which the fault met nobody
 /// is made again.
-const MAX_RUNS: u64 = 4;
+const MAX_RUNS: u64 = 8;
 /// How many scenarios run at the same time: they mostly wait.
 const JOBS: usize = 4;
 pub(crate) const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
@@ -32,38 +32,6 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
     adapter
 }
 
-/// Each scenario, a bug of the toy that it has to find, and as what. The bugs are described in
-/// `adapters/toy/lock.rs`.
-const PLANTED: [(&str, &str, Problem); 27] = [
-    ("calm", "overwrite", Problem::Violated),
-    ("node-down", "all-nodes", Problem::Stuck),
-    ("node-hung", "no-timeout", Problem::Hung),
-    ("two-hung", "one-vote-too-many", Problem::Stuck),
-    ("node-read-only", "all-nodes", Problem::Stuck),
-    ("partition-minority", "blind-extension", Problem::Violated),
-    ("partition-majority", "majority-of-answers", Problem::Violated),
-    ("slow-link", "validity-from-reply", Problem::Violated),
-    ("late-set", "no-reconnect", Problem::Stuck),
-    ("late-reply", "drop-late-replies", Problem::KeyLeft),
-    ("duplicate-acquire", "toggle", Problem::Violated),
-    ("reply-lost", "no-cleanup", Problem::KeyLeft),
-    ("reset-after-request", "no-reconnect", Problem::Stuck),
-    ("even-split", "half", Problem::Violated),
-    ("restart-with-data", "delete-on-connect", Problem::Violated),
-    ("restart-without-data", "no-guard", Problem::Violated),
-    ("restart-everysec", "no-guard", Problem::Violated),
-    ("flush", "no-guard", Problem::Violated),
-    ("eviction", "own-fences", Problem::Violated),
-    ("failover", "no-guard", Problem::Violated),
-    ("scripts-flushed", "no-retry-on-noscript", Problem::Stuck),
-    ("clock-drift", "no-drift-margin", Problem::Violated),
-    ("clock-fast", "fence-from-node-clock", Problem::Violated),
-    ("clock-slow", "fence-from-node-clock", Problem::Violated),
-    ("clock-jump", "own-fences", Problem::Violated),
-    ("client-paused", "own-fences", Problem::Violated),
-    ("client-killed", "no-ttl", Problem::KeyBeyondTtl),
-];
-
 #[test]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
     // Here, many locks are held until they have expired.
@@ -74,13 +42,9 @@ fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() 
 #[test]
 fn each_scenario_convicts_a_client_with_a_planted_bug() {
     let _alone = alone();
-    for scenario in SCENARIOS {
-        let has_bug = PLANTED.iter().any(|(name, ..)| *name == scenario.name);
-        assert!(has_bug, "{} needs a planted bug that it finds", scenario.name);
-    }
     let backend: Arc<dyn Backend + Send + Sync> = Arc::new(Processes::new());
     let toy = adapter("toy");
-    let mut left = PLANTED.to_vec();
+    let mut left: Vec<_> = SCENARIOS.iter().map(|it| (it.name, it.canary.0, it.canary.1)).collect();
     let mut seen = Vec::new();
     for seed in 1..=MAX_RUNS {
         let job = |(scenario, bug, _): &(&str, &str, Problem)| {
@@ -123,6 +87,28 @@ fn orphans_convict_a_flock_that_closes_its_file() {
     for (flag, is_guilty) in [("--close", true), ("--exclusive", false)] {
         let wrapper = ["flock", flag, &file.path().to_string_lossy()].map(str::to_owned);
         assert_eq!(orphans(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
+    }
+}
+
+#[test]
+fn readers_convict_a_flock_whose_writers_share() {
+    let _alone = alone();
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    for (flag, is_guilty) in [("-s", true), ("-x", false)] {
+        let wrapper =
+            ["flock", flag, "--shared", &file.path().to_string_lossy()].map(str::to_owned);
+        assert_eq!(readers(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
+    }
+}
+
+#[tokio::test]
+async fn different_lists_convict_a_client_that_does_not_compare_them() {
+    for (name, is_guilty) in [("rslock", true), ("native", false)] {
+        assert_eq!(
+            different_lists(&adapter(name)).await.expect(name).is_some(),
+            is_guilty,
+            "{name}"
+        );
     }
 }
 

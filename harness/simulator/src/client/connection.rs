@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use redlatch_core::{Instant, Op, Reply, Token};
-use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation};
+use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 
 use super::machine::{self, Machine};
 use super::{Bug, Command, Kind};
@@ -167,9 +167,9 @@ impl Connection {
     /// Passes all complete commands on.
     fn forward(&mut self, tokens: &mut Tokens, out: &mut Outbox<Command>) {
         let input = std::mem::take(&mut self.input);
-        let mut at = 0;
-        while let Some((args, len)) = parse(&input[at..]) {
-            at += len;
+        let mut rest = &input[..];
+        while let Ok(Some(frame)) = resp::frame(&mut rest) {
+            let args = resp::arguments(frame).unwrap_or_default();
             let (kind, answer) = self.understand(&args, tokens);
             let number = self.first + self.pending.len() as u32;
             self.pending.push_back(answer);
@@ -178,7 +178,7 @@ impl Connection {
                 Command { connection: self.number, number, kind, time: None, is_corrected: false },
             );
         }
-        self.input = input[at..].to_vec();
+        self.input = rest.to_vec();
     }
 
     /// Returns what to ask the node, and the answer if that changes no lock.
@@ -204,26 +204,6 @@ impl Connection {
             }
         }
     }
-}
-
-/// Parses a command, which is an array of strings. Returns its arguments and its length, or `None`
-/// if it is not complete.
-fn parse(input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
-    let mut at = 0;
-    let number = |at: &mut usize| -> Option<usize> {
-        let line = input.get(*at..)?;
-        let len = line.iter().position(|byte| *byte == b'\r')?;
-        *at += len + 2;
-        str::from_utf8(line.get(1..len)?).ok()?.parse().ok()
-    };
-    let count = number(&mut at)?;
-    let mut args = Vec::with_capacity(count);
-    for _ in 0..count {
-        let len = number(&mut at)?;
-        args.push(input.get(at..at + len)?);
-        at += len + 2;
-    }
-    (at <= input.len()).then_some((args, at))
 }
 
 /// The harness names tokens after the client and its acquire. The client has its own.

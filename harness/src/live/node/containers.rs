@@ -21,7 +21,8 @@ use testcontainers::{ContainerAsync, ContainerRequest, GenericImage, ImageExt};
 
 use super::clock::{self, WallClock};
 use super::home::{CONFIGURATION, Home};
-use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once, ready};
+use super::launch::{ping, wait_for};
+use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once};
 use crate::live::host::Host;
 use crate::live::workspace::{self, Workspace};
 use crate::live::{LOOK_EVERY, PATIENCE};
@@ -375,7 +376,7 @@ impl ContainerNode {
     }
 
     fn wait_ready(&self) -> Result<(), NodeError> {
-        let answers = ready(&self.url(), || self.is_running().unwrap_or(false));
+        let answers = wait_for(|| ping(&self.url()), || self.is_running().unwrap_or(false));
         answers.map_err(|error| self.failed("start", format!("{error}; {}", self.last_words())))
     }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
 
-use super::{Ability, Backend, Keep, Node, NodeError, at_once, ready};
+use super::launch::ping;
+use super::{Ability, Backend, Keep, Node, NodeError, at_once};
 
 /// Why a node cannot be started, stopped or paused.
 const NOT_OURS: &str = "the harness did not start this server, so it can only disturb its network; use \
@@ -55,7 +56,7 @@ impl Backend for External {
         }
         at_once(count, |index| {
             let node = ExternalNode::new(index, &self.urls[index], self.is_disposable)?;
-            let answers = ready(&node.url, || false);
+            let answers = ping(&node.url);
             answers.map_err(|error| NodeError::failed(&node.name, "answer", error))?;
             Ok(Arc::new(node) as Arc<dyn Node>)
         })

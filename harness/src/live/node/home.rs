@@ -8,14 +8,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use redlatch_node::resp;
+
 use super::clock::WallClock;
 use super::{Fsync, Keep};
 
 /// The configuration, in the folder.
 pub(super) const CONFIGURATION: &str = "redis.conf";
-
-/// The file in the folder with the server's output.
-pub(super) const OUTPUT: &str = "output";
 
 /// With `everysec`, Redis tells the disk once a second: what is older than this is there.
 const SECOND: Duration = Duration::from_secs(1);
@@ -81,14 +80,6 @@ impl Home {
         self.ended = None;
         fs::write(self.folder.join(CONFIGURATION), self.configuration())?;
         self.clock.write(&self.folder, SystemTime::now())
-    }
-
-    /// The end of what the server said, for a person.
-    pub(super) fn last_words(&self) -> String {
-        let output = fs::read(self.folder.join(OUTPUT)).unwrap_or_default();
-        let text = String::from_utf8_lossy(&output);
-        let lines: Vec<_> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
     }
 
     fn configuration(&self) -> String {
@@ -162,42 +153,13 @@ impl Fsync {
 }
 
 /// How much of an append-only file had been written before `second`, by the notes of time in it.
-fn synced_bytes(file: &[u8], second: u64) -> u64 {
-    let mut at = 0;
-    while let Some((line, mut next)) = line(file, at) {
-        if let Some(time) = line.strip_prefix("#TS:") {
-            if time.parse().is_ok_and(|time: u64| time >= second) {
-                break;
-            }
-        } else if let Some(count) = line.strip_prefix('*').and_then(|count| count.parse().ok()) {
-            for _ in 0..count {
-                let Some(end) = argument_end(file, next) else { return bytes(at) };
-                next = end;
-            }
-        } else {
-            break;
-        }
-        at = next;
-    }
-    bytes(at)
-}
-
-fn bytes(at: usize) -> u64 {
-    u64::try_from(at).unwrap_or(u64::MAX)
-}
-
-fn argument_end(file: &[u8], from: usize) -> Option<usize> {
-    let (header, start) = line(file, from)?;
-    let length: usize = header.strip_prefix('$')?.parse().ok()?;
-    let end = start.checked_add(length)?.checked_add(2)?;
-    (end <= file.len()).then_some(end)
-}
-
-/// The line at `from`, and where the next begins.
-fn line(file: &[u8], from: usize) -> Option<(&str, usize)> {
-    let rest = file.get(from..)?;
-    let length = rest.windows(2).position(|pair| pair == b"\r\n")?;
-    Some((str::from_utf8(&rest[..length]).ok()?, from + length + 2))
+fn synced_bytes(mut file: &[u8], second: u64) -> u64 {
+    let is_late = |frame: &[u8]| {
+        let time = str::from_utf8(frame).ok().and_then(|line| line.strip_prefix("#TS:"));
+        time.is_some_and(|time| time.trim_end().parse().is_ok_and(|time: u64| time >= second))
+    };
+    let frames = std::iter::from_fn(|| resp::frame(&mut file).ok().flatten());
+    frames.take_while(|frame| !is_late(frame)).map(|frame| frame.len() as u64).sum()
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@
 //! [`flush`](trait.Node.html#method.flush), limits of memory, a jump of all expiries. What a
 //! backend cannot do it says beforehand ([`Node::can`]) and refuses with a reason.
 //!
-//! Calls block, normally for milliseconds and never for longer than [`PATIENCE`]; from async code
-//! use a thread for blocking work. Dropping the nodes ends and removes what was started;
-//! `workspace` says what happens when the whole process is killed.
+//! Calls block, normally for milliseconds and never for longer than [`PATIENCE`](super::PATIENCE);
+//! from async code use a thread for blocking work. Dropping the nodes ends and removes what was
+//! started; `workspace` says what happens when the whole process is killed.
 
 pub(super) mod clock;
 mod commands;
@@ -16,20 +16,19 @@ mod commands;
 mod containers;
 mod external;
 mod home;
+mod launch;
 mod processes;
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
-
-use super::{LOOK_EVERY, PATIENCE};
 
 pub use self::commands::{Eviction, Fsync};
 #[cfg(feature = "containers")]
 pub use self::containers::{BUILT_IMAGE, Containers, KNOWN_IMAGE};
 pub use self::external::External;
+pub use self::launch::launch;
 pub use self::processes::Processes;
 pub use crate::plan::Keep;
 
@@ -227,20 +226,4 @@ fn at_once<T: Send>(
         // All are joined, whatever the first comes to.
         joined.collect::<Vec<_>>().into_iter().collect()
     })
-}
-
-/// Polls `PING` until it is answered, as long as there is hope; the error is for a person.
-fn ready(url: &str, mut is_alive: impl FnMut() -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        // Looked at first: an error is worth reporting only of a server that still runs.
-        let alive = is_alive();
-        match commands::query::<String>(url, &["PING"], PATIENCE) {
-            Ok(_) => return Ok(()),
-            Err(error) if !alive || Instant::now() > deadline => {
-                return Err(format!("it does not answer PING: {error}"));
-            }
-            Err(_) => thread::sleep(LOOK_EVERY),
-        }
-    }
 }

@@ -2,19 +2,18 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::{self, File};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tempfile::TempDir;
 
 use super::clock::{self, WallClock};
-use super::home::{CONFIGURATION, Home, OUTPUT};
-use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once, ready};
+use super::home::{CONFIGURATION, Home};
+use super::launch::{launch, ping};
+use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once};
 use crate::live::process::Process;
-use crate::live::workspace::{self, Workspace};
+use crate::live::workspace::Workspace;
 use crate::port::Port;
 
 /// Why a node has no clock of its own.
@@ -133,17 +132,13 @@ impl ProcessNode {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn launch(&self, home: &Home) -> io::Result<Process> {
-        let output = File::options().create(true).append(true).open(home.folder().join(OUTPUT))?;
+    fn command_line(&self, home: &Home) -> Command {
         let mut command = Command::new(&self.config.program);
-        command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
         command.arg(home.folder().join(CONFIGURATION)).args(&self.config.args);
         if let Some(preload) = &self.config.preload {
             command.envs(clock::environment(preload, &home.folder().join(clock::FILE)));
         }
-        let process = Process::start(command)?;
-        fs::write(home.folder().join(workspace::PROCESS), process.id().to_string() + "\n")?;
-        Ok(process)
+        command
     }
 
     fn failed(&self, what: &str, why: impl fmt::Display) -> NodeError {
@@ -197,25 +192,13 @@ impl Node for ProcessNode {
 
     fn start(&self, keep: Keep) -> Result<(), NodeError> {
         self.kill()?;
-        let pid = {
-            let mut state = self.state();
-            state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
-            state.started = std::time::SystemTime::now();
-            let process = self.launch(&state.home).map_err(|error| {
-                let program = self.config.program.display();
-                self.failed("start", format!("cannot run {program} ({error}); is it installed?"))
-            })?;
-            let pid = process.id();
-            state.process = Some(process);
-            pid
-        };
-        let answers =
-            ready(&self.url(), || self.state().process.as_mut().is_some_and(Process::is_running));
-        clock::forget_shared_memory(pid);
-        answers.map_err(|error| {
-            let words = self.state().home.last_words();
-            self.failed("start", format!("{error}; it said:\n{words}"))
-        })
+        let mut state = self.state();
+        state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
+        state.started = std::time::SystemTime::now();
+        let process =
+            launch(self.command_line(&state.home), state.home.folder(), || ping(&self.url()));
+        state.process = Some(process.map_err(|error| self.failed("start", error))?);
+        Ok(())
     }
 
     fn pause(&self) -> Result<(), NodeError> {

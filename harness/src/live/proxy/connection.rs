@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_node::resp;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -18,8 +19,9 @@ use tokio::time::{self, Instant};
 
 use super::link::{Connections, Shared, Way};
 use super::log::{Entry, Fate};
-use super::resp::{self, Frames};
+use super::reply;
 use super::rule::{Command, Fault, RuleShared, Then};
+use crate::frames::Frames;
 use crate::live::PATIENCE;
 
 /// How many frames one connection may have on their way per direction. When they are held, the
@@ -155,6 +157,7 @@ async fn read_requests(
             Err(_) => return End::Reset,
         };
         let Ok(args) = resp::arguments(&frame) else { return End::Reset };
+        let args: Vec<_> = args.into_iter().map(<[u8]>::to_vec).collect();
         let command = Command::new(connection, args);
         if is_lost {
             shared.lose(command);
@@ -317,7 +320,7 @@ async fn next_reply(
     deliveries: &mpsc::Sender<Delivery>,
 ) -> io::Result<Option<Vec<u8>>> {
     while let Some(frame) = frames.next().await? {
-        if !resp::is_push(&frame) {
+        if !reply::is_push(&frame) {
             return Ok(Some(frame));
         }
         let _ = deliveries.send(Delivery::push(frame)).await;
@@ -333,7 +336,7 @@ impl Delivery {
 
 impl Expected {
     fn delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
-        shared.answered(self.entry, resp::answer(&frame));
+        shared.answered(self.entry, reply::answer(&frame));
         if let Some(rule) = &self.rule {
             rule.note_answer();
         }

@@ -23,6 +23,8 @@ pub use table::SCENARIOS;
 pub struct Scenario {
     /// Its name.
     pub name: &'static str,
+    /// A bug of the adapter `toy` that it has to find, and as which problem.
+    pub canary: (&'static str, Problem),
     /// The kind of its fault.
     pub group: Group,
     /// A description of the fault.
@@ -203,11 +205,10 @@ pub struct Sizes {
 /// The table of all scenarios, as it stands in `docs/live.md`.
 #[must_use]
 pub fn table() -> String {
-    let mut out =
-        String::from("| scenario | kind | what happens | what must hold | else users notice |\n");
-    out.push_str("| --- | --- | --- | --- | --- |\n");
-    for Scenario { name, group, fault, holds, notice, .. } in SCENARIOS {
-        let _ = writeln!(out, "| `{name}` | {group} | {fault} | {holds} | {notice} |");
+    let mut out = String::from("| scenario | kind | what happens |\n");
+    out.push_str("| --- | --- | --- |\n");
+    for Scenario { name, group, fault, .. } in SCENARIOS {
+        let _ = writeln!(out, "| `{name}` | {group} | {fault} |");
     }
     out
 }

@@ -1,8 +1,9 @@
-//! The table.
+//! The table. A new scenario needs an entry here, and no other code.
 //!
 //! Each fault strikes node 0, if it strikes any: a client that uses one node only uses that.
 
 use super::{Breaks, Group, Scenario, Timing};
+use crate::live::judge::Problem;
 use crate::live::node::Ability;
 use crate::live::plan::{Cue, Fault, First, Shape};
 use crate::live::workload::PATIENCE;
@@ -10,6 +11,7 @@ use crate::plan::{Direction, FaultKind, Keep, Target};
 
 const CALM: Scenario = Scenario {
     name: "calm",
+    canary: ("overwrite", Problem::Violated),
     group: Group::None,
     fault: "no fault",
     holds: "everything",
@@ -34,6 +36,7 @@ pub const SCENARIOS: &[Scenario] = &[
     CALM,
     Scenario {
         name: "node-down",
+        canary: ("all-nodes", Problem::Stuck),
         group: Group::Node,
         fault: "one node is killed and restarts with its data",
         holds: "everything, and locks are still granted",
@@ -45,6 +48,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "node-hung",
+        canary: ("no-timeout", Problem::Hung),
         group: Group::Node,
         fault: "one node hangs: it accepts connections, but does not answer",
         holds: "everything, and locks are still granted",
@@ -62,6 +66,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "two-hung",
+        canary: ("one-vote-too-many", Problem::Stuck),
         group: Group::Node,
         fault: "two of five nodes hang",
         holds: "everything, and locks are still granted",
@@ -76,6 +81,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "node-read-only",
+        canary: ("all-nodes", Problem::Stuck),
         group: Group::Node,
         fault: "one node becomes a replica, as after a failover: it answers each write with an error",
         holds: "everything, and locks are still granted",
@@ -88,6 +94,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "partition-minority",
+        canary: ("blind-extension", Problem::Violated),
         group: Group::Network,
         fault: "a client that holds a lock can only reach a minority of nodes",
         holds: "everything: the client learns in time that the lock is lost, and other clients get it after the ttl",
@@ -102,6 +109,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "partition-majority",
+        canary: ("majority-of-answers", Problem::Violated),
         group: Group::Network,
         fault: "no client can reach a majority of nodes",
         holds: "everything: calls end with an error that names the outage",
@@ -117,6 +125,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "slow-link",
+        canary: ("validity-from-reply", Problem::Violated),
         group: Group::Network,
         fault: "messages to and from a majority of nodes are slow, but arrive within the node timeout",
         holds: "everything",
@@ -132,6 +141,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "late-set",
+        canary: ("no-reconnect", Problem::Stuck),
         group: Group::Network,
         fault: "the client's connections break, and its commands reach a majority of nodes only after it has cleaned up",
         holds: "everything: keys that are left expire after the ttl",
@@ -146,6 +156,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "late-reply",
+        canary: ("drop-late-replies", Problem::KeyLeft),
         group: Group::Network,
         fault: "a majority of nodes grants the lock only after the client has given up",
         holds: "everything: the client removes these keys when it gets the late replies",
@@ -161,6 +172,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "duplicate-acquire",
+        canary: ("toggle", Problem::Violated),
         group: Group::Network,
         fault: "every command for a lock arrives twice",
         holds: "everything",
@@ -173,6 +185,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "reply-lost",
+        canary: ("no-cleanup", Problem::KeyLeft),
         group: Group::Network,
         fault: "a majority of nodes grants the lock, but the replies are lost",
         holds: "everything: the client removes the keys of the failed attempt",
@@ -184,6 +197,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "reset-after-request",
+        canary: ("no-reconnect", Problem::Stuck),
         group: Group::Network,
         fault: "a majority of nodes grants the lock, but the connections break before the reply",
         holds: "everything: the client removes the keys of the failed attempt, and connects again",
@@ -194,6 +208,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "even-split",
+        canary: ("half", Problem::Violated),
         group: Group::Network,
         fault: "each client can reach only half of an even number of nodes",
         holds: "everything: calls end with an error that names the outage",
@@ -214,6 +229,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-with-data",
+        canary: ("delete-on-connect", Problem::Violated),
         group: Group::Data,
         fault: "nodes that store a lock are killed and restart with their data",
         holds: "everything",
@@ -232,6 +248,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-without-data",
+        canary: ("no-guard", Problem::Violated),
         group: Group::Data,
         fault: "a node that the holder's majority depends on is killed and restarts empty",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -245,6 +262,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-everysec",
+        canary: ("no-guard", Problem::Violated),
         group: Group::Data,
         fault: "the same, but the node restarts with the data of its last write to disk, which does not include the lock",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -258,6 +276,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "flush",
+        canary: ("no-guard", Problem::Violated),
         group: Group::Data,
         fault: "a node that the holder's majority depends on is flushed",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -271,6 +290,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "eviction",
+        canary: ("own-fences", Problem::Violated),
         group: Group::Data,
         fault: "a node that the holder's majority depends on runs out of memory and evicts the lock",
         holds: "fencing: the resource rejects late writes. No client can notice the loss of a single key",
@@ -284,6 +304,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "failover",
+        canary: ("no-guard", Problem::Violated),
         group: Group::Data,
         fault: "a node that the holder's majority depends on dies, and a replica that lags behind replaces it",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -303,6 +324,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "scripts-flushed",
+        canary: ("no-retry-on-noscript", Problem::Stuck),
         group: Group::Data,
         fault: "all nodes lose their cached scripts, again and again",
         holds: "everything, and locks are still granted",
@@ -316,6 +338,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-drift",
+        canary: ("no-drift-margin", Problem::Violated),
         group: Group::Clock,
         fault: "node clocks run 0.45 % fast and client clocks 0.45 % slow. Lock clients usually allow for 1 %",
         holds: "everything",
@@ -333,6 +356,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-fast",
+        canary: ("fence-from-node-clock", Problem::Violated),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes run twice as fast",
         holds: "fencing: the resource rejects late writes",
@@ -346,6 +370,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-slow",
+        canary: ("fence-from-node-clock", Problem::Violated),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes run at half speed",
         holds: "everything; locks of crashed clients last longer",
@@ -357,6 +382,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-jump",
+        canary: ("own-fences", Problem::Violated),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes jump ahead by more than the ttl",
         holds: "fencing: the resource rejects late writes",
@@ -377,6 +403,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "client-paused",
+        canary: ("own-fences", Problem::Violated),
         group: Group::Client,
         fault: "a client is paused while it holds a lock, and writes after the lock has expired",
         holds: "everything: the resource rejects the late write by its fencing token",
@@ -390,6 +417,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "client-killed",
+        canary: ("no-ttl", Problem::KeyBeyondTtl),
         group: Group::Client,
         fault: "a client is killed while it holds a lock",
         holds: "everything: its keys expire after the ttl, and other clients get the lock",

@@ -1,10 +1,15 @@
 //! Scenarios with fixed steps, for faults around a lock that a plan cannot express.
 
+mod different_lists;
 mod mixed_answers;
 mod orphans;
+mod readers;
+mod wrapper;
 
+pub use different_lists::different_lists;
 pub use mixed_answers::mixed_answers;
 pub use orphans::orphans;
+pub use readers::readers;
 
 /// How many servers these scenarios start.
 const NODES: usize = 3;

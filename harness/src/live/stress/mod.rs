@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::node::{Backend, Fsync, Node};
+use super::node::{Ability, Backend, Fsync, Node, Processes};
 use super::run::RunError;
 use faults::Faults;
 use leftovers::Leftovers;
@@ -272,9 +272,24 @@ impl Outcome {
 /// # Errors
 /// [`RunError`] if it could not be carried out.
 pub fn stress(stress: &Stress, tell: impl FnMut(&Counts)) -> Result<Outcome, RunError> {
-    let backend = super::node::Processes::new().without_clocks().fsync(Fsync::EverySecond);
+    stress_on(&Processes::new().without_clocks(), stress, tell)
+}
+
+/// The same, on the nodes of `backend`.
+///
+/// # Errors
+/// [`RunError`] if it could not be carried out, or these nodes cannot be killed.
+pub fn stress_on(
+    backend: &dyn Backend,
+    stress: &Stress,
+    tell: impl FnMut(&Counts),
+) -> Result<Outcome, RunError> {
     let origin = Instant::now();
     let nodes = backend.start(stress.nodes.into())?;
+    if !nodes.iter().all(|node| node.can(Ability::Process)) {
+        return Err(RunError::Plan("stress kills servers: use processes or containers".to_owned()));
+    }
+    nodes.iter().try_for_each(|node| node.set_fsync(Fsync::EverySecond))?;
     let network = Arc::new(Network::start(&nodes, WAYS, origin)?);
     let resources: Vec<String> =
         (0..stress.resources).map(|place| format!("stress-{:x}-{place}", stress.seed)).collect();

@@ -1,0 +1,55 @@
+//! The flags that choose the client under test.
+
+use redlatch_harness::live::adapter::AdapterCommand;
+
+use super::Error;
+use super::adapter::{self, Where};
+
+/// Which client is put to the test.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Client {
+    /// Name of an adapter that comes with the harness [default: native, which is Redlatch]
+    #[arg(long, value_name = "NAME", conflicts_with = "command")]
+    adapter: Option<String>,
+    #[command(flatten)]
+    at: Where,
+    /// Command that starts your own adapter, after --; see docs/adapters.md
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<String>,
+}
+
+impl Client {
+    pub(crate) fn command(&self) -> Result<AdapterCommand, Error> {
+        match (&self.adapter, self.command.as_slice()) {
+            (None, []) => native(),
+            // It needs no folder of adapters.
+            (Some(name), _) if name == "native" => native(),
+            (Some(name), _) => {
+                let adapter = adapter::named(name, &self.at)?;
+                adapter::install_if_missing(&adapter)?;
+                Ok(adapter)
+            }
+            (None, words) => Ok(AdapterCommand::new(words.to_vec())),
+        }
+    }
+
+    /// As the last words of a command.
+    pub(crate) fn words(&self) -> String {
+        match (&self.adapter, self.command.as_slice()) {
+            (Some(name), _) => format!("{} --adapter {name}", self.at.words()),
+            (None, []) => String::new(),
+            (None, words) => {
+                let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
+                format!(" -- {}", words.join(" "))
+            }
+        }
+    }
+}
+
+/// The driver of this project needs nothing but this program.
+fn native() -> Result<AdapterCommand, Error> {
+    let program = std::env::current_exe()?.to_string_lossy().into_owned();
+    let mut command = AdapterCommand::new(vec![program, "adapter".to_owned(), "native".to_owned()]);
+    command.name = "native".to_owned();
+    Ok(command)
+}

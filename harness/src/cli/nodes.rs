@@ -1,0 +1,141 @@
+//! The flags that choose servers.
+
+use std::sync::Arc;
+
+use clap::ValueEnum;
+#[cfg(feature = "containers")]
+use redlatch_harness::live::node::Containers;
+use redlatch_harness::live::node::{Ability, Backend, External, Processes};
+use redlatch_harness::live::scenario::Pace;
+
+use super::Error;
+
+/// Where nodes come from.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Nodes {
+    /// How to start nodes
+    #[arg(long, value_enum, default_value_t = Source::Processes)]
+    backend: Source,
+    /// URL of one of your own servers, for `--backend external`; one per node
+    #[arg(long = "node", value_name = "URL", num_args = 1.., required_if_eq("backend", "external"))]
+    urls: Vec<String>,
+    /// Allows the harness to flush and configure your servers
+    #[arg(long)]
+    disposable: bool,
+    /// Number of nodes
+    #[arg(long = "nodes", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=9))]
+    count: u8,
+    /// Program to run as a server, or container image
+    #[arg(long, value_name = "PROGRAM|IMAGE")]
+    server: Option<String>,
+    /// Programs that bring a C library of their own do not start with libfaketime.
+    #[arg(skip)]
+    has_true_clocks: bool,
+}
+
+/// Where nodes come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Source {
+    /// redis-server processes on this machine
+    Processes,
+    /// Containers; needs the feature `containers`
+    Containers,
+    /// Your own servers
+    External,
+}
+
+impl Nodes {
+    pub(crate) fn backend(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
+        Ok(match self.backend {
+            Source::Processes => {
+                let processes = self.server.iter().fold(Processes::new(), Processes::program);
+                Arc::new(if self.has_true_clocks { processes.without_clocks() } else { processes })
+            }
+            Source::Containers => self.containers()?,
+            Source::External => {
+                let external = External::new(self.urls.clone());
+                Arc::new(if self.disposable { external.disposable() } else { external })
+            }
+        })
+    }
+
+    #[cfg(feature = "containers")]
+    fn containers(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
+        Ok(match &self.server {
+            Some(image) => Arc::new(Containers::new().image(image)),
+            None => Arc::new(Containers::new()),
+        })
+    }
+
+    #[cfg(not(feature = "containers"))]
+    #[expect(clippy::unused_self, reason = "with the feature it is used")]
+    fn containers(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
+        Err("this build does not support containers: build the harness with --features containers"
+            .into())
+    }
+
+    pub(crate) fn without_clocks(self) -> Self {
+        Self { has_true_clocks: true, ..self }
+    }
+
+    pub(crate) fn with_server(self, server: &str) -> Self {
+        Self { server: Some(server.to_owned()), has_true_clocks: true, ..self }
+    }
+
+    pub(crate) fn count(&self) -> u8 {
+        match self.backend {
+            Source::Processes | Source::Containers => self.count,
+            Source::External => u8::try_from(self.urls.len()).unwrap_or(u8::MAX),
+        }
+    }
+
+    /// Returns how many runs may go on at a time. On your own servers, they would share keys and
+    /// faults.
+    pub(crate) fn jobs(&self, jobs: u8) -> usize {
+        if self.backend == Source::External { 1 } else { jobs.into() }
+    }
+
+    pub(crate) const fn pace(&self) -> Pace {
+        match self.backend {
+            Source::Processes | Source::External => Pace::Quick,
+            Source::Containers => Pace::Containers,
+        }
+    }
+
+    /// As words of a command, without what may have a password in it.
+    pub(crate) fn words(&self) -> String {
+        let server = self.server.as_ref().map(|server| format!(" --server '{server}'"));
+        let server = server.unwrap_or_default();
+        match self.backend {
+            Source::Processes => format!(" --nodes {}{server}", self.count),
+            Source::Containers => format!(" --backend containers --nodes {}{server}", self.count),
+            Source::External => {
+                let disposable = if self.disposable { " --disposable" } else { "" };
+                format!(" --backend external --node URL…{disposable}")
+            }
+        }
+    }
+
+    /// The product and version of the nodes.
+    pub(crate) fn version(&self) -> Result<String, Error> {
+        let backend = self.backend()?;
+        let nodes = backend.start(1)?;
+        let [node, ..] = nodes.as_slice() else { return Ok(backend.name().to_owned()) };
+        let info: String = node.query(&["INFO", "server"])?;
+        let tell = |name: &str| {
+            info.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
+        };
+        Ok(match (tell("valkey_version:"), tell("redis_version:")) {
+            (Some(version), _) => format!("Valkey {version}"),
+            (None, Some(version)) => format!("Redis {version}"),
+            (None, None) => "servers of an unknown version".to_owned(),
+        })
+    }
+
+    /// Returns the abilities of this backend's nodes.
+    pub(crate) fn abilities(&self) -> Result<Vec<Ability>, Error> {
+        let nodes = self.backend()?.start(1)?;
+        let can = |ability: &Ability| nodes.iter().all(|node| node.can(*ability));
+        Ok(Ability::ALL.into_iter().filter(can).collect())
+    }
+}

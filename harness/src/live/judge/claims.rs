@@ -1,0 +1,244 @@
+//! Safety: finds what clients surely relied on, and puts it to the [rules](crate::judge).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::{Finding, PIPE, Problem, SHORTEST, ms, standstill};
+use crate::check::Invariant;
+use crate::history::{Event, Process, What};
+use crate::judge::{Access, Broken, Lease, Lock, Tolerance, judge_backing};
+use crate::live::record::{Acquire, Content, End, Extension, Kept, Record, small};
+
+/// A key that was set now is seen within this.
+const OLD: Duration = Duration::from_millis(50);
+
+pub(super) fn judge(record: &Record) -> Vec<Finding> {
+    let claims = claims(record);
+    let mut findings: Vec<Finding> =
+        claims.iter().filter_map(|claim| judge_backers(record, claim)).collect();
+    let resources = record.acquires.iter().map(|acquire| acquire.resource + 1).max().unwrap_or(1);
+    (0..resources).for_each(|resource| judge_lock(record, resource, &claims, &mut findings));
+    findings
+}
+
+/// A time during which a client surely relied on a lock.
+#[derive(Clone, Debug)]
+struct Claim<'a> {
+    acquire: &'a Acquire,
+    fence: Option<u64>,
+    during: Range<Duration>,
+    origin: Origin,
+}
+
+/// The operation that began a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Acquire,
+    Extension,
+    /// An extension that was granted after the lease had ended.
+    LateExtension,
+}
+
+/// Returns what all clients surely relied on.
+fn claims(record: &Record) -> Vec<Claim<'_>> {
+    let mut claims = Vec::new();
+    for acquire in &record.acquires {
+        let End::Granted(hold) = &acquire.end else { continue };
+        // Of what the client said at `at`, in answer to what was asked at `asked`. It counts from
+        // when the client said it, which is after a majority had answered. Where that time is not
+        // known, the process may have had to wait for the processor, and the line in the pipe.
+        let surely =
+            |until: Duration, asked: Duration, at: Duration, knew: Option<Duration>| match knew {
+                Some(_) => told_until(until, at, knew),
+                None => until.saturating_sub(PIPE + standstill(record, acquire.client, asked, at)),
+            };
+        let granted = hold.at..surely(hold.until, acquire.asked, hold.at, hold.knew);
+        let mut spans = vec![(granted, Origin::Acquire)];
+        let mut latest = hold.until;
+        for extension in &hold.extensions {
+            let Some(until) = extension.until else { continue };
+            let surely = surely(until, extension.asked, extension.at, extension.knew);
+            match spans.last_mut() {
+                Some((last, _)) if extension.at <= last.end + PIPE => {
+                    last.end = last.end.max(surely)
+                }
+                // The lease may have been valid until then.
+                _ if extension.at <= latest + PIPE => {
+                    spans.push((extension.at..surely, Origin::Extension))
+                }
+                _ => spans.push((extension.at..surely, Origin::LateExtension)),
+            }
+            latest = latest.max(until);
+        }
+        let lost = hold.lost.map(|lost| {
+            // An extension that failed can be how the client noticed it.
+            let failed =
+                |it: &&Extension| it.until.is_none() && it.asked <= lost && lost <= it.at + PIPE;
+            let asked = hold.extensions.iter().find(failed).map(|extension| extension.asked);
+            asked.unwrap_or(lost).min(lost.saturating_sub(PIPE))
+        });
+        let ends = [hold.given_up, lost, record.killed(acquire.client)];
+        let over = ends.into_iter().flatten().min().unwrap_or(Duration::MAX);
+        for (span, origin) in spans {
+            let during = span.start..span.end.min(over);
+            if during.start < during.end {
+                claims.push(Claim { acquire, fence: hold.fence, during, origin });
+            }
+        }
+    }
+    claims
+}
+
+/// Until when a client relied on what it said at `at`, if it said so when a majority had answered.
+pub(super) fn told_until(until: Duration, at: Duration, knew: Option<Duration>) -> Duration {
+    knew.map_or(until, |knew| until.min(knew + until.saturating_sub(at)))
+}
+
+/// Replays what happened to one lock: I2 to I5, I7, and I13 for what came back after its end.
+fn judge_lock(record: &Record, resource: usize, claims: &[Claim<'_>], findings: &mut Vec<Finding>) {
+    enum Step<'a> {
+        Asked(&'a Acquire),
+        Granted(&'a Acquire, Option<u64>),
+        Claimed(&'a Claim<'a>),
+        Accessed(&'a Event),
+    }
+    let mut steps = Vec::new();
+    for acquire in record.acquires.iter().filter(|acquire| acquire.resource == resource) {
+        if let End::Granted(hold) = &acquire.end {
+            steps.push((acquire.asked, Step::Asked(acquire)));
+            steps.push((hold.at, Step::Granted(acquire, hold.fence)));
+        }
+    }
+    let own = claims.iter().filter(|claim| claim.acquire.resource == resource);
+    steps.extend(
+        own.filter(|claim| claim.origin != Origin::Acquire)
+            .map(|it| (it.during.start, Step::Claimed(it))),
+    );
+    for event in &record.events {
+        if event.process == Process::Resource(small(resource)) {
+            steps.push((Duration::from_nanos(event.time), Step::Accessed(event)));
+        }
+    }
+    // Stable: what is pushed first comes first.
+    steps.sort_by_key(|(at, _)| *at);
+    let mut lock = Lock::new(resource, Tolerance { delay: PIPE, overlap: SHORTEST });
+    for (at, step) in steps {
+        let mut found = |client, problem, broken: Broken| {
+            let Broken { invariant, story } = broken;
+            findings.push(Finding { invariant, problem, at, client: Some(client), story });
+        };
+        match step {
+            Step::Asked(acquire) => {
+                lock.give_up(acquire.client);
+                lock.ask(at, acquire.client);
+            }
+            Step::Granted(acquire, fence) => {
+                let is_its = |claim: &&Claim<'_>| {
+                    claim.origin == Origin::Acquire && std::ptr::eq(claim.acquire, acquire)
+                };
+                let during = claims.iter().find(is_its).map(|claim| claim.during.clone());
+                for broken in
+                    lock.grant(at, acquire.client, fence, lease(during.unwrap_or_default()))
+                {
+                    found(acquire.client, Problem::Violated, broken);
+                }
+            }
+            Step::Claimed(claim) => {
+                let client = claim.acquire.client;
+                let story = format!(
+                    "c{client} had an extension of r{resource} granted at {}, when its lease had ended",
+                    ms(at)
+                );
+                if claim.origin == Origin::LateExtension {
+                    found(client, Problem::Violated, Broken { invariant: Invariant::Api, story });
+                }
+                if let Some(broken) =
+                    lock.hold(at, client, claim.fence, lease(claim.during.clone()))
+                {
+                    found(client, Problem::Violated, broken);
+                }
+            }
+            Step::Accessed(event) => {
+                let (client, fence, access) =
+                    if let What::Read { client, fence, accepted: false, .. }
+                    | What::Written { client, fence, accepted: false, .. } = event.what
+                    {
+                        (client.into(), fence, Access::Rejected)
+                    } else if let What::Written { client, fence, lost_update: true, .. } =
+                        event.what
+                    {
+                        (client.into(), fence, Access::LostUpdate)
+                    } else {
+                        continue;
+                    };
+                let fence = (fence > 0).then_some(fence);
+                let problem = match access {
+                    Access::LostUpdate if fence.is_none() => Problem::LateWrite,
+                    Access::LostUpdate | Access::Accepted | Access::Rejected => Problem::Violated,
+                };
+                if let Some(broken) = lock.judge_access(at, client, fence, access) {
+                    found(client, problem, broken);
+                }
+            }
+        }
+    }
+}
+
+fn lease(during: Range<Duration>) -> Lease {
+    Box::new(
+        move |now| if now < during.start { Duration::ZERO } else { during.end.saturating_sub(now) },
+    )
+}
+
+/// I1: the first moment at which too many nodes surely do not back `claim`.
+fn judge_backers(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
+    let Acquire { client, resource, .. } = *claim.acquire;
+    let bare: Vec<(Duration, Duration, &Kept)> = record
+        .kept
+        .iter()
+        .filter(|kept| kept.resource == resource && !backs(record, kept, client))
+        .map(|kept| {
+            let during = &claim.during;
+            (kept.during.start.max(during.start), kept.during.end.min(during.end), kept)
+        })
+        .filter(|(from, to, _)| from < to)
+        .collect();
+    let mut starts: Vec<Duration> = bare.iter().map(|(from, ..)| *from).collect();
+    starts.sort_unstable();
+    starts.into_iter().find_map(|at| {
+        let lasts =
+            |(from, to, _): &&(Duration, Duration, &Kept)| *from <= at && at + SHORTEST <= *to;
+        let mut nodes: Vec<(usize, &str)> = bare
+            .iter()
+            .filter(lasts)
+            .map(|(.., kept)| match kept.content {
+                Content::Free | Content::Withheld => (kept.node, "had no key"),
+                Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => {
+                    (kept.node, "had another key")
+                }
+            })
+            .collect();
+        nodes.sort_unstable();
+        nodes.dedup_by_key(|(node, _)| *node);
+        let Broken { invariant, story } =
+            judge_backing(resource, client, nodes.len(), record.nodes)?;
+        let nodes: Vec<String> = nodes.iter().map(|(node, had)| format!("n{node} {had}")).collect();
+        let story = format!("{story}. At {} {}", ms(at), nodes.join(", "));
+        let problem = Problem::Violated;
+        Some(Finding { invariant, problem, at, client: Some(client), story })
+    })
+}
+
+/// Whether no other client can lock this node as long as it keeps that.
+fn backs(record: &Record, kept: &Kept, client: usize) -> bool {
+    match kept.content {
+        Content::Free | Content::Reserved { .. } | Content::Foreign => false,
+        Content::Withheld => true,
+        // Whichever acquire it is of: a key of its own keeps others out. So does one that came back
+        // with its node, from before.
+        Content::Key { client: owner, last, .. } => {
+            let is_old = record.restored.contains(&kept.node) && last + OLD < kept.during.start;
+            owner == client || is_old
+        }
+    }
+}

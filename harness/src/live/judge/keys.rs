@@ -1,0 +1,126 @@
+//! Keys that are left behind.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use redlatch_node::RESERVATION_MS;
+
+use super::{CLEAN_UP, Finding, PIPE, Problem, ms, standstill};
+use crate::check::Invariant;
+use crate::live::record::{Acquire, Content, End, Kept, Record};
+
+/// How much longer than its ttl a key may be seen: clocks, and who looks.
+const BEYOND: Duration = Duration::from_millis(150);
+/// For how long a node of ours keeps a key for a waiter (R18).
+const RESERVATION: Duration = Duration::from_millis(RESERVATION_MS);
+
+/// I9: keys that are there when nobody should have them. One finding for each problem and client is
+/// enough.
+pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
+    // Until the last fault was over, one may have kept a release from its node.
+    let disturbed = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();
+    let mut seen = Vec::new();
+    // Since when each node has kept what it keeps: commands of other clients cut that into pieces.
+    let mut since: HashMap<(usize, usize), (Content, Duration)> = HashMap::new();
+    for kept in &record.kept {
+        let (content, start) = (kept.content, kept.during.start);
+        let before = since.entry((kept.node, kept.resource)).or_insert((content, start));
+        if before.0 != content {
+            *before = (content, start);
+        }
+        let kept = &Kept { during: before.1..kept.during.end, ..kept.clone() };
+        let finding = match kept.content {
+            Content::Free | Content::Withheld | Content::Foreign => continue,
+            Content::Key { client, acquire, last } => {
+                let mut acquires = record.acquires.iter();
+                let acquire = acquires.find(|it| it.client == client && it.number == acquire);
+                acquire.and_then(|acquire| judge_key(record, kept, disturbed.max(last), acquire))
+            }
+            Content::Reserved { client } => judge_reservation(record, kept, disturbed, client),
+        };
+        if let Some(finding) = finding
+            && !seen.contains(&(finding.problem, finding.client))
+        {
+            seen.push((finding.problem, finding.client));
+            findings.push(finding);
+        }
+    }
+}
+
+fn judge_key(
+    record: &Record,
+    kept: &Kept,
+    disturbed: Duration,
+    acquire: &Acquire,
+) -> Option<Finding> {
+    let (over, could_remove) = over(record, acquire);
+    let Acquire { client, resource, number, .. } = *acquire;
+    let undisturbed = over.max(disturbed);
+    let found = |problem, at, than: &str| {
+        let story = format!(
+            "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, which had ended at {}{than}",
+            kept.node,
+            ms(at),
+            ms(over)
+        );
+        Some(Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story })
+    };
+    let beyond = undisturbed + record.max_keep + BEYOND;
+    if kept.during.end > beyond {
+        return found(
+            Problem::KeyBeyondTtl,
+            beyond.max(kept.during.start),
+            ", more than a ttl before",
+        );
+    }
+    let seen = kept.during.start.max(undisturbed);
+    let cleaned = seen + CLEAN_UP + standstill(record, client, seen, seen + CLEAN_UP);
+    let is_restored = record.restored.contains(&kept.node);
+    if could_remove && !is_restored && kept.during.end > cleaned + PIPE {
+        return found(Problem::KeyLeft, cleaned, "");
+    }
+    None
+}
+
+/// When `acquire` was over for good, and whether its client was in a position to remove its keys.
+fn over(record: &Record, acquire: &Acquire) -> (Duration, bool) {
+    let (at, is_told, could_remove) = match &acquire.end {
+        End::Rejected { at, .. } => (*at, true, true),
+        End::Hung(at) | End::Killed(at) => (*at, false, false),
+        End::Granted(hold) => match (hold.released, hold.hung) {
+            (Some((at, worked)), _) => (at, true, worked && hold.lost.is_none_or(|lost| lost > at)),
+            (None, Some((_, at))) => (at.max(hold.max_until()), false, false),
+            (None, None) => (hold.max_until(), false, false),
+        },
+    };
+    match record.killed(acquire.client) {
+        Some(killed) if !is_told || at >= killed => (killed, false),
+        Some(_) | None => (at, could_remove),
+    }
+}
+
+/// A key that is kept for a waiter is nobody's lock, and goes without being removed.
+fn judge_reservation(
+    record: &Record,
+    kept: &Kept,
+    disturbed: Duration,
+    client: usize,
+) -> Option<Finding> {
+    // A slow clock keeps it for longer, as it does a lock.
+    let slower = record.max_keep.as_secs_f64() / record.ttl.as_secs_f64().max(f64::EPSILON);
+    let since = kept.during.start.max(disturbed);
+    let beyond = since + RESERVATION.mul_f64(slower.max(1.0)) + BEYOND;
+    (kept.during.end > beyond).then(|| Finding {
+        invariant: Invariant::NoGhost,
+        problem: Problem::KeyBeyondTtl,
+        at: beyond,
+        client: Some(client),
+        story: format!(
+            "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
+            kept.node,
+            kept.resource,
+            ms(beyond),
+            ms(kept.during.start)
+        ),
+    })
+}

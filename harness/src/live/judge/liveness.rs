@@ -1,0 +1,200 @@
+//! Liveness: operations end, locks are granted, and losses and outages are reported.
+
+use super::claims::told_until;
+use super::{Finding, LOSS_LATE, PIPE, Problem, ms, stalled};
+use crate::check::Invariant;
+use crate::live::adapter::{Ability, FailureKind};
+use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold, Record};
+
+/// If the harness stood still for more than this part of a time, little is known of it: a
+/// twentieth.
+const MAX_STALLED: u32 = 20;
+
+pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
+    for acquire in &record.acquires {
+        findings.extend(judge_end(acquire));
+        findings.extend(judge_loss(record, acquire));
+    }
+    findings.extend(record.demands.iter().filter_map(judge_demand));
+    findings.extend(judge_progress(record));
+    findings.extend(judge_errors(record));
+}
+
+/// I11: whatever is asked for ends.
+fn judge_end(acquire: &Acquire) -> Option<Finding> {
+    let (what, asked, at) = match &acquire.end {
+        End::Hung(at) => ("acquire", acquire.asked, *at),
+        End::Granted(hold) => {
+            let (what, at) = hold.hung?;
+            (what, hold.given_up.unwrap_or(hold.at), at)
+        }
+        End::Rejected { .. } | End::Killed(_) => return None,
+    };
+    let Acquire { client, resource, .. } = acquire;
+    Some(Finding {
+        invariant: Invariant::Termination,
+        problem: Problem::Hung,
+        at,
+        client: Some(*client),
+        story: format!(
+            "c{client} started the {what} of r{resource} at {}, and it had not ended at {}",
+            ms(asked),
+            ms(at)
+        ),
+    })
+}
+
+/// I11 and I12: a loss is reported in time, and not while the lease stands.
+fn judge_loss(record: &Record, acquire: &Acquire) -> Option<Finding> {
+    let End::Granted(hold) = &acquire.end else { return None };
+    let Acquire { client, resource, .. } = *acquire;
+    if is_loss_in_time(record, client, hold) == Some(false) {
+        let until = hold.max_until();
+        let told = match hold.lost {
+            None => "had not reported it".to_owned(),
+            Some(lost) => format!("reported it only at {}", ms(lost)),
+        };
+        return Some(Finding {
+            invariant: Invariant::Termination,
+            problem: Problem::LossLate,
+            at: hold.lost.unwrap_or(until + LOSS_LATE),
+            client: Some(client),
+            story: format!("c{client} lost r{resource} at {}, and {told}", ms(until)),
+        });
+    }
+    let lost = hold.lost?;
+    let extended = hold.extensions.iter().rev().filter(|extension| extension.at <= lost);
+    let mut extended = extended.filter_map(|extension| {
+        let Extension { asked, at, until, knew } = *extension;
+        Some((asked, told_until(until?, at, knew)))
+    });
+    let granted = (acquire.asked, told_until(hold.until, hold.at, hold.knew));
+    let (asked, until) = extended.next().unwrap_or(granted);
+    if lost + PIPE + stalled(record, asked, lost) >= until {
+        return None;
+    }
+    let keeps = |node: &usize| {
+        record.kept.iter().any(|kept| {
+            kept.node == *node
+                && kept.resource == resource
+                && kept.during.contains(&lost)
+                && matches!(kept.content, Content::Key { client: owner, .. } if owner == client)
+        })
+    };
+    let keep = (0..record.nodes).filter(keeps).count();
+    (keep >= record.majority()).then(|| Finding {
+        invariant: Invariant::NoFalseLoss,
+        problem: Problem::Violated,
+        at: lost,
+        client: Some(client),
+        story: format!(
+            "c{client} reported at {} that r{resource} is lost, but its lease was valid until {}, and {keep} \
+             nodes stored its key",
+            ms(lost),
+            ms(until)
+        ),
+    })
+}
+
+/// Whether a loss was reported in time; `None` if there was none to report.
+pub(super) fn is_loss_in_time(record: &Record, client: usize, hold: &Hold) -> Option<bool> {
+    if !record.can(Ability::LostEvent) {
+        return None;
+    }
+    let until = hold.max_until();
+    let due = until + LOSS_LATE;
+    let due = due + stalled(record, until.saturating_sub(PIPE), due);
+    // A paused client reports it afterwards.
+    let own = record.pauses.iter().filter(|(paused, _)| *paused == client);
+    let due = own.fold(due, |due, (_, span)| {
+        let meets = span.start <= due && until.saturating_sub(PIPE) <= span.end;
+        if meets { due.max(span.end + LOSS_LATE) } else { due }
+    });
+    let given_up = hold.given_up.or(hold.hung.map(|(_, at)| at)).unwrap_or(record.ended);
+    let is_dead = record.killed(client).is_some_and(|at| at <= due);
+    if is_dead || given_up < due || due > record.ended {
+        return hold.lost.filter(|lost| *lost > until).map(|_| true);
+    }
+    Some(hold.lost.is_some_and(|lost| lost <= due))
+}
+
+/// I10: once everything has healed, a free lock is granted.
+fn judge_demand(demand: &Demand) -> Option<Finding> {
+    if demand.granted.is_some_and(|granted| granted <= demand.due) {
+        return None;
+    }
+    let Demand { client, resource, asked, due, last, .. } = demand;
+    Some(Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: *due,
+        client: Some(*client),
+        story: format!(
+            "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire it until {}: {last}",
+            ms(*asked),
+            ms(*due)
+        ),
+    })
+}
+
+/// I10: as long as a majority of nodes is well, locks are granted.
+fn judge_progress(record: &Record) -> Option<Finding> {
+    let window = record.goes_on.as_ref()?;
+    // On a busy machine each answer can be too late.
+    if stalled(record, window.start, window.end) > (window.end - window.start) / MAX_STALLED {
+        return None;
+    }
+    let (mut is_asked, mut last) = (false, String::new());
+    for acquire in record.acquires.iter().filter(|acquire| acquire.asked < window.end) {
+        let at = match &acquire.end {
+            End::Granted(hold) if window.contains(&hold.at) => return None,
+            End::Granted(hold) => hold.at,
+            End::Rejected { at, text, .. } => {
+                if window.contains(at) {
+                    last = format!(": {text}");
+                }
+                *at
+            }
+            End::Hung(at) | End::Killed(at) => *at,
+        };
+        is_asked |= at >= window.start;
+    }
+    is_asked.then(|| Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: window.end,
+        client: None,
+        story: format!(
+            "a majority of nodes worked, but no lock was granted between {} and {}{last}",
+            ms(window.start),
+            ms(window.end)
+        ),
+    })
+}
+
+/// Whether errors told an outage from a lock that is taken, while there was one.
+fn judge_errors(record: &Record) -> Option<Finding> {
+    let window = record.outage.as_ref()?;
+    let (mut clear, mut unclear) = (0, Vec::new());
+    for acquire in record.acquires.iter().filter(|acquire| window.contains(&acquire.asked)) {
+        let End::Rejected { at, kind, text } = &acquire.end else { continue };
+        match kind {
+            FailureKind::Unavailable | FailureKind::Timeout => clear += 1,
+            FailureKind::Contended | FailureKind::Lost | FailureKind::Other => {
+                unclear.extend(window.contains(at).then_some((acquire.client, *at, text)));
+            }
+        }
+    }
+    let (client, at, text) = *unclear.first().filter(|_| unclear.len() > clear)?;
+    Some(Finding {
+        // Not of an invariant; the nearest that there is.
+        invariant: Invariant::Api,
+        problem: Problem::ErrorUnclear,
+        at,
+        client: Some(client),
+        story: format!(
+            "no client could reach a majority of nodes, but the error of c{client} at {} was: {text}",
+            ms(at)
+        ),
+    })
+}

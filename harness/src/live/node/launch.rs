@@ -1,0 +1,60 @@
+//! Starts a server, and waits until it answers.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Instant;
+
+use super::{clock, commands};
+use crate::live::process::Process;
+use crate::live::{LOOK_EVERY, PATIENCE, workspace};
+
+/// How many lines of a server's output an error quotes.
+const MAX_QUOTED: usize = 15;
+
+/// Starts a server that writes its output to `folder`, and returns when `probe` succeeds.
+///
+/// # Errors
+/// If it cannot be run, ends, or does not answer within [`PATIENCE`]. The error quotes its output.
+pub fn launch<T, E: Display>(
+    mut command: Command,
+    folder: &Path,
+    probe: impl FnMut() -> Result<T, E>,
+) -> io::Result<Process> {
+    let (program, path) = (command.get_program().display().to_string(), folder.join("output"));
+    let output = File::options().create(true).append(true).open(&path)?;
+    command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
+    let mut process = Process::start(command).map_err(|error| {
+        io::Error::other(format!("cannot run {program} ({error}); is it installed?"))
+    })?;
+    fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
+    let answered = wait_for(probe, || process.is_running());
+    clock::forget_shared_memory(process.id());
+    let Err(error) = answered else { return Ok(process) };
+    let output = String::from_utf8_lossy(&fs::read(path)?).into_owned();
+    let lines: Vec<_> = output.lines().collect();
+    let quoted = lines[lines.len().saturating_sub(MAX_QUOTED)..].join("\n");
+    Err(io::Error::other(format!("{program} did not start: {error}; its output:\n{quoted}")))
+}
+
+pub(super) fn ping(url: &str) -> Result<String, String> {
+    commands::query(url, &["PING"], PATIENCE)
+        .map_err(|error| format!("it does not answer PING: {error}"))
+}
+
+/// Repeats `probe` until it succeeds, the server has ended, or [`PATIENCE`] is over.
+pub(super) fn wait_for<T, E>(
+    mut probe: impl FnMut() -> Result<T, E>,
+    mut is_running: impl FnMut() -> bool,
+) -> Result<(), E> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match probe() {
+            Err(_) if is_running() && Instant::now() < deadline => thread::sleep(LOOK_EVERY),
+            result => return result.map(drop),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Reads a frame from a server, as far as the log needs it.
+
+use redlatch_node::resp::{Item, item};
+
+use super::log::Answer;
+
+/// How much of a text an [`Answer`] keeps; tokens are shorter.
+const MAX_TEXT_BYTES: usize = 256;
+
+/// How deep arrays may lie in each other, and how many items they may have: those of lock scripts
+/// are flat and few.
+const MAX_DEPTH: usize = 4;
+const MAX_ITEMS: usize = 1_000;
+
+/// Whether a frame answers no command. In RESP3 what confirms a subscription has the form of a
+/// push, and is an answer all the same.
+pub(super) fn is_push(mut frame: &[u8]) -> bool {
+    let mut next = || item(&mut frame).ok().flatten();
+    next().is_some_and(|it| it.kind == b'>')
+        && !next().is_some_and(|it| it.text.ends_with(b"subscribe"))
+}
+
+pub(in crate::live) fn answer(mut frame: &[u8]) -> Answer {
+    value(&mut frame, 0).unwrap_or(Answer::Other)
+}
+
+fn value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
+    let Item { kind, text, children, .. } = item(rest).ok()??;
+    let string = || String::from_utf8_lossy(text).into_owned();
+    Some(match kind {
+        b'+' => Answer::Status(string()),
+        b'-' | b'!' => Answer::Error(string()),
+        b':' => Answer::Integer(string().parse().ok()?),
+        b'_' => Answer::Nil,
+        b'#' => Answer::Integer(i64::from(text == b"t")),
+        b'$' | b'=' => Answer::Text(text[..text.len().min(MAX_TEXT_BYTES)].to_vec()),
+        b'*' | b'~' if children <= MAX_ITEMS && depth < MAX_DEPTH => {
+            Answer::Array((0..children).map(|_| value(rest, depth + 1)).collect::<Option<_>>()?)
+        }
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer, answer, is_push};
+
+    #[test]
+    fn what_confirms_a_subscription_is_an_answer_and_a_message_is_none() {
+        assert!(!is_push(b">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n"));
+        assert!(is_push(b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$9\r\nsubscribe\r\n"));
+        assert!(is_push(b">2\r\n$10\r\ninvalidate\r\n_\r\n"));
+        assert!(!is_push(b"+OK\r\n"));
+    }
+
+    #[test]
+    fn an_answer_is_read_as_far_as_locks_need_it() {
+        let text = |text: &str| Answer::Text(text.into());
+        for (frame, expected) in [
+            ("+OK\r\n", Answer::Status("OK".into())),
+            ("$-1\r\n", Answer::Nil),
+            ("*-1\r\n", Answer::Nil),
+            ("_\r\n", Answer::Nil),
+            (":-2\r\n", Answer::Integer(-2)),
+            ("-NOSCRIPT No such\r\n", Answer::Error("NOSCRIPT No such".into())),
+            ("$2\r\n\r\n\r\n", text("\r\n")),
+            (
+                "*3\r\n:1\r\n*1\r\n$1\r\na\r\n$-1\r\n",
+                Answer::Array(vec![
+                    Answer::Integer(1),
+                    Answer::Array(vec![text("a")]),
+                    Answer::Nil,
+                ]),
+            ),
+            ("%1\r\n+k\r\n:1\r\n", Answer::Other),
+            ("*9999\r\n", Answer::Other),
+        ] {
+            assert!(answer(frame.as_bytes()) == expected, "{frame:?}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Starts the nodes that a plan needs.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{LOOK_EVERY, RunError, Setup};
+use crate::live::node::{Ability, Fsync, Node, NodeError};
+use crate::live::plan::Plan;
+use crate::plan::{FaultKind, Keep};
+
+/// How long a replica may take to have everything.
+const MAX_FOLLOW: Duration = Duration::from_secs(5);
+
+/// Starts the nodes, as the plan's faults want them; behind them one that follows the first if
+/// there is a failover.
+pub(super) fn start(setup: &Setup, plan: &Plan) -> Result<Vec<Arc<dyn Node>>, RunError> {
+    let is_failover = plan.has(FaultKind::Failover);
+    let nodes = setup.backend.start(usize::from(plan.shape.nodes) + usize::from(is_failover))?;
+    keep_on_disk(&nodes, plan)?;
+    if is_failover && let [first, .., replica] = nodes.as_slice() {
+        follow(&**replica, &**first)?;
+    }
+    Ok(nodes)
+}
+
+/// Makes the nodes write what the plan's crashes are to find again.
+pub(in crate::live) fn keep_on_disk(nodes: &[Arc<dyn Node>], plan: &Plan) -> Result<(), NodeError> {
+    let fsync = if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
+        Fsync::EverySecond
+    } else if plan.has(FaultKind::Crash { keep: Keep::All }) {
+        Fsync::Always
+    } else {
+        return Ok(());
+    };
+    let mut nodes = nodes.iter().filter(|node| node.can(Ability::Process));
+    nodes.try_for_each(|node| node.set_fsync(fsync))
+}
+
+/// Makes `replica` follow `node`, and waits until it does.
+fn follow(replica: &(dyn Node + 'static), node: &(dyn Node + 'static)) -> Result<(), RunError> {
+    // Else a server waits for further replicas for 5 s.
+    node.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
+    let there = node.addr_among_nodes()?;
+    let (host, port) = (there.ip().to_string(), there.port().to_string());
+    replica.command(&["REPLICAOF", &host, &port])?;
+    let deadline = Instant::now() + MAX_FOLLOW;
+    while Instant::now() < deadline {
+        let info: String = replica.query(&["INFO", "replication"])?;
+        if info.contains("master_link_status:up") {
+            return Ok(());
+        }
+        thread::sleep(LOOK_EVERY);
+    }
+    Err(RunError::Plan(format!("{} did not follow {}", replica.name(), node.name())))
+}

@@ -1,0 +1,44 @@
+//! Notices when the machine is too busy to run a thread.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use super::LOOK_EVERY;
+use crate::live::record::Recorder;
+
+/// A thread that wants to run every few milliseconds and does not for so long: so does nothing
+/// else.
+const MIN_STALL: Duration = Duration::from_millis(12);
+
+/// Its thread ends when it is dropped.
+pub(super) struct Pulse {
+    alive: mpsc::Sender<()>,
+    thread: thread::JoinHandle<Vec<Range<Duration>>>,
+}
+
+impl Pulse {
+    pub(super) fn start(recorder: Arc<Recorder>) -> Self {
+        let (alive, dropped) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            let (mut stalls, mut before) = (Vec::new(), recorder.now());
+            while dropped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let now = recorder.now();
+                if now - before > MIN_STALL {
+                    stalls.push(before..now);
+                }
+                before = now;
+            }
+            stalls
+        });
+        Self { alive, thread }
+    }
+
+    /// Returns the stalls.
+    pub(super) fn stop(self) -> Vec<Range<Duration>> {
+        drop(self.alive);
+        self.thread.join().unwrap_or_default()
+    }
+}

@@ -1,0 +1,255 @@
+//! Carries out a plan, and records what happens.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::pulse::Pulse;
+use super::verdict::Context;
+use super::{LOOK_EVERY, RunError, Setup, nodes};
+use crate::history::{Process, What};
+use crate::judge::Resource;
+use crate::live::adapter::{Ability, Adapter, CLIENT_RATE, Hello, Init, Options};
+use crate::live::inject::{self, Field};
+use crate::live::judge;
+use crate::live::network::Network;
+use crate::live::node::Node;
+use crate::live::observe::{Guard, Watch};
+use crate::live::plan::Plan;
+use crate::live::record::{Demand, FaultRecord, Record, Recorder};
+use crate::live::scenario::Scenario;
+use crate::live::wire::Wire;
+use crate::live::workload::{Cues, Shared, Worker};
+
+/// How long a client's process may take to start and connect: interpreters take a second, on a busy
+/// machine more.
+const MAX_START: Duration = Duration::from_secs(30);
+/// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
+/// connections.
+const MAX_WARM: Duration = Duration::from_secs(10);
+/// How much longer than two ttls a free lock may take: clients retry in their own time.
+const MAX_PROGRESS: Duration = Duration::from_secs(2);
+
+/// Everything that a run takes.
+pub(super) struct Stage<'a> {
+    scenario: &'a Scenario,
+    setup: &'a Setup,
+    plan: Arc<Plan>,
+    nodes: Vec<Arc<dyn Node>>,
+    network: Arc<Network>,
+    recorder: Arc<Recorder>,
+}
+
+impl<'a> Stage<'a> {
+    pub(super) fn new(
+        setup: &'a Setup,
+        scenario: &'a Scenario,
+        plan: &Plan,
+        origin: Instant,
+    ) -> Result<Self, RunError> {
+        let nodes = nodes::start(setup, plan)?;
+        let used = &nodes[..plan.shape.nodes.into()];
+        let network = Arc::new(Network::start(used, plan.shape.clients.into(), origin)?);
+        let (plan, recorder) = (Arc::new(plan.clone()), Arc::new(Recorder::new(origin)));
+        Ok(Self { scenario, setup, plan, nodes, network, recorder })
+    }
+
+    pub(super) async fn play(self) -> Result<(Record, Context), RunError> {
+        let Self { plan, network, recorder, .. } = &self;
+        let clients = usize::from(plan.shape.clients);
+        let (adapters, hello) = self.start_clients(clients).await?;
+        let names =
+            (0..plan.shape.resources).map(|place| format!("{}-r{place}", self.setup.prefix));
+        let names: Vec<String> = names.collect();
+        let keys: Vec<String> = names.iter().map(|name| hello.key_of(name)).collect();
+        let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
+        let origin = recorder.instant(Duration::ZERO);
+        let watch = Watch::start(&self.nodes, keys.clone(), origin, guard)?;
+        let pulse = Pulse::start(Arc::clone(recorder));
+        let cues = Arc::new(Cues::new(plan));
+        let resources = names.into_iter().map(|name| (name, Mutex::new(Resource::default())));
+        let shared = Arc::new(Shared {
+            plan: Arc::clone(plan),
+            cues: Arc::clone(&cues),
+            recorder: Arc::clone(recorder),
+            resources: resources.collect(),
+        });
+        let (mut orders, mut tasks) = (Vec::new(), Vec::new());
+        for (client, adapter) in adapters.into_iter().enumerate() {
+            let (order, to_worker) = mpsc::channel(4);
+            orders.push(order);
+            let can_extend = hello.can(Ability::Extend);
+            let worker = Worker::new(client, adapter, Arc::clone(&shared), to_worker, can_extend);
+            tasks.push(tokio::spawn(worker.run()));
+        }
+
+        let cold = self.warm_up(&cues).await;
+        let field = Arc::new(Field {
+            faults: plan.faults.clone(),
+            nodes: self.nodes.clone(),
+            used: plan.shape.nodes.into(),
+            network: Arc::clone(network),
+            keys: keys.clone(),
+            cues: Arc::clone(&cues),
+            clients,
+            orders,
+            recorder: Arc::clone(recorder),
+        });
+        let (faults, window) = self.disturb(&field, cold.is_none()).await?;
+        cues.stop();
+        let mut workers = Vec::new();
+        for task in tasks {
+            workers.extend(task.await.ok());
+        }
+        let demands =
+            if cold.is_none() { self.demand(&mut workers, keys.len()).await } else { Vec::new() };
+        self.wait_until_free(keys.clone()).await;
+
+        let (caps, stalls, looks) = (hello.abilities.clone(), pulse.stop(), watch.looks());
+        let mut record = Record { caps, faults, stalls, demands, ..self.record(&workers, window) };
+        let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
+        let (seen, log) = ((&sightings[..], &looks[..]), network.log());
+        let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
+        self.add_evidence(&mut record, &wire);
+        let messages = wire.events(&record.acquires, record.ended);
+        Ok((record, Context { hello, workers, messages, cold, is_log_cut: log.missed > 0 }))
+    }
+
+    /// Waits until each client has had a lock. Returns why not, if one has not.
+    async fn warm_up(&self, cues: &Cues) -> Option<String> {
+        let (clients, deadline) = (usize::from(self.plan.shape.clients), Instant::now() + MAX_WARM);
+        while cues.warm() < clients && Instant::now() < deadline {
+            sleep(LOOK_EVERY).await;
+        }
+        let warm = cues.warm();
+        (warm < clients).then(|| {
+            format!("only {warm} of {clients} clients were granted a lock on healthy nodes")
+        })
+    }
+
+    /// Injects the faults between two calm phases. Returns them, and when all lasted at once.
+    async fn disturb(
+        &self,
+        field: &Arc<Field>,
+        is_warm: bool,
+    ) -> Result<(Vec<FaultRecord>, Range<Duration>), RunError> {
+        let (work, recorder) = (self.plan.work, &self.recorder);
+        let wait = |millis: u32| sleep(Duration::from_millis(millis.into()));
+        wait(work.before_ms).await;
+        let armed = recorder.now();
+        field.cues.arm();
+        let mut faults = Vec::new();
+        if is_warm {
+            faults = tokio::join!(inject::inject_all(field), wait(work.during_ms)).0;
+        }
+        let network = Arc::clone(&self.network);
+        spawn_blocking(move || network.heal()).await.unwrap_or(Ok(()))?;
+        let healed = recorder.now();
+        recorder.note(healed, Process::Harness, What::Healed);
+        wait(work.after_ms).await;
+        let began = faults.iter().filter_map(|fault| fault.began).max().unwrap_or(armed);
+        let ended = faults.iter().filter_map(|fault| fault.ended).min().unwrap_or(healed);
+        Ok((faults, began..ended))
+    }
+
+    /// Records what the clients did, and what the plan expects of them in `window`.
+    fn record(&self, workers: &[Worker], window: Range<Duration>) -> Record {
+        let Self { plan, scenario, recorder, .. } = self;
+        let ttl = Duration::from_millis(plan.shape.ttl_ms.into());
+        let lasts = window.end.saturating_sub(window.start) >= ttl;
+        let pauses =
+            workers.iter().flat_map(|it| it.pauses.iter().map(|span| (it.client, span.clone())));
+        Record {
+            clients: plan.shape.clients.into(),
+            ttl,
+            max_keep: plan.max_keep(),
+            goes_on: (scenario.goes_on && lasts).then(|| window.clone()),
+            outage: scenario.is_outage.then_some(window),
+            acquires: workers.iter().flat_map(|worker| worker.acquires.clone()).collect(),
+            restored: plan.restored(),
+            events: recorder.events(),
+            pauses: pauses.collect(),
+            ended: recorder.now(),
+            ..Record::default()
+        }
+    }
+
+    /// Adds what was seen on the nodes and in the proxies.
+    fn add_evidence(&self, record: &mut Record, wire: &Wire<'_>) {
+        (record.nodes, record.kept) = (wire.nodes(), wire.kept());
+        record.acquires.iter_mut().for_each(|acquire| wire.note_knowledge(acquire));
+        for (fault, record) in self.plan.faults.iter().zip(&mut record.faults) {
+            if record.evidence.is_none() && record.trouble.is_none() {
+                record.evidence = wire.evidence(fault, record);
+            }
+        }
+    }
+
+    /// Starts all clients at the same time.
+    async fn start_clients(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let options = Options {
+            max_ttl: Duration::from_millis(self.plan.shape.ttl_ms.into()),
+            restart_guard: true,
+            node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
+        };
+        let mut starting = Vec::new();
+        for client in 0..clients {
+            let (nodes, name) = (self.network.urls(client), format!("c{client}"));
+            let mut command = self.setup.adapter.clone();
+            let rate = self.plan.client_rate(client);
+            if rate != 0 {
+                // The worker stretches each lease as that clock would. Under libfaketime, timed
+                // waits on a futex, such as those of Rust's standard library, would never end.
+                command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
+            }
+            let init = Init { nodes, client: name, options };
+            starting.push(tokio::spawn(
+                async move { Adapter::start(&command, &init, MAX_START).await },
+            ));
+        }
+        let (mut adapters, mut first) = (Vec::new(), None);
+        for started in starting {
+            let started = started.await.map_err(|error| RunError::Plan(error.to_string()))?;
+            let (adapter, hello) = started?;
+            adapters.push(adapter);
+            first.get_or_insert(hello);
+        }
+        let hello = first.ok_or_else(|| RunError::Plan("there are no clients".to_owned()))?;
+        Ok((adapters, hello))
+    }
+
+    /// Everything has healed and no client works: each one has to get the lock, one after the
+    /// other.
+    async fn demand(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
+        let bound = Duration::from_millis(self.plan.shape.ttl_ms.into()) * 2 + MAX_PROGRESS;
+        let mut demands = Vec::new();
+        for resource in 0..resources {
+            for worker in workers.iter_mut().filter(|worker| worker.is_well()) {
+                demands.push(worker.demand(resource, self.recorder.now() + bound).await);
+            }
+        }
+        demands
+    }
+
+    /// Waits until no node keeps a key any more, or until none may.
+    async fn wait_until_free(&self, keys: Vec<String>) {
+        let ttl = Duration::from_millis(self.plan.shape.ttl_ms.into());
+        let deadline = Instant::now() + ttl * 2 + judge::CLEAN_UP * 2;
+        let nodes = self.nodes.clone();
+        let wait = move || {
+            let args: Vec<&str> =
+                std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
+            // One that does not answer keeps nothing that anybody could take.
+            let keeps = |node: &Arc<dyn Node>| node.query::<u64>(&args).is_ok_and(|keys| keys > 0);
+            while Instant::now() < deadline && nodes.iter().any(keeps) {
+                thread::sleep(LOOK_EVERY);
+            }
+        };
+        drop(spawn_blocking(wait).await);
+    }
+}

@@ -1,0 +1,180 @@
+//! Decides which findings count against a client, and explains them.
+
+use std::time::Duration;
+
+use super::Run;
+use crate::check::{Invariant, Violation};
+use crate::history::{Event, History};
+use crate::live::adapter::{Ability, Hello};
+use crate::live::judge::{Finding, Judgement, Problem, judge};
+use crate::live::plan::Plan;
+use crate::live::record::{Acquire, End, Record, nanos};
+use crate::live::scenario::Scenario;
+use crate::live::workload::Worker;
+use crate::report::{Case, Fault, Shape};
+
+/// In a run with fewer grants there was nothing to see.
+const MIN_GRANTS: usize = 6;
+/// How many faults a finding names.
+const MAX_NAMED: usize = 3;
+
+/// Helps to explain a record. The judge does not need it.
+pub(super) struct Context {
+    pub(super) hello: Hello,
+    pub(super) workers: Vec<Worker>,
+    /// Commands, replies and keys, for the timeline.
+    pub(super) messages: Vec<Event>,
+    /// Why the faults were left out, if they were.
+    pub(super) cold: Option<String>,
+    pub(super) is_log_cut: bool,
+}
+
+pub(super) fn of(
+    scenario: &Scenario,
+    plan: &Plan,
+    record: &Record,
+    context: Context,
+    elapsed: Duration,
+) -> Run {
+    let Context { hello, workers, messages: mut events, cold, is_log_cut } = context;
+    let judgement = judge(record);
+    let findings =
+        judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
+    let findings = findings.map(|finding| with_circumstances(finding, plan, record, &workers));
+    let (violations, warnings): (Vec<Finding>, Vec<Finding>) =
+        findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
+    let unknown = match cold {
+        Some(cold) => Some(match last_words(record, &workers) {
+            Some(words) => format!("{cold}: {words}"),
+            None => cold,
+        }),
+        None => unknown(plan, record, &judgement, &workers, is_log_cut),
+    };
+    // Where two clients held a lock, the picture shows them, and not the keys that were lost
+    // before.
+    let wrong = if violations.is_empty() { &warnings } else { &violations };
+    let is_mutex = |finding: &&Finding| finding.invariant == Invariant::Mutex;
+    let shown = wrong.iter().find(is_mutex).or(wrong.first());
+    events.extend(&record.events);
+    let case = Case {
+        tier: "live".to_owned(),
+        title: format!("{}: {}", plan.scenario, hello.name),
+        seed: Some(plan.seed),
+        elapsed,
+        shape: shape(plan, record),
+        plan: Some(plan.to_json_pretty()),
+        history: history(events, shown.map(|finding| finding.at + record.ttl)),
+        violation: shown.map(|finding| Violation {
+            invariant: finding.invariant,
+            time: nanos(finding.at),
+            client: finding.client,
+            story: finding.story.clone(),
+        }),
+        ..Case::default()
+    };
+    Run { plan: plan.clone(), hello, judgement, violations, warnings, unknown, case }
+}
+
+/// Adds what explains a finding, for the report and the timeline: the faults that had begun, and
+/// what the client said.
+fn with_circumstances(
+    mut finding: Finding,
+    plan: &Plan,
+    record: &Record,
+    workers: &[Worker],
+) -> Finding {
+    let faults = plan.faults.iter().zip(&record.faults);
+    let begun = faults.filter(|(_, came)| came.began.is_some_and(|began| began <= finding.at));
+    let mut begun: Vec<_> = begun.map(|(fault, _)| fault.to_string()).collect();
+    if begun.len() > MAX_NAMED {
+        let more = begun.split_off(MAX_NAMED).len();
+        begun.push(format!("and {more} more"));
+    }
+    let mut parts = vec![finding.story];
+    parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
+    let concerned =
+        || workers.iter().filter(|it| finding.client.is_none_or(|client| client == it.client));
+    // The lock that another client had a moment ago does not explain two holders.
+    if !matches!(finding.problem, Problem::Violated | Problem::LateWrite) {
+        parts.extend(concerned().find_map(|worker| worker.last_error(finding.at)));
+    }
+    parts.extend(concerned().find_map(Worker::last_stderr));
+    finding.story = parts.join(". ");
+    finding
+}
+
+fn shape(plan: &Plan, record: &Record) -> Shape {
+    let faults = plan
+        .faults
+        .iter()
+        .map(|fault| Fault::new(fault.target, fault.kind, plan.shape.clients, plan.shape.nodes));
+    Shape {
+        nodes: record.nodes,
+        clients: record.clients,
+        resources: plan.shape.resources.into(),
+        majority: record.majority(),
+        guarded: record.can(Ability::Guard),
+        faults: faults.collect(),
+    }
+}
+
+/// The events up to a moment: what happens long after a violation explains nothing.
+fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
+    let until = until.map_or(u64::MAX, nanos);
+    events.sort_by_key(|event| event.time);
+    let mut history = History::recording();
+    for event in events.iter().take_while(|event| event.time <= until) {
+        history.note(event.time, event.process, event.what);
+    }
+    history
+}
+
+/// Returns the last message of a client that was not granted a lock.
+fn last_words(record: &Record, workers: &[Worker]) -> Option<String> {
+    let broken = workers.iter().find_map(|worker| worker.broken.clone());
+    broken.or_else(|| {
+        record.acquires.iter().rev().find_map(|acquire| match &acquire.end {
+            End::Rejected { text, .. } => Some(text.clone()),
+            End::Granted(_) | End::Hung(_) | End::Killed(_) => None,
+        })
+    })
+}
+
+/// Why the run proves little, if it does: a fault that did not strike, or a client that broke.
+fn unknown(
+    plan: &Plan,
+    record: &Record,
+    judgement: &Judgement,
+    workers: &[Worker],
+    is_log_cut: bool,
+) -> Option<String> {
+    for (fault, came) in plan.faults.iter().zip(&record.faults) {
+        if let Some(trouble) = &came.trouble {
+            return Some(format!("{fault}: {trouble}"));
+        }
+        // A client that uses one node only is not affected by faults of the others.
+        let is_link = |client| (0..record.nodes).any(|node| fault.target.is_link(client, node));
+        let is_used =
+            (0..record.clients).any(|client| fault.target.is_client(client) || is_link(client));
+        if came.evidence.is_none() && is_used {
+            return Some(format!("the fault did not happen in time ({fault})"));
+        }
+    }
+    let is_hung = judgement.findings.iter().any(|finding| finding.problem == Problem::Hung);
+    for worker in workers {
+        let hung = |acquire: &Acquire| match &acquire.end {
+            End::Hung(_) => true,
+            End::Granted(hold) => hold.hung.is_some(),
+            End::Rejected { .. } | End::Killed(_) => false,
+        };
+        if let Some(words) = worker.broken.as_ref().filter(|_| !worker.acquires.iter().any(hung)) {
+            return Some(format!("c{} failed: {words}", worker.client));
+        }
+    }
+    if is_log_cut {
+        return Some("the log was too small for this run".to_owned());
+    }
+    let grants = judgement.counts.grants;
+    (grants < MIN_GRANTS && !is_hung)
+        .then(|| format!("only {grants} locks were granted in {}", plan.scenario))
+}

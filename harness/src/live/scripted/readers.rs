@@ -1,0 +1,51 @@
+//! Readers and a writer, while a node fails.
+
+use std::time::Duration;
+
+use super::wrapper::Scripts;
+use crate::live::run::RunError;
+
+/// The flag that makes a reader.
+const SHARED: &str = "--shared";
+/// How long a command that has to wait is watched.
+const WATCHED: Duration = Duration::from_secs(1);
+
+/// Lets two readers share a lock while a node is killed. A writer has to wait for both, and a third
+/// reader for the writer. Returns the violation, if there is one.
+///
+/// `reader` is a wrapper as for [`orphans`](super::orphans()), with `--shared`. The writer is the
+/// same without that flag.
+///
+/// # Errors
+/// [`RunError`] if the wrapper does not run a command.
+pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
+    let writer: Vec<_> = reader.iter().filter(|word| *word != SHARED).cloned().collect();
+    if writer == reader {
+        return Err(RunError::Plan(format!("name the command of a reader, with {SHARED}")));
+    }
+    let scripts = Scripts::new()?;
+    let start = |wrapper, name| {
+        let is_at_work = format!(r#"touch "$0/{name}" && [ ! -e "$0/{name}.stop" ]"#);
+        scripts.start(wrapper, &format!("while {is_at_work}; do sleep 0.02; done"))
+    };
+    let _first = start(reader, "first")?;
+    scripts.wait_for("first", "first reader")?;
+    scripts.nodes[0].kill()?;
+    let _second = start(reader, "second")?;
+    scripts.wait_for("second", "second reader beside the first")?;
+    let _writer = start(&writer, "writer")?;
+    for name in ["first", "second"] {
+        if scripts.appears("writer", WATCHED) {
+            return Ok(Some(format!("the writer ran beside the {name} reader")));
+        }
+        scripts.touch(&format!("{name}.stop"))?;
+    }
+    scripts.wait_for("writer", "writer")?;
+    let _third = start(reader, "third")?;
+    if scripts.appears("third", WATCHED) {
+        return Ok(Some("a reader ran beside the writer".to_owned()));
+    }
+    scripts.touch("writer.stop")?;
+    scripts.wait_for("third", "reader after the writer")?;
+    Ok(None)
+}

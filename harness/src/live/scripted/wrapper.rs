@@ -1,0 +1,56 @@
+//! Runs shell scripts under a program that holds a lock for them. They signal through files.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use super::NODES;
+use crate::live::node::{Backend, Node, Processes};
+use crate::live::process::Process;
+use crate::live::run::RunError;
+use crate::live::{LOOK_EVERY, PATIENCE};
+
+pub(super) struct Scripts {
+    pub(super) nodes: Vec<Arc<dyn Node>>,
+    folder: TempDir,
+}
+
+impl Scripts {
+    pub(super) fn new() -> Result<Self, RunError> {
+        let nodes = Processes::new().without_clocks().start(NODES)?;
+        Ok(Self { nodes, folder: tempfile::tempdir()? })
+    }
+
+    /// The script finds the folder in `$0`.
+    pub(super) fn start(&self, wrapper: &[String], script: &str) -> Result<Process, RunError> {
+        let [program, args @ ..] = wrapper else {
+            return Err(RunError::Plan("name the program that takes the lock".to_owned()));
+        };
+        let urls: Vec<_> = self.nodes.iter().map(|node| node.url()).collect();
+        let mut command = Command::new(program);
+        command.args(args).args(["sh", "-c", script]).arg(self.folder.path());
+        command.env("REDLATCH_NODES", urls.join(",")).stdin(Stdio::null());
+        Process::start(command).map_err(|error| RunError::Plan(format!("{program}: {error}")))
+    }
+
+    pub(super) fn touch(&self, file: &str) -> Result<(), RunError> {
+        Ok(fs::write(self.folder.path().join(file), "")?)
+    }
+
+    pub(super) fn appears(&self, file: &str, within: Duration) -> bool {
+        let (file, deadline) = (self.folder.path().join(file), Instant::now() + within);
+        while !file.exists() && Instant::now() < deadline {
+            std::thread::sleep(LOOK_EVERY);
+        }
+        file.exists()
+    }
+
+    /// Fails unless `file` shows that the command of this name runs.
+    pub(super) fn wait_for(&self, file: &str, name: &str) -> Result<(), RunError> {
+        let error = || RunError::Plan(format!("the program did not run the {name}"));
+        self.appears(file, PATIENCE).then_some(()).ok_or_else(error)
+    }
+}
