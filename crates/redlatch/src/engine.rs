@@ -172,7 +172,7 @@ impl Engine {
             idle: Notify::new(),
             has_owner: AtomicBool::new(true),
         });
-        shared.handle.spawn(run(shared.clone(), messages));
+        shared.handle.spawn(run(CloseOnDrop(shared.clone()), messages));
         Self { shared, _alive: alive }
     }
 
@@ -208,10 +208,7 @@ impl Engine {
             state.active += 1;
             let id = state.last_id;
             let lock = Box::new(create(id));
-            match lock.line {
-                Some(line) => state.backlog.join(line, id),
-                None => state.backlog.push(id),
-            }
+            state.backlog.join(lock.line, id);
             state.locks.insert(id, lock);
             state.changed.push(id);
             id
@@ -491,8 +488,8 @@ impl State {
 }
 
 /// The loop. It ends when the engine is dropped and its last lock is released, or with the runtime.
-async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>) {
-    let _close = CloseOnDrop(shared.clone());
+async fn run(owner: CloseOnDrop, mut messages: mpsc::UnboundedReceiver<Message>) {
+    let shared = &owner.0;
     let mut alarm = clock::Alarm::default();
     let mut until = None;
     loop {
@@ -511,13 +508,13 @@ async fn run(shared: Arc<Shared>, mut messages: mpsc::UnboundedReceiver<Message>
                 state.handle(message);
             }
             state.handle_timers(clock::now());
-            state.turn(&shared);
+            state.turn(shared);
             unlock_and_flush(state);
         }
         // Tasks that this woke may have commands for the same write.
         tokio::task::yield_now().await;
         let mut state = sync::lock(&shared.state);
-        state.turn(&shared);
+        state.turn(shared);
         until = state.next_wake(was_used);
         state.activity = Activity::Asleep { until };
         let is_over = state.locks.is_empty() && !shared.has_owner.load(Ordering::SeqCst);
@@ -535,7 +532,8 @@ fn unlock_and_flush(mut state: MutexGuard<'_, State>) {
     sockets.iter().for_each(Socket::flush);
 }
 
-/// Closes the engine when the loop ends for any reason, so that no caller waits for ever.
+/// Closes the engine when the loop ends for any reason, or never begins, so that no caller waits
+/// for ever.
 struct CloseOnDrop(Arc<Shared>);
 
 impl Drop for CloseOnDrop {

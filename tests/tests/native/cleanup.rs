@@ -920,6 +920,16 @@ async fn two_thousand_locks_use_one_connection_per_node() {
     }
 }
 
+#[tokio::test]
+async fn a_runtime_that_never_ran_closes_its_client() {
+    let nodes = Nodes::start(1);
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let builder = Redlatch::builder().node(nodes.servers[0].url()).accept_other_nodes();
+    let redlatch = builder.runtime(runtime.handle().clone()).build().expect("a client");
+    runtime.shutdown_background();
+    assert!(matches!(ends(redlatch.acquire("job", endless())).await, Err(Error::Closed)));
+}
+
 /// Whether this process runs the test `name` and no other. If it does not, a process that does is
 /// started, and must succeed: threads of a process can be counted only if nobody else has any.
 fn is_alone(name: &str) -> bool {

@@ -25,7 +25,9 @@ pub(crate) enum Load {
 
 #[derive(Default)]
 pub(super) struct Backlog {
+    /// Extensions and releases. They come first: their leases are running out.
     calls: VecDeque<LockId>,
+    acquires: VecDeque<LockId>,
     /// The waiters of each line, in the order in which they came.
     lines: BTreeSet<(u64, LockId)>,
     load: usize,
@@ -45,19 +47,24 @@ impl Backlog {
 
     /// Returns the next lock whose call may start.
     pub(super) fn pop(&mut self) -> Option<LockId> {
-        if self.load < MAX_LOAD { self.calls.pop_front() } else { None }
+        if self.load < MAX_LOAD {
+            self.calls.pop_front().or_else(|| self.acquires.pop_front())
+        } else {
+            None
+        }
     }
 
-    pub(super) fn join(&mut self, line: u64, lock: LockId) {
-        if self.last_asking(line).is_none() {
-            self.push(lock);
+    /// Adds an acquire, behind the other waiters of its line if it has one.
+    pub(super) fn join(&mut self, line: Option<u64>, lock: LockId) {
+        if line.is_none_or(|line| self.last_asking(line).is_none()) {
+            self.acquires.push_back(lock);
         }
-        self.lines.insert((line, lock));
+        self.lines.extend(line.map(|line| (line, lock)));
     }
 
     pub(super) fn leave(&mut self, line: u64, lock: LockId) {
         self.lines.remove(&(line, lock));
-        self.calls.extend(self.last_asking(line).filter(|last| lock < *last));
+        self.acquires.extend(self.last_asking(line).filter(|last| lock < *last));
     }
 
     fn last_asking(&self, line: u64) -> Option<LockId> {
@@ -71,5 +78,16 @@ impl Backlog {
     /// Whether so many answers are on their way that larger batches pay.
     pub(super) const fn is_busy(&self) -> bool {
         self.load > 2 * Load::Majority as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_holder_does_not_wait_for_a_burst_of_acquires() {
+        let mut backlog = super::Backlog::default();
+        backlog.join(None, 2);
+        backlog.push(1);
+        assert_eq!([(); 3].map(|()| backlog.pop()), [Some(1), Some(2), None]);
     }
 }
