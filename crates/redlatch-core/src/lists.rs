@@ -21,6 +21,8 @@ const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_s
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// Nodes tell whole seconds, and the two rounds of a client may be some seconds apart.
 const SLACK_MS: u64 = 5_000;
+/// The ages that two nodes tell may differ by this for one moment.
+const TICK_MS: u64 = 1_000;
 
 /// When a client compares its list.
 #[derive(Clone, Copy, Debug, Default)]
@@ -98,16 +100,25 @@ pub struct Comparison {
     ids: [Option<u64>; MAX_NODES],
     /// Since how many ms they have them.
     ages: [u64; MAX_NODES],
+    /// Identifies the list of names, in any order.
+    names: u64,
+    /// Nodes that have lost their data since a majority registered the list. It comes first there.
+    senior_on: NodeSet,
 }
 
 impl Comparison {
-    /// Begins a comparison for nodes with these addresses, of which some may be empty.
+    /// Begins a comparison for nodes with these addresses, of which some may be empty. Those get a
+    /// name from `random`, so a client should keep that number.
     pub fn new<'a>(quorum: Quorum, names: impl Iterator<Item = &'a [u8]>, random: u64) -> Self {
         let mut proposed = [0; MAX_NODES];
         for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
             *id = if name.is_empty() { random ^ index } else { fingerprint(name) };
         }
-        Self { quorum, random, proposed, ids: [None; MAX_NODES], ages: [0; MAX_NODES] }
+        // Hashes of similar names have similar sums.
+        let names =
+            proposed.iter().fold(0, |all, id| fingerprint(&id.to_le_bytes()).wrapping_add(all));
+        let (ids, ages) = ([None; MAX_NODES], [0; MAX_NODES]);
+        Self { quorum, random, proposed, ids, ages, names, senior_on: NodeSet::EMPTY }
     }
 
     /// Passes on the arguments of a command that only reads. `key` is `redlatch:settings`, with a
@@ -136,7 +147,8 @@ impl Comparison {
         for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
             digits(number, 10, arg);
         }
-        self.ids.iter().flatten().for_each(|id| digits(*id, 16, arg));
+        digits(self.senior_on.contains(node).into(), 10, arg);
+        [self.names].iter().chain(self.ids.iter().flatten()).for_each(|id| digits(*id, 16, arg));
     }
 
     fn encode_head(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
@@ -162,14 +174,22 @@ impl Comparison {
                 decimal(answer, b"now=").saturating_sub(decimal(answer, b"born="));
         }
         let (mut registered, mut unchecked) = (0, None);
-        for (_, answer) in answers {
+        for (node, answer) in answers.clone() {
+            let born = self.ages[node.index()].saturating_add(TICK_MS);
+            let older =
+                answers.clone().filter(|(_, it)| self.own(it).is_some_and(|own| own.age > born));
+            if !answer.is_empty() && older.count() >= self.quorum.majority() {
+                self.senior_on.insert(node);
+                continue;
+            }
+            let own = self.own(answer).filter(|own| own.missing() == 0).map(|own| own.ids);
             // Lists stand in the order in which they came, and the earlier one wins.
-            for list in
-                fields(answer, b"list=").map(|list| List::parse(list, decimal(answer, b"now=")))
-            {
+            for list in List::all(answer) {
                 let Ok(theirs) = Quorum::of(list.nodes) else { continue };
                 let (common, at_most) = self.common(&list);
-                if theirs == self.quorum && at_most == list.nodes {
+                let is_same =
+                    common.len() == list.nodes || list.names == self.names || own == Some(list.ids);
+                if theirs == self.quorum && is_same {
                     registered += 1;
                     break;
                 }
@@ -187,6 +207,10 @@ impl Comparison {
         }
         // Clients of commit 45a02a2 overwrite all lists, however wrong their own is.
         unchecked.filter(|_| registered < self.quorum.majority())
+    }
+
+    fn own<'a>(&self, answer: &'a [u8]) -> Option<List<'a>> {
+        List::all(answer).find(|list| list.names == self.names)
     }
 
     /// Returns the nodes that are known to be in the list, and how many may be.
@@ -209,10 +233,14 @@ impl Comparison {
             }
         }
         // With the same names, it would have been recognised. And a majority is no accident.
-        if !(list.is_by_names && self.has_named(common)) && young < self.quorum.majority() {
+        let has_same_names = list.is_by_names && self.has_named(common);
+        if !has_same_names && young < self.quorum.majority() {
             unknown += young;
         }
-        let at_most = common.len() + unknown + list.nodes.saturating_sub(ids.count());
+        if !(has_same_names && list.nodes == nodes.len()) {
+            unknown += list.missing();
+        }
+        let at_most = common.len() + unknown;
         (common, at_most.min(nodes.len()).min(list.nodes))
     }
 
@@ -234,6 +262,7 @@ pub fn restart_guard(answer: &[u8]) -> Option<Duration> {
 /// A list that a client has registered.
 struct List<'a> {
     nodes: usize,
+    names: u64,
     is_by_names: bool,
     ids: &'a [u8],
     /// How many ms ago it was renewed.
@@ -244,11 +273,22 @@ struct List<'a> {
 }
 
 impl<'a> List<'a> {
+    fn all(answer: &'a [u8]) -> impl Iterator<Item = Self> {
+        let now = decimal(answer, b"now=");
+        fields(answer, b"list=").map(move |list| Self::parse(list, now))
+    }
+
+    /// How many of its nodes did not answer its client.
+    fn missing(&self) -> usize {
+        self.nodes.saturating_sub(self.ids.split(|byte| *byte == b',').count())
+    }
+
     fn parse(text: &'a [u8], now: u64) -> Self {
         let mut parts = text.split(|byte| *byte == b'/');
         let mut next = || parts.next().unwrap_or_default();
         Self {
             nodes: number(next(), 10) as usize,
+            names: number(next(), 16),
             is_by_names: next() == b"1",
             ids: next(),
             age: now.saturating_sub(number(next(), 10)),

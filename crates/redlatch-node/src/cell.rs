@@ -103,6 +103,17 @@ pub fn apply<const W: usize>(
     op: &Op,
     notify: Notify<'_>,
 ) -> Reply {
+    apply_except(cells, now, op, None, notify)
+}
+
+/// The same, but a release passes over waiters of one role.
+pub(crate) fn apply_except<const W: usize>(
+    cells: &mut [Cell<W>],
+    now: WallMillis,
+    op: &Op,
+    except: Option<Role>,
+    notify: Notify<'_>,
+) -> Reply {
     for cell in &mut *cells {
         cell.expire(now);
     }
@@ -133,7 +144,7 @@ pub fn apply<const W: usize>(
                     Some(position) => cell.queue.join(now, position, Role::Writer, token.nonce()),
                     None => cell.queue.leave(&token.nonce()),
                 }
-                cell.hand_over(now, None, notify);
+                cell.hand_over(now, except, notify);
             }
             match is_done {
                 true => Reply::Accepted { fence: None },

@@ -6,7 +6,8 @@ use std::time::Duration;
 use redlatch_core::{Fence, Op, QueuePosition, Reply, Token};
 
 use crate::cell::{
-    Cell, Key, RESERVATION_MS, WallMillis, is_released_by, is_reservation, reservation,
+    Cell, Key, RESERVATION_MS, WallMillis, apply_except, is_released_by, is_reservation,
+    reservation,
 };
 use crate::queue::{Notified, Notify, Role};
 
@@ -59,7 +60,8 @@ impl<const R: usize> Readers<R> {
             if let Op::Release { position, .. } = op {
                 self.note_writer(cell, now, token, position.is_some());
             }
-            return cell.apply(now, op, notify);
+            let except = self.wanted(now).map(|_| Role::Reader);
+            return apply_except(std::slice::from_mut(cell), now, op, except, notify);
         }
         self.remove(|entry| !is_read || entry.expires_at < now);
         match (*op, self.entries.iter_mut().flatten().find(|entry| entry.token == token)) {
@@ -165,9 +167,9 @@ impl<const R: usize> Readers<R> {
         if was_reserved || was_in || position.is_some() { ACCEPTED } else { REJECTED }
     }
 
-    /// The key lasts as long as its last reader.
+    /// The key lasts as long as its last reader. Redis cannot set an expiry of `now`.
     fn key(&self, now: WallMillis) -> Option<Key> {
-        let expires_at = self.iter(now).map(|entry| entry.expires_at).max()?;
+        let expires_at = self.iter(now).map(|entry| entry.expires_at).max()?.max(now + 1);
         Some(Key { token: Token::READERS, expires_at })
     }
 

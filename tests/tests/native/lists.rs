@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use redlatch::{Builder, Error, Redlatch};
 use redlatch_core::lists::{Comparison, Registration, Schedule};
 use redlatch_core::{Instant, Quorum};
-use redlatch_tests::{Cluster, PATIENCE, RedisServer};
+use redlatch_tests::{Cluster, PATIENCE, RedisServer, eventually};
 
 use super::support::{connected, endless};
 
@@ -52,6 +52,53 @@ async fn the_later_list_is_refused_and_changes_nothing_for_the_earlier() {
     // Without the rule.
     let second = client(builder(&cluster, &[2, 3, 4]).accept_other_nodes()).await;
     assert!(second.try_acquire("job", endless()).await.expect("a second holder").is_valid());
+}
+
+#[tokio::test]
+async fn a_node_that_was_down_does_not_stand_for_any_other() {
+    let cluster = Cluster::start(4);
+    cluster[0].kill();
+    let first = builder(&cluster, &[0, 1, 2]).build().expect("a client");
+    let _held = first.acquire("job", endless()).await.expect("two nodes");
+    cluster[0].restart();
+    for _ in 0..2 {
+        assert!(matches!(lock(builder(&cluster, &[1, 2, 3])).await, Err(Error::OtherNodes { .. })));
+        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn clients_with_other_names_for_the_same_nodes_outlive_a_rolling_restart() {
+    for aliases in [1, 3] {
+        let cluster = Cluster::start(3);
+        let add = |builder: Builder, node: usize| match cluster[node].url() {
+            url if node < aliases => builder.named_node(format!("alias {node}"), url),
+            url => builder.node(url),
+        };
+        let other = || lock((0..3).fold(Redlatch::builder(), add));
+        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+        assert_eq!(other().await, Ok(()));
+        for node in 0..2 {
+            cluster[node].restart();
+            assert_eq!(other().await, Ok(()));
+        }
+        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn a_laptop_that_is_first_on_a_restarted_node_does_not_lock_out_the_others() {
+    let cluster = Cluster::start(3);
+    assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+    let seconds = || cluster[0].query::<(u64, u64)>(&["TIME"]).0;
+    let registered = seconds();
+    eventually("the nodes can tell the order", async || seconds() > registered + 2).await;
+    cluster[0].restart();
+    assert_eq!(lock(builder(&cluster, &[0])).await, Ok(()), "it cannot know");
+    for _ in 0..2 {
+        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+        assert!(matches!(lock(builder(&cluster, &[0])).await, Err(Error::OtherNodes { .. })));
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Error, Guard, LockState, Options, Redlatch};
+use redlatch_core::wire::RELEASE;
 use redlatch_tests::{Cluster, eventually};
 
 use super::support::{FOREVER, connected, endless, ends};
@@ -73,6 +74,20 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
         assert!(ends(join_all(readers)).await.iter().all(Result::is_ok));
         eventually("all have released it", async || redlatch.is_idle()).await;
     }
+}
+
+#[tokio::test]
+async fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up() {
+    let (cluster, redlatch) = start().await;
+    let token = format!("{:040}", 2);
+    let clean_up = || cluster[0].command(&["EVAL", RELEASE.text, "2", "db", QUEUE, &token, "1"]);
+    let first = read(&redlatch).await.unwrap();
+    clean_up();
+    let _reader = wait(&redlatch, endless().shared());
+    eventually("it waits", async || cluster[0].query::<u8>(&["ZCARD", QUEUE]) == 2).await;
+    first.release().await.unwrap();
+    clean_up();
+    assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db"]), 0);
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
 -- KEYS: the settings. ARGV: a random number; this node's place in the client's list; an id for a
 -- node that has none, or '' to write nothing. To register a list, also: the client's restart guard,
 -- its name, for how many ms the list counts, the number of nodes, 1 if the ids come from its own
--- names, and the ids. Returns the settings as they were, with only the lists that still count.
+-- names, 1 to put it first, a hash of its names, and the ids. Returns the settings as they were,
+-- with only the lists that still count.
 local old, month = redis.call('GET', KEYS[1]) or '', 2592000000
 local now = redis.call('TIME')[1] * 1000
 local function field(name) return string.match(' ' .. old, ' ' .. name .. '=(%S*)') end
@@ -9,7 +10,7 @@ local lists, all = {}, old
 if field('nodes') and not field('list') then
   -- Clients of commit 45a02a2 write only their own list, once an hour.
   local at = now - month + redis.call('PTTL', KEYS[1])
-  all = string.format(' list=%s/0/%s/%d/%d/', field('nodes'), field('ids'), at, at + 3900000)
+  all = string.format(' list=%s/0/0/%s/%d/%d/', field('nodes'), field('ids'), at, at + 3900000)
 end
 for list, ends in string.gmatch(all, '( list=%S+/(%d+)/%S*)') do
   -- None counts for more than a day, unless this node's clock was set back.
@@ -25,19 +26,33 @@ if not server then
 end
 local answer = string.format('server=%s now=%d %s guard=%s%s',
   server, now, head, field('restart_guard_ms') or '', table.concat(lists))
-local ids = {unpack(ARGV, 9)}
+local ids = {unpack(ARGV, 11)}
+local is_partial = #ids < (ARGV[7] or 0) + 0
 table.sort(ids)
 ids = table.concat(ids, ',')
 -- A node that was flushed since the first round has another id, and the list would seem foreign.
 if ARGV[4] and string.find(ids, field('id') or ' ', 1, true) then
-  local own = ' list=' .. ARGV[7] .. '/' .. ARGV[8] .. '/' .. ids .. '/'
-  local place, ends = math.min(#lists + 1, 16), now + ARGV[6]
+  local own, rest = ' list=' .. ARGV[7] .. '/' .. ARGV[10] .. '/', ARGV[8] .. '/' .. ids
+  local place, renewed, ends = math.min(#lists + 1, 16), now, now + ARGV[6]
   for i, list in ipairs(lists) do
-    local before = string.match(list, own .. '%d+/(%d+)')
-    if before then place, ends = i, math.max(ends, before + 0) end
+    local flag, known, at, before = string.match(list, own .. '(%d/)([%x,]+)/(%d+)/(%d+)')
+    if before then
+      place, ends = i, math.max(ends, before + 0)
+      local was_whole = select(2, string.gsub(known, '%x+', '')) == ARGV[7] + 0
+      if was_whole and is_partial then
+        rest, renewed = flag .. known, at
+      elseif was_whole and known ~= ids then
+        -- A node has a new id, also for clients with other names for the same nodes.
+        for j, other in ipairs(lists) do
+          lists[j] = string.gsub(other, '/%d/' .. known .. '/', '/0/' .. ids .. '/')
+        end
+      end
+    end
   end
   local name = string.gsub(string.sub(ARGV[5], 1, 80), '[^%w.:()-]', '_')
-  lists[place] = string.format('%s%d/%d/_%s', own, now, ends, name)
+  table.remove(lists, place)
+  table.insert(lists, ARGV[9] == '1' and 1 or place,
+    string.format('%s%s/%d/%d/_%s', own, rest, renewed, ends, name))
   redis.call('SET', KEYS[1], string.format('%s nodes=%s ids=%s restart_guard_ms=%s%s',
     head, ARGV[7], ids, ARGV[4], table.concat(lists)), 'PX', month)
 elseif new ~= old and ARGV[3] ~= '' then

@@ -9,6 +9,14 @@ local token, held = ARGV[1], redis.call('GET', KEYS[1])
 if held == token and not ARGV[3] and not (KEYS[2] and redis.call('ZRANGE', KEYS[2], '0', '0')[1]) then
   return {redis.call('DEL', KEYS[1])}
 end
+local function now()
+  local time = redis.call('TIME')
+  return time[1] * 1000 + math.floor(time[2] / 1000)
+end
+local function is_wanted()
+  local left = (tonumber(redis.pcall('ZSCORE', KEYS[2], '?')) or 0) - 1e15 - now()
+  return left >= 0 and left <= 6000
+end
 local since, nonce, done = ARGV[3], string.sub(token, 1, 32), 0
 if held and #held == 40 and string.sub(held, 1, 32) == nonce and held <= token then
   done, held = redis.call('DEL', KEYS[1]), false
@@ -20,8 +28,7 @@ if KEYS[2] and (has_left or done == 1) then
   redis.call('ZREM', KEYS[2], '?')
 elseif held == 'fffffffffffffffffffffffffffffffffffffffd'
   and (since or string.sub(token, 33) > '00000001') then
-  local time = redis.call('TIME')
-  redis.call('ZADD', KEYS[2], 1e15 + 6000 + time[1] * 1000 + math.floor(time[2] / 1000), '?')
+  redis.call('ZADD', KEYS[2], 1e15 + 6000 + now(), '?')
   redis.call('PEXPIRE', KEYS[2], 60000)
 end
 -- In a queue, behind all waiters, '!' and a client stand for a reservation that this client has not
@@ -36,8 +43,16 @@ elseif KEYS[2] then
   redis.call('ZREM', KEYS[2], unused)
 end
 -- However many waiters are gone, one release removes a hundred of them.
+local place = 0
 for _ = 1, KEYS[2] and not held and 100 or 0 do
-  local waiter = redis.call('ZRANGE', KEYS[2], '0', '0')[1]
+  local waiter, score
+  repeat
+    waiter, score = unpack(redis.call('ZRANGE', KEYS[2], place, place, 'WITHSCORES'))
+    -- Half a millisecond marks a reader.
+    local is_kept_out = waiter and #waiter == 32 and score % 1 > 0 and is_wanted()
+    if is_kept_out then place = place + 1 end
+  until not is_kept_out or place == 100
+  if place == 100 then break end
   if not waiter or #waiter ~= 32 then break end
   local client = string.sub(waiter, 1, 16)
   local channel = 'redlatch:notify:' .. client

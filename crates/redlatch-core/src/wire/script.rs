@@ -37,7 +37,7 @@ pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c45
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "f5ca0ceacff77381e2e32e92fb2409e0110a7b3a");
+pub const RELEASE: Script = script!("release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -61,14 +61,14 @@ pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "856fe0119b9c1826bd86a5c671406291f8d06901");
+pub const SHARED: Script = script!("shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "b26b35838aafcf47f1e8cb6660e9f419d483d277");
+pub const LISTS: Script = script!("lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 
 /// [`RELEASE`] as commit 45a02a2 has it, with the same arguments. Nodes whose users may not send
 /// scripts have only this one until scripts are loaded again, and need it for those clients.

@@ -33,7 +33,8 @@ local is_wanted = wanted >= 0 and wanted <= 6000
 local function keep()
   local last = redis.call('ZRANGE', KEYS[4], -1, -1, 'WITHSCORES')[2]
   if last then
-    redis.call('SET', KEYS[1], readers, 'PXAT', string.format('%.0f', last))
+    -- Newer servers delete a key at once whose expiry is now.
+    redis.call('SET', KEYS[1], readers, 'PXAT', string.format('%.0f', math.max(last, now + 1)))
     redis.call('PEXPIRE', KEYS[4], string.format('%.0f', last - now + 1000))
   else
     redis.call('DEL', KEYS[1])
@@ -51,10 +52,12 @@ local function notify(waiter)
     and redis.pcall('PUBLISH', channel, waiter)
 end
 if op == 'release' then
-  local done = 0
-  for _, reader in ipairs(redis.call('ZRANGE', KEYS[4], 0, -1)) do
+  -- Its own attempts, unless they are many: there may be thousands of readers.
+  local done, attempts, own = 0, tonumber(string.sub(token, 34), 16), {nonce .. '00000000'}
+  for i = 1, math.min(attempts, 50) do own[i + 1] = string.format('%se%07x', nonce, i) end
+  for _, reader in ipairs(attempts > 50 and redis.call('ZRANGE', KEYS[4], 0, -1) or own) do
     if string.sub(reader, 1, 32) == nonce and reader <= token then
-      done = redis.call('ZREM', KEYS[4], reader)
+      done = math.max(done, redis.call('ZREM', KEYS[4], reader))
     end
   end
   if held == nonce .. '00000000' then done, held = 1, readers end

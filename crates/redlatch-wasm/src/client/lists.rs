@@ -47,8 +47,8 @@ impl Inner {
             .nodes
             .iter()
             .map(|(name, _)| if name.starts_with("node ") { "" } else { name }.as_bytes());
-        let mut comparison =
-            Comparison::new(self.quorum, names, u128::from_be_bytes(self.nonce()?) as u64);
+        let client = (u128::from_be_bytes(self.nonce()?) >> 64) as u64;
+        let mut comparison = Comparison::new(self.quorum, names, client);
         let (mut nodes, mut error) = (self.quorum.nodes(), None);
         for registration in [None, Some(&own)] {
             let texts = self.ask_lists(&mut nodes, &comparison, registration).await;
