@@ -79,26 +79,26 @@ fn ratios_are_taken_within_a_round() {
     // The second round was on a machine half as fast: the ratio is the same.
     let times = [(0, 110.0, 100.0), (1, 220.0, 200.0), (2, 120.0, 100.0)];
     let both =
-        |(round, ours, raw)| [record(round, "ours-plain", ours), record(round, "raw-2t", raw)];
+        |(round, ours, peer)| [record(round, "ours-fenced", ours), record(round, "rslock", peer)];
     let run = Run { records: times.into_iter().flat_map(both).collect(), ..Run::default() };
     let one = scenario("one");
-    let beside = ratio(&run, (one, "ours-plain"), (one, "raw-2t"), figures::p50);
+    let beside = ratio(&run, (one, "ours-fenced"), (one, "rslock"), figures::p50);
     assert_eq!(beside, Some(Ratio { median: 1.1, min: 1.1, max: 1.2 }));
-    assert_eq!(ratio(&run, (one, "ours-plain"), (one, "rslock"), figures::p50), None);
-    let reached = goal(&run, "one, ours-plain: p50 ÷ raw-2t");
-    assert_eq!((reached.bound, reached.is_reached()), (Bound::AtMost(1.35), Some(true)));
-    assert_eq!(goal(&run, "one, ours-fenced: p50 ÷ rslock").is_reached(), None);
+    assert_eq!(ratio(&run, (one, "ours-fenced"), (one, "pottery"), figures::p50), None);
+    let reached = goal(&run, "one, ours-fenced: p50 ÷ rslock");
+    assert_eq!((reached.bound, reached.is_reached()), (Bound::AtMost(1.15), Some(true)));
+    assert_eq!(goal(&run, "one, ours-plain: p50 ÷ rslock").is_reached(), None);
 }
 
 #[test]
 fn a_goal_that_is_missed_is_called_missed() {
     let run = Run {
-        records: vec![record(0, "ours-plain", 150.0), record(0, "raw-2t", 100.0)],
+        records: vec![record(0, "ours-fenced", 150.0), record(0, "rslock", 100.0)],
         ..Run::default()
     };
-    assert_eq!(goal(&run, "one, ours-plain: p50 ÷ raw-2t").is_reached(), Some(false));
+    assert_eq!(goal(&run, "one, ours-fenced: p50 ÷ rslock").is_reached(), Some(false));
     let text = report::text(&run);
-    let row = text.lines().find(|line| line.contains("one, ours-plain: p50 ÷ raw-2t"));
+    let row = text.lines().find(|line| line.contains("one, ours-fenced: p50 ÷ rslock"));
     assert!(row.is_some_and(|row| row.contains("missed") && row.contains("1.50")), "{text}");
 }
 

@@ -177,6 +177,9 @@ impl RedisServerBuilder {
         for _ in 0..MAX_PORTS {
             match RedisServer::launch(self.clone()) {
                 Ok(server) => return server,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    panic!("{error} `just setup` installs redis-server")
+                }
                 Err(error) => reason = error.to_string(),
             }
             if !reason.contains("Address already in use") {

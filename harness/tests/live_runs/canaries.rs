@@ -101,11 +101,13 @@ fn readers_convict_a_flock_whose_writers_share() {
     }
 }
 
-#[tokio::test]
-async fn different_lists_convict_a_client_that_does_not_compare_them() {
+#[test]
+fn different_lists_convict_a_client_that_does_not_compare_them() {
+    let _alone = alone();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     for (name, is_guilty) in [("rslock", true), ("native", false)] {
         assert_eq!(
-            different_lists(&adapter(name)).await.expect(name).is_some(),
+            runtime.block_on(different_lists(&adapter(name))).expect(name).is_some(),
             is_guilty,
             "{name}"
         );

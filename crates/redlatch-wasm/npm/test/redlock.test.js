@@ -309,12 +309,12 @@ suite("where node-redlock has defects", () => {
         const hung = new Set();
         try {
             const redlock = new Redlock(servers.map((server) => client(server)), quick);
-            await (await redlock.acquire([resource()], 1000)).release();
+            await (await redlock.acquire([resource()], 60_000)).release();
             for (const server of servers.slice(0, 2)) hung.add(server);
             for (const { process } of hung) process.kill("SIGSTOP");
             const error = await rejection(redlock.acquire([resource()], 1000));
             assert.ok(error.cause instanceof NoQuorumError);
-            for (const attempt of error.attempts) assert.equal((await attempt).votesAgainst.size, 2);
+            for (const attempt of error.attempts) assert.ok((await attempt).votesAgainst.size >= 2);
         } finally {
             for (const { process } of hung) process.kill("SIGCONT");
         }

@@ -28,7 +28,7 @@ pub fn launch<T, E: Display>(
     let output = File::options().create(true).append(true).open(&path)?;
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
     let mut process = Process::start(command).map_err(|error| {
-        io::Error::other(format!("cannot run {program} ({error}); is it installed?"))
+        io::Error::new(error.kind(), format!("cannot run {program} ({error}); is it installed?"))
     })?;
     fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
     let answered = wait_for(probe, || process.is_running());
