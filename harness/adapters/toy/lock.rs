@@ -19,7 +19,8 @@ const EXTEND: &str =
 const RELEASE: &str =
     "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
-const DELETE: &str = "return redis.call('DEL', KEYS[1])";
+/// No script, but the command.
+const DELETE: &str = "DEL";
 
 /// What can be wrong. Each is a mistake that somebody made, or could have made.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
@@ -232,6 +233,9 @@ impl Node {
 
     fn run(&mut self, script: &str, lock: &Lock, ttl: Duration) -> RedisResult<u64> {
         let (key, token, ttl) = (&lock.resource, &lock.token, ttl.as_millis().to_string());
+        if script == DELETE {
+            return self.ask(redis::cmd(DELETE).arg(key));
+        }
         let mut cmd = redis::cmd("EVAL");
         if script == ACQUIRE && self.has(Bug::Overwrite) {
             cmd.arg("redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) return 1");

@@ -1,6 +1,8 @@
 //! The observations of the proxies and the observer in a run: whose keys the nodes kept, and which
 //! commands went to them.
 
+mod explain;
+
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -8,9 +10,8 @@ use std::time::Duration;
 
 use super::observe::{Seen, Sighting};
 use super::plan::{Cue, Fault, Plan};
-use super::proxy::{Answer, Command, Fate, LoggedCommand};
-use super::record::{Acquire, Content, End, FaultRecord, Kept, client_of, nanos, small};
-use crate::history::{Answered, Asked, Event, Process, TokenName, What};
+use super::proxy::{Command, LoggedCommand};
+use super::record::{Acquire, Content, End, FaultRecord, Kept};
 use crate::plan::{FaultKind, Target};
 
 /// A value shorter than this is no token.
@@ -281,124 +282,5 @@ impl<'a> Wire<'a> {
         };
         let count = self.log.iter().filter(is_met).count();
         (count > 0).then(|| format!("it struck {}", super::count(count, "command")))
-    }
-
-    /// Returns the events of nodes and messages.
-    pub(super) fn events(&self, acquires: &[Acquire], ended: Duration) -> Vec<Event> {
-        let mut events = Vec::new();
-        let mut note = |at: Duration, process, what| {
-            events.push(Event { time: nanos(at), process, what });
-        };
-        self.note_keys(ended, &mut note);
-        self.note_messages(acquires, &mut note);
-        events
-    }
-
-    fn note_keys(&self, ended: Duration, note: &mut impl FnMut(Duration, Process, What)) {
-        let nodes = self.nodes();
-        let mut owners: HashMap<(usize, usize), TokenName> = HashMap::new();
-        for (node, during, sighting) in self.seen().into_iter().filter(|(node, ..)| *node < nodes) {
-            let Some(content) = self.content(&sighting.seen) else { continue };
-            let process = Process::Node(small(node));
-            let owner = match content {
-                Content::Free => None,
-                Content::Withheld => {
-                    let until = nanos(during.end.min(ended));
-                    note(during.start, process, What::Quarantined { until });
-                    None
-                }
-                Content::Key { client, acquire, .. } => Some(name(client, acquire)),
-                // As if there were one more client.
-                Content::Reserved { .. } | Content::Foreign => {
-                    Some(name(self.plan.shape.clients.into(), 1))
-                }
-            };
-            let before = match owner {
-                Some(owner) => owners.insert((node, sighting.key), owner),
-                None => owners.remove(&(node, sighting.key)),
-            };
-            if owner.or(before).is_some() {
-                let until = match &sighting.seen {
-                    Seen::Value { remaining: Some(left), .. } => nanos(sighting.until + *left),
-                    Seen::Value { .. } | Seen::Nobody | Seen::Withheld | Seen::Unreachable => 0,
-                };
-                let resource = small(sighting.key);
-                note(during.start, process, What::Key { resource, owner, until });
-            }
-        }
-    }
-
-    fn note_messages(&self, acquires: &[Acquire], note: &mut impl FnMut(Duration, Process, What)) {
-        let nodes = self.nodes();
-        // What was asked for last with each token, by client and node.
-        let mut before: HashMap<_, Asked> = HashMap::new();
-        for (message, logged) in (0..).zip(self.log).filter(|(_, logged)| logged.node < nodes) {
-            if self.resource_of(&logged.command).is_none() {
-                continue;
-            }
-            let value = self.token_of(&logged.command);
-            let token = value.and_then(|value| self.tokens.get(value).copied().flatten());
-            let Some(Token { client, acquire, .. }) = token else { continue };
-            let is_copy = logged.fate == Fate::Copied;
-            let place = (logged.client, logged.node, value);
-            let asked = match before.get(&place) {
-                None => Asked::Acquire,
-                Some(before) if is_copy => *before,
-                Some(_) => asked(logged, acquires),
-            };
-            before.insert(place, asked);
-            let (process, here) = (client_of(logged.client), Process::Node(small(logged.node)));
-            let (node, token, copy) = (small(logged.node), name(client, acquire), is_copy.into());
-            note(logged.seen, process, What::Sent { message, node, asked, token, copy });
-            let Some(at) = logged.answered else {
-                let at = logged.at.unwrap_or(logged.seen);
-                note(at, here, What::Dropped { message, answer: false });
-                continue;
-            };
-            let answered = answered(logged.answer.as_ref());
-            note(at, here, What::Executed { message, asked, answered, fence: 0 });
-            match logged.delivered {
-                Some(at) => note(at, process, What::Answer { message, answered }),
-                None if is_copy => {}
-                None => note(at, here, What::Dropped { message, answer: true }),
-            }
-        }
-    }
-}
-
-const fn name(client: usize, acquire: u32) -> TokenName {
-    // Which attempt of an acquire it was, a client does not tell.
-    TokenName { client: client as u8, acquire, attempt: 1 }
-}
-
-/// Classifies a command after the first with its token, by what its client was doing.
-fn asked(logged: &LoggedCommand, acquires: &[Acquire]) -> Asked {
-    let is_its =
-        |acquire: &&Acquire| acquire.client == logged.client && acquire.asked <= logged.seen;
-    let Some(Acquire { end: End::Granted(hold), .. }) = acquires.iter().rev().find(is_its) else {
-        return Asked::Release;
-    };
-    let mut extensions = hold.extensions.iter();
-    if extensions.any(|extension| (extension.asked..=extension.at).contains(&logged.seen)) {
-        Asked::Extend
-    } else if logged.seen < hold.at {
-        Asked::Seal
-    } else {
-        Asked::Release
-    }
-}
-
-/// Classifies an answer, whatever script it is of: no value and 0 are a no.
-fn answered(answer: Option<&Answer>) -> Answered {
-    match answer {
-        None | Some(Answer::Error(_)) => Answered::Unknown,
-        Some(Answer::Nil | Answer::Integer(0)) => Answered::Rejected,
-        Some(Answer::Array(answers)) => match answers.first() {
-            Some(Answer::Integer(first)) if *first <= 0 => Answered::Rejected,
-            Some(_) | None => Answered::Accepted,
-        },
-        Some(Answer::Status(_) | Answer::Integer(_) | Answer::Text(_) | Answer::Other) => {
-            Answered::Accepted
-        }
     }
 }

@@ -138,3 +138,15 @@ fn a_failure_names_the_fault_and_quotes_the_client() {
         "{story}"
     );
 }
+
+#[test]
+fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
+    let cases = [
+        (&["delete-any"][..], "which compares no token, hit the key of"),
+        (&["validity-from-reply", "no-drift-margin"], "relies on the whole ttl"),
+    ];
+    for (bugs, words) in cases {
+        let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy("slow-link", seed, bugs).violations);
+        assert!(found.any(|finding| finding.story.contains(words)), "{bugs:?}");
+    }
+}

@@ -117,7 +117,8 @@ impl<'a> Stage<'a> {
         let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &wire);
         let messages = wire.events(&record.acquires, record.ended);
-        Ok((record, Context { hello, workers, messages, cold, is_log_cut: log.missed > 0 }))
+        let (foreign_writes, is_log_cut) = (wire.foreign_writes(), log.missed > 0);
+        Ok((record, Context { hello, workers, messages, foreign_writes, cold, is_log_cut }))
     }
 
     /// Waits until each client has had a lock. Returns why not, if one has not.

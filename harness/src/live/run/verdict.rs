@@ -6,7 +6,7 @@ use super::Run;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::{Ability, Hello};
-use crate::live::judge::{Finding, Judgement, Problem, judge};
+use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge};
 use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Record, nanos};
 use crate::live::scenario::Scenario;
@@ -24,6 +24,8 @@ pub(super) struct Context {
     pub(super) workers: Vec<Worker>,
     /// Commands, replies and keys, for the timeline.
     pub(super) messages: Vec<Event>,
+    /// When a client changed the key of another, and how.
+    pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Why the faults were left out, if they were.
     pub(super) cold: Option<String>,
     pub(super) is_log_cut: bool,
@@ -36,13 +38,13 @@ pub(super) fn of(
     context: Context,
     elapsed: Duration,
 ) -> Run {
-    let Context { hello, workers, messages: mut events, cold, is_log_cut } = context;
     let judgement = judge(record);
     let findings =
         judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
-    let findings = findings.map(|finding| with_circumstances(finding, plan, record, &workers));
+    let findings = findings.map(|finding| with_circumstances(finding, plan, record, &context));
     let (violations, warnings): (Vec<Finding>, Vec<Finding>) =
         findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
+    let Context { hello, workers, messages: mut events, cold, is_log_cut, .. } = context;
     let unknown = match cold {
         Some(cold) => Some(match last_words(record, &workers) {
             Some(words) => format!("{cold}: {words}"),
@@ -70,6 +72,7 @@ pub(super) fn of(
             client: finding.client,
             story: finding.story.clone(),
         }),
+        proven: unknown.as_ref().filter(|_| shown.is_none()).map(|why| format!("Unknown: {why}.")),
         ..Case::default()
     };
     Run { plan: plan.clone(), hello, judgement, violations, warnings, unknown, case }
@@ -81,19 +84,27 @@ fn with_circumstances(
     mut finding: Finding,
     plan: &Plan,
     record: &Record,
-    workers: &[Worker],
+    context: &Context,
 ) -> Finding {
     let faults = plan.faults.iter().zip(&record.faults);
     let begun = faults.filter(|(_, came)| came.began.is_some_and(|began| began <= finding.at));
-    let mut begun: Vec<_> = begun.map(|(fault, _)| fault.to_string()).collect();
+    let begun = begun.map(|(fault, came)| match came.ended.filter(|ended| *ended < finding.at) {
+        Some(ended) => format!("{fault} (until {} ms)", ended.as_millis()),
+        None => fault.to_string(),
+    });
+    let mut begun: Vec<_> = begun.collect();
     if begun.len() > MAX_NAMED {
         let more = begun.split_off(MAX_NAMED).len();
         begun.push(format!("and {more} more"));
     }
-    let mut parts = vec![finding.story];
+    let mut parts = vec![finding.story.clone()];
+    let is_recent = |at: Duration| at <= finding.at + PIPE && finding.at <= at + record.ttl * 2;
+    parts.extend(context.foreign_writes.iter().rfind(|it| is_recent(it.0)).map(|it| it.1.clone()));
+    parts.extend(claims_whole_ttl(&finding, record));
     parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
-    let concerned =
-        || workers.iter().filter(|it| finding.client.is_none_or(|client| client == it.client));
+    let concerned = || {
+        context.workers.iter().filter(|it| finding.client.is_none_or(|client| client == it.client))
+    };
     // The lock that another client had a moment ago does not explain two holders.
     if !matches!(finding.problem, Problem::Violated | Problem::LateWrite) {
         parts.extend(concerned().find_map(|worker| worker.last_error(finding.at)));
@@ -101,6 +112,14 @@ fn with_circumstances(
     parts.extend(concerned().find_map(Worker::last_stderr));
     finding.story = parts.join(". ");
     finding
+}
+
+fn claims_whole_ttl(finding: &Finding, record: &Record) -> Option<String> {
+    let is_whole =
+        |it: &Acquire| matches!(&it.end, End::Granted(hold) if hold.until >= hold.at + record.ttl);
+    let story = "The client relies on the whole ttl from the grant, but its keys were set earlier";
+    let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
+    (is_about_keys && record.acquires.iter().any(is_whole)).then(|| story.to_owned())
 }
 
 fn shape(plan: &Plan, record: &Record) -> Shape {
