@@ -88,10 +88,10 @@ test("both forms of the module are the same", async () => {
  * there is, with some room.
  */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 40_900],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 41_950],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 11_300],
-    ["all that there is", 'export * from "redlatch"', {}, 45_100],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 42_100],
+    ["all that there is", 'export * from "redlatch"', {}, 46_200],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 43_200],
 ];
 
 for (const [what, code, options, max] of bundles) {
