@@ -56,6 +56,12 @@ impl Settings {
         let from_env = nodes_of_environment()?;
         let sources = [from_flags, from_env, file.nodes];
         let nodes: Vec<_> = sources.into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default();
+        if nodes.is_empty() && std::env::var_os("REDLATCH_RESOURCE").is_some() {
+            return Err(Failure::usage(
+                "there are no nodes: pass each with -n URL, or let the `redlatch` that runs this \
+                 command pass REDLATCH_NODES on with --keep-nodes",
+            ));
+        }
         if nodes.is_empty() {
             return Err(Failure::usage(
                 "there are no nodes: pass each with -n URL, or set REDLATCH_NODES, or `nodes` in \

@@ -90,6 +90,8 @@ fn the_command_gets_the_addresses_of_the_nodes_only_if_it_is_meant_to() {
     };
     assert_eq!(shown(&[]), "[]\n");
     assert_eq!(shown(&["--keep-nodes"]), format!("[{}]\n", cluster.urls().join(",")));
+    let nested = ["run", &resource, "--", env!("CARGO_BIN_EXE_redlatch"), "status", "other"];
+    assert!(run(&cluster.urls(), nested).with_code(64).stderr.contains("--keep-nodes"));
 }
 
 #[test]
