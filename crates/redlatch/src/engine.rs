@@ -2,11 +2,15 @@
 //!
 //! The way of one lock:
 //!
-//! 1. `Redlatch::acquire` [adds](Engine::add) a [`ManagedLock`], whose call enters the [`Backlog`].
-//! 2. A [turn](State::turn) hands the call to the lock's session, which decides everything. Its
-//!    commands go through [`request`] into the sockets, in one write for each node.
-//! 3. The task of each socket passes the answers to the [loop](run), as [`Message`]s.
-//! 4. The loop hands them to the session and takes a turn, in which the caller gets the event.
+//! 1. `Redlatch::acquire` [adds](Engine::add) a [`ManagedLock`], and awaits its [`Caller`]. The
+//!    call waits in the [`Backlog`] while the nodes have too much [`Load`], or behind a line of
+//!    waiters.
+//! 2. A [turn](State::turn) hands the call to the lock's session, which decides everything.
+//!    [`ManagedLock::drain`] takes its commands, [`LockContext::encode`] makes bytes of them, and
+//!    [`unlock_and_flush`] writes those, once for each node.
+//! 3. The task of each [`Socket`] passes the answers to the [loop](run), as [`Message`]s.
+//! 4. [`LockContext::decode`] makes replies of them for the session. In the next turn, `drain`
+//!    finds the grant, and sends it to the caller.
 //!
 //! A caller takes the turn itself if the loop sleeps and little is going on. Otherwise the loop
 //! does, which sends larger batches:
@@ -329,7 +333,9 @@ impl Shared {
             Activity::Asleep { until } => until.unwrap_or(Instant::MAX),
         };
         let result = change(&mut state);
-        let needs_loop = state.backlog.is_busy() || state.last_batch > SMALL_BATCH || {
+        let needs_loop = if state.backlog.is_busy() || state.last_batch > SMALL_BATCH {
+            true
+        } else {
             let _context = self.handle.enter();
             state.turn(self);
             state.timers.first().is_some_and(|(at, _)| *at < until)
@@ -439,7 +445,7 @@ impl State {
         while let Some(id) = self.backlog.pop() {
             if let Some(lock) = self.locks.get_mut(&id) {
                 // A session keeps one event, which the call would replace.
-                lock.settle(self.active, &mut self.outbox);
+                lock.drain(self.active, &mut self.outbox);
                 lock.start(clock::now());
                 self.settle(id);
             }
@@ -449,7 +455,7 @@ impl State {
     /// Carries out what the session of a lock asks for, and removes the lock if it is over.
     fn settle(&mut self, id: LockId) {
         let Some(lock) = self.locks.get_mut(&id) else { return };
-        lock.settle(self.active, &mut self.outbox);
+        lock.drain(self.active, &mut self.outbox);
         if !lock.is_acquiring()
             && let Some(line) = lock.line.take()
         {

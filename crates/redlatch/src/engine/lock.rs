@@ -355,7 +355,7 @@ impl ManagedLock {
 
     /// Reports the events of the session and sends its commands. `active` is the number of locks
     /// that are not lingering.
-    pub(crate) fn settle(&mut self, active: usize, outbox: &mut Outbox) {
+    pub(crate) fn drain(&mut self, active: usize, outbox: &mut Outbox) {
         // R12: the guard shows the end of the lease before the first node is asked to release it.
         self.handle_events(active);
         while let Some(command) = self.session.poll_command() {
