@@ -53,7 +53,7 @@ struct Measure {
     /// How many rounds; 11, or 1 with `--quick`.
     #[arg(long)]
     rounds: Option<usize>,
-    /// How long each measurement takes, and half of what one of contention takes; 0.25, or 0.4 with
+    /// How long each measurement takes, and a quarter of a slow one; 0.25, or 0.4 with
     /// `--quick`.
     #[arg(long)]
     seconds: Option<f64>,

@@ -21,6 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const SETTLE: f64 = 0.3;
 /// How long held locks are watched, at least: three renewals of each.
 const HELD_SECONDS: f64 = 10.0;
+/// Slow measurements take so many times as long, in so many times fewer rounds.
+const SLOW: u8 = 4;
 
 /// The plan of a benchmark.
 pub struct Plan {
@@ -57,6 +59,13 @@ impl Plan {
     }
 }
 
+/// Whether a pair can take a large part of a round, or longer.
+fn is_slow(subject: &str, scenario: &Scenario) -> bool {
+    let is_peer = !subject.starts_with("ours-") && !subject.starts_with("raw-");
+    !matches!(scenario.shape, Shape::Pairs { .. })
+        || is_peer && (subject != "rslock" || scenario.is_faulty())
+}
+
 /// Does all of it; `tell` hears of each record.
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     let arena = Arena::start()?;
@@ -76,11 +85,10 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     let load = Load::now();
     let mut ours = 0.0;
     for round in 0..plan.rounds {
-        // Held locks take long, and are compared with nothing.
-        let is_due = |it: &&Scenario| round == 0 || !matches!(it.shape, Shape::Held);
-        for scenario in plan.scenarios.iter().filter(is_due) {
+        for scenario in &plan.scenarios {
             let mut subjects: Vec<_> =
                 present.iter().filter(|(name, _)| Plan::has(name, scenario)).collect();
+            subjects.retain(|(name, _)| round % usize::from(SLOW) == 0 || !is_slow(name, scenario));
             let count = subjects.len().max(1);
             subjects.rotate_left(round % count);
             for (name, launcher) in subjects {
@@ -113,9 +121,8 @@ fn one(
     };
     let seconds = match scenario.shape {
         Shape::Held => plan.seconds.max(HELD_SECONDS),
-        Shape::Pairs { .. } => plan.seconds,
-        // A wait is many sections long.
-        Shape::Contention { .. } => plan.seconds * 2.0,
+        Shape::Pairs { .. } if !is_slow(subject, scenario) => plan.seconds,
+        Shape::Pairs { .. } | Shape::Contention { .. } => plan.seconds * f64::from(SLOW),
     };
     let task = Task {
         subject: subject.to_owned(),
