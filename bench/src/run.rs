@@ -90,7 +90,8 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
                 present.iter().filter(|(name, _)| Plan::has(name, scenario)).collect();
             subjects.retain(|(name, _)| round % usize::from(SLOW) == 0 || !is_slow(name, scenario));
             let count = subjects.len().max(1);
-            subjects.rotate_left(round % count);
+            // The order also has to change between the rounds of slow measurements.
+            subjects.rotate_left((round + round / usize::from(SLOW)) % count);
             for (name, launcher) in subjects {
                 let record = one(&arena, plan, round, scenario, name, launcher)?;
                 for phase in &record.phases {

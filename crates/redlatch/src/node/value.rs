@@ -5,13 +5,13 @@ use redlatch_core::wire::{Answer, Value};
 /// The longest array in an answer to our commands.
 const MAX_ITEMS: usize = 4;
 
-/// Decodes an answer with `decode`. An error of the node stays an error, unless it says that the
-/// node does not have the script.
+/// Decodes an answer that has passed [`without_errors`]. An error of the node stays an error,
+/// unless it says that the node does not have the script.
 pub(crate) fn decode(
     result: redis::RedisResult<redis::Value>,
     decode: impl FnOnce(&Value<'_>) -> Answer,
 ) -> redis::RedisResult<Answer> {
-    match result.and_then(without_errors) {
+    match result {
         Ok(value) => Ok(with_value(&value, decode)),
         Err(error) if error.code() == Some("NOSCRIPT") => Ok(Answer::ScriptMissing),
         Err(error) => Err(error),

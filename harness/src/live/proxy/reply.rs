@@ -12,8 +12,8 @@ const MAX_TEXT_BYTES: usize = 256;
 const MAX_DEPTH: usize = 4;
 const MAX_ITEMS: usize = 1_000;
 
-/// Whether a frame answers no command. In RESP3 what confirms a subscription has the form of a
-/// push, and is an answer all the same.
+/// Whether a frame answers no command. In RESP3, the reply to `SUBSCRIBE` looks like a push, but is
+/// an answer.
 pub(super) fn is_push(mut frame: &[u8]) -> bool {
     let mut next = || item(&mut frame).ok().flatten();
     next().is_some_and(|it| it.kind == b'>')

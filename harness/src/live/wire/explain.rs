@@ -127,7 +127,7 @@ const fn name(client: usize, acquire: u32) -> TokenName {
     TokenName { client: client as u8, acquire, attempt: 1 }
 }
 
-/// Classifies a command that changes a key whoever owns it.
+/// Classifies a command that changes a key without checking its token.
 fn unchecked(command: &Command) -> Option<Asked> {
     match &*command.name() {
         "DEL" | "UNLINK" => Some(Asked::Release),
