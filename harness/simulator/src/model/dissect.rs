@@ -7,12 +7,9 @@
 //! So the [`Dissector`] is a `Hasher` that writes down a lock as one list of scalars and one list
 //! for each node, with instants counted from now.
 //!
-//! A method of the core could name these fields, but `ModelClient` promises that any lock with a
-//! `Hash` can be checked.
-//!
-//! Two locks with equal lists behave alike, because the protocol compares instants only with each
-//! other, and treats nodes alike. `tests/sim/model.rs` checks that: with and without these
-//! symmetries, the verdicts agree.
+//! A method of the core could not replace this: `ModelClient` promises that a wrapper with fields
+//! of its own needs no more than `Hash`. Instead, the tests below fail for a field that is taken
+//! for what it is not.
 
 use std::hash::{Hash, Hasher};
 
@@ -177,3 +174,6 @@ pub(crate) const fn mix(hash: u64, word: u64) -> u64 {
     z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     z ^ (z >> 31)
 }
+
+#[cfg(test)]
+mod tests;

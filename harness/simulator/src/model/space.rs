@@ -1,6 +1,6 @@
 //! The states of a model, and the steps between them.
 //!
-//! A client with its messages, and a node, are each kept once and named by a number, so a state is
+//! A client with its messages, and a node, are interned, so a state is
 //! a row of numbers; and what a client does next is worked out once for all states that it is in.
 
 use std::sync::OnceLock;
@@ -186,11 +186,11 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         };
         for node in 0..bounds.nodes {
             let fence = bounds.fences.map_or(0, |fences| fences.initial[node]);
-            state.nodes[node] = self.keep_node(NodeState::new(self.cell, fence, &waiters));
+            state.nodes[node] = self.intern_node(NodeState::new(self.cell, fence, &waiters));
         }
         for client in 0..bounds.clients {
             let local = ClientState::new(&self.rules, client as u8, bounds);
-            state.clients[client] = self.keep_client(local);
+            state.clients[client] = self.intern_client(local);
         }
         state
     }
@@ -208,7 +208,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         (self.clients.len(), self.nodes.len())
     }
 
-    fn keep_client(&self, local: ClientState<M>) -> u32 {
+    fn intern_client(&self, local: ClientState<M>) -> u32 {
         let parts = local.dissect(&self.rules);
         let nodes = &parts.nodes[..self.bounds.nodes];
         let lens = nodes.iter().map(|node| node.len() as u64);
@@ -248,7 +248,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         })
     }
 
-    fn keep_node(&self, node: NodeState<C>) -> u32 {
+    fn intern_node(&self, node: NodeState<C>) -> u32 {
         let plain = node.dissect([0, 1, 2]);
         self.nodes.number(plain.into(), || {
             let mut digests = [0; NAMINGS];
@@ -334,7 +334,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         for node in 0..self.bounds.nodes {
             let entry = self.node(state.nodes[node]);
             let expired = entry.expired.get_or_init(|| {
-                entry.state.expired(self.is_timed).map(|node| self.keep_node(node))
+                entry.state.expired(self.is_timed).map(|node| self.intern_node(node))
             });
             if let Some(expired) = *expired {
                 let mut next = *state;
@@ -349,7 +349,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 next.crashes -= 1;
                 next.nodes[node] = *entry
                     .crashed
-                    .get_or_init(|| self.keep_node(entry.state.crashed(keep, quarantine_ticks)));
+                    .get_or_init(|| self.intern_node(entry.state.crashed(keep, quarantine_ticks)));
                 memo.coverage.insert(Situation::NodeCrashed);
                 visit(Move::Crash { node: node as u8 }, self.swept(next), None);
             }
@@ -364,7 +364,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         entry.steps.get_or_init(|| {
             let mut steps: Vec<Step> = Vec::new();
             for (act, local, effects) in entry.state.steps(&self.rules) {
-                let step = Step { act, next: self.keep_client(local), effects };
+                let step = Step { act, next: self.intern_client(local), effects };
                 // Ways to take replies often come to the same.
                 if !steps
                     .iter()
@@ -445,7 +445,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     fn applied(&self, node: u32, op: u32, waiter: u8, memo: &mut Memo) -> Option<(u32, u32)> {
         *memo.applied.entry((node, op, waiter)).or_insert_with(|| {
             let (next, reply) = self.node(node).state.apply(self.ops.get(op), waiter)?;
-            Some((self.keep_node(next), self.replies.number(reply, || reply)))
+            Some((self.intern_node(next), self.replies.number(reply, || reply)))
         })
     }
 
@@ -458,7 +458,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             };
             let reply = *self.replies.get(reply);
             let local = &self.client(client).state;
-            self.keep_client(local.answered(&self.rules, place.into(), reply, copies, stays))
+            self.intern_client(local.answered(&self.rules, place.into(), reply, copies, stays))
         })
     }
 
@@ -466,14 +466,14 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         let mut next = *state;
         for node in 0..self.bounds.nodes {
             let entry = self.node(state.nodes[node]);
-            next.nodes[node] = *entry.tick.get_or_init(|| self.keep_node(entry.state.tick()));
+            next.nodes[node] = *entry.tick.get_or_init(|| self.intern_node(entry.state.tick()));
         }
         let mut broken = None;
         for client in 0..self.bounds.clients {
             let entry = self.client(state.clients[client]);
             let (number, effects) = entry.tick.get_or_init(|| {
                 let (local, effects) = entry.state.tick(&self.rules);
-                (self.keep_client(local), effects)
+                (self.intern_client(local), effects)
             });
             next.clients[client] = *number;
             broken = broken.or(self.check_effects(&mut next, client, effects, memo));
@@ -498,7 +498,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 }
                 let entry = self.client(state.clients[client]);
                 state.clients[client] = *entry.swept[node]
-                    .get_or_init(|| self.keep_client(entry.state.swept(&self.rules, node)));
+                    .get_or_init(|| self.intern_client(entry.state.swept(&self.rules, node)));
             }
         }
         state

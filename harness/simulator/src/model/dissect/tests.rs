@@ -1,0 +1,115 @@
+//! A dissection must tell different locks apart, and follow a renaming of nodes, client and time.
+//! Then two locks with equal dissections differ by nothing else.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use redlatch_core::{Command, Fence, Instant, Lock, NodeId, Proposal, Reply};
+
+use super::{CLIENT_EPOCH, Dissector, Frame};
+use crate::model::Bounds;
+use crate::model::bounds::TICK_NANOS;
+use crate::model::client::nonce;
+use crate::model::node::PLACE;
+use crate::sim::dice::fate;
+
+const NODES: usize = 3;
+
+/// A lock whose nodes are rotated, whose client is renamed and whose clock is moved by `shift`.
+struct Twin {
+    shift: usize,
+    now: u64,
+    lock: Lock,
+    /// The commands without a reply, for each node.
+    pending: [Vec<Command>; NODES],
+}
+
+impl Twin {
+    fn new(shift: usize) -> Self {
+        let config = Bounds { tries: [3; 3], ..Bounds::exclusion(NODES, 1) }.config(0);
+        let (lock, now) = (Lock::new(config.expect("a model")), CLIENT_EPOCH + 77 * shift as u64);
+        Self { shift, now, lock, pending: Default::default() }
+    }
+
+    fn step(&mut self, luck: u64) {
+        let [act, node, fence, ..] = luck.to_le_bytes();
+        let (lock, now) = (&mut self.lock, Instant::from_nanos(self.now));
+        let (node, fence) =
+            ((usize::from(node) + self.shift) % NODES, Fence::new(u64::from(fence % 3) + 1));
+        let mut reply =
+            |reply| self.pending[node].pop().map(|it| lock.handle_reply(now, it.id, reply));
+        match act % 16 {
+            0..=6 => _ = reply(Reply::Accepted { fence }),
+            7 | 8 => _ = reply(Reply::Rejected { remaining: None, fence }),
+            9 => _ = reply(Reply::Unknown),
+            10 | 11 => {
+                lock.set_queue_position(Some(PLACE));
+                _ = lock.acquire(
+                    now,
+                    nonce(self.shift as u8, 1),
+                    Proposal::from_unix_micros(1).ok(),
+                );
+            }
+            12 => _ = lock.extend(now),
+            13 => _ = lock.release(now),
+            14 => lock.handle_notification(now, NodeId::new(node).expect("a node")),
+            _ => {
+                self.now += TICK_NANOS;
+                lock.handle_timeout(Instant::from_nanos(self.now));
+            }
+        }
+        while let Some(command) = lock.poll_command() {
+            self.pending[command.id.node().index()].push(command);
+        }
+        while lock.poll_event().is_some() {}
+    }
+
+    fn dissect(&self, extra: &impl Hash) -> (Vec<u64>, Vec<Vec<u64>>) {
+        let frame = Frame { epoch: CLIENT_EPOCH, now: self.now, past: u64::MAX };
+        let mut parts = Dissector::new(frame, [0; 3]);
+        (self.lock, extra).hash(&mut parts);
+        for (words, commands) in parts.nodes.iter_mut().zip(&self.pending) {
+            words.extend(commands.iter().flat_map(|it| Dissector::unnamed(frame, [0; 3], it)));
+        }
+        parts.nodes[..NODES].rotate_left(self.shift);
+        (parts.scalars, parts.nodes[..NODES].to_vec())
+    }
+}
+
+/// Tries it on locks with one more field.
+fn check<T: Hash + Eq + Copy>(field: impl Fn(u64) -> T) -> Result<(), String> {
+    let mut seen = HashMap::new();
+    for seed in 0..500 {
+        let (mut one, mut other) = (Twin::new(0), Twin::new(1));
+        for step in 0..60 {
+            let luck = fate(seed, 0, step);
+            one.step(luck);
+            other.step(luck);
+            let (parts, state) =
+                (one.dissect(&field(step)), (one.lock, one.pending.clone(), field(step)));
+            if parts != other.dissect(&field(step)) {
+                return Err(format!(
+                    "not symmetric: seed {seed}, {:?}, {:?}",
+                    one.lock, other.lock
+                ));
+            }
+            if *seen.entry((one.now, parts)).or_insert_with(|| state.clone()) != state {
+                return Err(format!("not told apart: seed {seed}, {:?}", one.lock));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_field_of_a_lock_is_taken_for_what_it_is() {
+    assert_eq!(check(|_| ()), Ok(()));
+}
+
+#[test]
+fn a_field_that_only_looks_like_nodes_or_an_instant_is_noticed() {
+    assert!(check(|step| step as u16).is_err_and(|why| why.starts_with("not symmetric")));
+    assert!(check(|step| (step as u16) << 8).is_err_and(|why| why.starts_with("not told apart")));
+    assert!(check(|step| [step % 2, 0, 0, 0].repeat(4).try_into().unwrap_or([0; 16])).is_err());
+    assert!(check(|_| CLIENT_EPOCH).is_err());
+}
