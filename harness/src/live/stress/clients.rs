@@ -5,8 +5,7 @@
 //! and reads JSON lines from its standard output.
 
 use std::io::{self, BufRead, Write};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -14,7 +13,7 @@ use redlatch::{Error, Guard, Options, Redlatch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::judge::Judge;
 use super::{Counts, Finding, StressBug, heap, witness};
@@ -114,22 +113,14 @@ async fn play(init: Init) -> io::Result<()> {
     for client in 0..usize::from(shared.init.clients) {
         workers.spawn(Worker::new(client, &shared, &is_stopped).run());
     }
-    let is_over = Arc::new(AtomicBool::new(false));
-    let mut witness = JoinSet::new();
-    witness.spawn(witness::watch(
-        Arc::clone(&shared.judge),
-        shared.init.nodes.clone(),
-        Arc::clone(&shared.resources),
-        Arc::clone(&is_over),
-        Arc::clone(&shared.numbers.looks),
-    ));
+    let witness = tokio::spawn(witness::watch(Arc::clone(&shared)));
     loop {
         tokio::select! {
             step = steps.recv() => match step.ok_or_else(gone)?.as_str() {
                 STOP => break,
                 _ => return Err(io::Error::other("unknown step")),
             },
-            () = sleep(TELL_EVERY) => tell(&Line::Counts(shared.numbers.counts()))?,
+            () = sleep(TELL_EVERY) => tell(&Line::Counts(shared.snapshot()))?,
         }
     }
     stop.send_replace(true);
@@ -138,15 +129,15 @@ async fn play(init: Init) -> io::Result<()> {
             shared.judge.found("panic", error.to_string());
         }
     }
-    is_over.store(true, Ordering::Relaxed);
-    while witness.join_next().await.is_some() {}
+    witness.abort();
+    drop(witness.await);
     shared.demand().await;
     if shared.is_planted(StressBug::Key) {
         shared.leave_a_key().await;
     }
     let (findings, found) = shared.judge.findings();
     let tasks = tasks_left().await;
-    tell(&Line::Report(Report { counts: shared.numbers.counts(), findings, found, tasks }))?;
+    tell(&Line::Report(Report { counts: shared.snapshot(), findings, found, tasks }))?;
     // The caller looks at what is left, and then closes this.
     while steps.recv().await.is_some() {}
     Ok(())
@@ -164,59 +155,23 @@ async fn tasks_left() -> usize {
 }
 
 /// State that all workers share.
-struct Shared {
-    init: Init,
-    resources: Arc<Vec<String>>,
-    judge: Arc<Judge>,
-    numbers: Numbers,
-}
-
-#[derive(Default)]
-struct Numbers {
-    acquires: AtomicU64,
-    grants: AtomicU64,
-    contended: AtomicU64,
-    unavailable: AtomicU64,
-    dropped: AtomicU64,
-    extensions: AtomicU64,
-    losses: AtomicU64,
-    handovers: AtomicU64,
-    replaced: AtomicU64,
-    writes: AtomicU64,
-    rejected_writes: AtomicU64,
-    looks: Arc<AtomicU64>,
-}
-
-impl Numbers {
-    fn counts(&self) -> Counts {
-        let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        Counts {
-            acquires: of(&self.acquires),
-            grants: of(&self.grants),
-            contended: of(&self.contended),
-            unavailable: of(&self.unavailable),
-            dropped: of(&self.dropped),
-            extensions: of(&self.extensions),
-            losses: of(&self.losses),
-            handovers: of(&self.handovers),
-            replaced: of(&self.replaced),
-            writes: of(&self.writes),
-            rejected_writes: of(&self.rejected_writes),
-            looks: of(&self.looks),
-            heap: heap::in_use(),
-        }
-    }
-}
-
-fn count(number: &AtomicU64) {
-    number.fetch_add(1, Ordering::Relaxed);
+pub(super) struct Shared {
+    pub(super) init: Init,
+    pub(super) judge: Judge,
+    counts: Mutex<Counts>,
 }
 
 impl Shared {
-    fn new(mut init: Init) -> Self {
-        let resources = Arc::new(std::mem::take(&mut init.resources));
-        let judge = Arc::new(Judge::new(resources.len()));
-        Self { init, resources, judge, numbers: Numbers::default() }
+    fn new(init: Init) -> Self {
+        Self { judge: Judge::new(init.resources.len()), init, counts: Mutex::default() }
+    }
+
+    pub(super) fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn snapshot(&self) -> Counts {
+        Counts { heap: heap::in_use(), ..*self.counts() }
     }
 
     fn ttl(&self) -> Duration {
@@ -245,7 +200,7 @@ impl Shared {
     }
 
     async fn leave_a_key(&self) {
-        let (Some(url), Some(name)) = (self.init.nodes.first(), self.resources.first()) else {
+        let (Some(url), Some(name)) = (self.init.nodes.first(), self.init.resources.first()) else {
             return;
         };
         let Ok(client) = redis::Client::open(url.as_str()) else { return };
@@ -258,7 +213,7 @@ impl Shared {
     /// All is well again and nobody works: each lock can be had.
     async fn demand(&self) {
         let Some(redlatch) = self.connect(1) else { return };
-        for (place, resource) in self.resources.iter().enumerate() {
+        for (place, resource) in self.init.resources.iter().enumerate() {
             let options = Options::new(self.ttl()).wait(self.ttl() * 3);
             match timeout(PATIENCE, redlatch.acquire(resource, options)).await {
                 Ok(Ok(guard)) => drop(guard.release().await),
@@ -302,7 +257,7 @@ impl Worker {
             }
             self.turn(&redlatch).await;
             if self.rng.u16(..1_000) < 4 {
-                count(&self.shared.numbers.replaced);
+                self.shared.counts().replaced += 1;
                 // Its guards are gone; whatever it still has to clean up it does without its owner.
                 if self.rng.bool() {
                     redlatch.shutdown().await;
@@ -318,68 +273,55 @@ impl Worker {
     /// Asks for one lock, works under it, and gives it up, in one of many ways.
     async fn turn(&mut self, redlatch: &Redlatch) {
         let shared = Arc::clone(&self.shared);
-        let place = self.rng.usize(..shared.resources.len());
-        let resource = &*shared.resources[place];
+        let place = self.rng.usize(..shared.init.resources.len());
+        let resource = &*shared.init.resources[place];
         let wait = Duration::from_millis(self.rng.u64(..1_500));
         let mut options = Options::new(shared.ttl()).node_timeout(NODE_TIMEOUT).wait(wait);
         let is_renewed = self.rng.u8(..100) < 5;
         if is_renewed {
             options = options.renew_up_to(shared.ttl() * 3);
         }
-        count(&shared.numbers.acquires);
+        shared.counts().acquires += 1;
         if shared.is_planted(StressBug::Memory) {
             std::mem::forget(std::hint::black_box(vec![1_u8; STATE_BYTES]));
         }
         shared.judge.ask(place, self.client);
         let asking = redlatch.acquire(resource, options.clone());
-        let granted = match self.rng.u8(..100) {
+        let granted = if self.rng.u8(..100) < 5 {
             // The caller goes away.
-            ..=4 => match timeout(Duration::from_millis(self.rng.u64(..30)), asking).await {
-                Ok(granted) => granted,
-                Err(_) => {
-                    count(&shared.numbers.dropped);
-                    shared.judge.reject(place, self.client);
-                    return;
-                }
-            },
-            _ => match timeout(wait + shared.ttl() + PATIENCE, asking).await {
-                Ok(granted) => granted,
-                Err(_) => {
-                    let client = self.client;
-                    shared
-                        .judge
-                        .found("termination", format!("c{client}'s acquire of r{place} hangs"));
-                    shared.judge.reject(place, self.client);
-                    return;
-                }
-            },
+            let granted = timeout(Duration::from_millis(self.rng.u64(..30)), asking).await.ok();
+            shared.counts().dropped += u64::from(granted.is_none());
+            granted
+        } else {
+            self.in_time("acquire", place, asking).await
         };
+        let Some(granted) = granted else { return shared.judge.reject(place, self.client) };
         let guard = match granted {
             Ok(guard) => guard,
             Err(error) => {
                 shared.judge.reject(place, self.client);
-                let is_contended = matches!(error, Error::Contended { .. });
-                count(match is_contended {
-                    true => &shared.numbers.contended,
-                    false => &shared.numbers.unavailable,
-                });
+                match matches!(error, Error::Contended { .. }) {
+                    true => shared.counts().contended += 1,
+                    false => shared.counts().unavailable += 1,
+                }
                 return;
             }
         };
-        count(&shared.numbers.grants);
+        shared.counts().grants += 1;
         let fence = guard.fence();
         shared.judge.grant(place, self.client, &guard);
         let read = shared.judge.read(place, self.client, fence);
         let held = self.hold(redlatch, guard, place, &options, is_renewed).await;
         if let (Some(read), true) = (read, held.writes) {
-            count(match shared.judge.write(place, self.client, fence, read) {
-                true => &shared.numbers.writes,
-                false => &shared.numbers.rejected_writes,
-            });
+            match shared.judge.write(place, self.client, fence, read) {
+                true => shared.counts().writes += 1,
+                false => shared.counts().rejected_writes += 1,
+            }
         }
         shared.judge.give_up(place, self.client);
-        if let Some(guard) = held.guard {
-            self.give_up(guard, place).await;
+        // The others are dropped, and released in the background.
+        if let Some(guard) = held.guard.filter(|_| self.rng.u8(..100) >= 10) {
+            self.in_time("release", place, guard.release()).await;
         }
     }
 
@@ -401,26 +343,14 @@ impl Worker {
                 self.still_held(guard, lost.is_ok()).await
             }
             // It works for longer than its lease.
-            ..=2 => match timeout(ttl + PATIENCE, guard.lost()).await {
-                Ok(_) => self.still_held(guard, true).await,
-                Err(_) => {
-                    let client = self.client;
-                    shared.judge.found(
-                        "termination",
-                        format!("c{client} was not notified that its lock is lost"),
-                    );
-                    Held { guard: None, writes: false }
-                }
+            ..=2 => match self.in_time("wait for the loss", place, guard.lost()).await {
+                Some(_) => self.still_held(guard, true).await,
+                None => Held { guard: None, writes: false },
             },
             3..=17 => {
                 let lost = timeout(short, guard.lost()).await;
-                match timeout(ttl + PATIENCE, guard.extend()).await {
-                    Ok(Ok(())) => count(&shared.numbers.extensions),
-                    Ok(Err(_)) => {}
-                    Err(_) => {
-                        let client = self.client;
-                        shared.judge.found("termination", format!("c{client}'s extension hangs"));
-                    }
+                if let Some(Ok(())) = self.in_time("extension", place, guard.extend()).await {
+                    shared.counts().extensions += 1;
                 }
                 self.still_held(guard, lost.is_ok()).await
             }
@@ -433,7 +363,7 @@ impl Worker {
                 let Ok(guard) = redlatch.adopt(&parts, options) else {
                     return Held { guard: None, writes: false };
                 };
-                count(&shared.numbers.handovers);
+                shared.counts().handovers += 1;
                 Held { writes: guard.is_valid(), guard: Some(guard) }
             }
             _ => {
@@ -446,7 +376,7 @@ impl Worker {
     /// After some work. Some write without a look at the lease, which is what fences are for.
     async fn still_held(&mut self, guard: Guard, is_lost: bool) -> Held {
         if is_lost {
-            count(&self.shared.numbers.losses);
+            self.shared.counts().losses += 1;
             if guard.is_valid() {
                 let story =
                     format!("c{} was notified of a loss, but its lock is still valid", self.client);
@@ -459,16 +389,19 @@ impl Worker {
         Held { writes: guard.is_valid(), guard: Some(guard) }
     }
 
-    async fn give_up(&mut self, guard: Guard, place: usize) {
-        // In the background.
-        if self.rng.u8(..100) < 10 {
-            return;
-        }
-        let due = Instant::now() + self.shared.ttl() + PATIENCE;
-        if timeout_at(due, guard.release()).await.is_err() {
-            let story = format!("c{}'s release of r{place} hangs", self.client);
+    /// Waits for an operation, and reports it if it hangs.
+    async fn in_time<T>(
+        &self,
+        name: &str,
+        place: usize,
+        operation: impl IntoFuture<Output = T>,
+    ) -> Option<T> {
+        let result = timeout(self.shared.ttl() + PATIENCE, operation).await.ok();
+        if result.is_none() {
+            let story = format!("c{}'s {name} of r{place} hangs", self.client);
             self.shared.judge.found("termination", story);
         }
+        result
     }
 }
 

@@ -8,7 +8,6 @@
 //! node does not come back: so all of those had it not at the same moment.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,7 +15,7 @@ use redis::aio::MultiplexedConnection;
 use redlatch_core::wire::{MARKER, QUARANTINE};
 use tokio::time::{sleep, timeout};
 
-use super::judge::Judge;
+use super::clients::Shared;
 use crate::judge::judge_backing;
 
 /// How long a node may take to answer; one that is silent says nothing.
@@ -59,26 +58,18 @@ fn bare(fence: u64, first: &[Seen], second: &[Seen]) -> usize {
     first.iter().zip(second).filter(|(one, two)| is_bare(one) && is_bare(two)).count()
 }
 
-/// Looks until it is told to stop; how often it could look.
-pub(super) async fn watch(
-    judge: Arc<Judge>,
-    nodes: Vec<String>,
-    resources: Arc<Vec<String>>,
-    stop: Arc<AtomicBool>,
-    looks: Arc<AtomicU64>,
-) {
-    let mut observers: Vec<Observer> = nodes.into_iter().map(Observer::new).collect();
-    let mut resource = 0;
-    while !stop.load(Ordering::Relaxed) {
+/// Looks at one resource after the other, until it is aborted.
+pub(super) async fn watch(shared: Arc<Shared>) {
+    let Shared { init, judge, .. } = &*shared;
+    let mut observers: Vec<Observer> = init.nodes.iter().cloned().map(Observer::new).collect();
+    for (resource, name) in init.resources.iter().enumerate().cycle() {
         sleep(LOOK_EVERY).await;
-        resource = (resource + 1) % resources.len();
         let Some(holder @ (client, Some(fence))) = judge.holder(resource) else { continue };
-        let name = &resources[resource];
         let first = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
         let second = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
         // It has held the lock all the time.
         if judge.holder(resource) == Some(holder) {
-            looks.fetch_add(1, Ordering::Relaxed);
+            shared.counts().looks += 1;
             let bare = bare(fence, &first, &second);
             judge.report(judge_backing(resource, client, bare, observers.len()));
         }

@@ -1,0 +1,156 @@
+//! Tells a leak from memory that grows once.
+
+use std::fmt;
+use std::time::Duration;
+
+/// Connections, threads and buffers are made in the beginning: memory counts from then on.
+const WARM_PERCENT: u32 = 40;
+/// Into how many stretches the rest is divided.
+const STRETCHES: u32 = 6;
+
+/// The memory of the clients' process: once it is warm, the time is divided into stretches, and of
+/// each counts the lowest figure. What leaks grows from each to the next; what is high once and
+/// stays, as buffers that had to hold what a node did not answer, grows once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Memory {
+    /// Resident bytes in the first stretch and in the last.
+    pub resident: (u64, u64),
+    /// Allocated bytes in the first stretch and in the last.
+    pub heap: (u64, u64),
+    /// How much that grew from one to the next, in bytes: the median or the average, whichever is
+    /// less, so that neither a single step nor ups and downs count as a leak.
+    pub growth: u64,
+    /// How many acquires there are in a stretch.
+    pub acquires: u64,
+    /// How many clients there are.
+    pub clients: u16,
+    /// Whether the run was long enough to tell growth that ends from growth that does not.
+    pub is_long: bool,
+}
+
+impl Memory {
+    /// Before this, clients still make connections that they did not need so far: what was
+    /// allocated grows for a minute or two, and then no more.
+    pub const LONG: Duration = Duration::from_secs(5 * 60);
+    /// How much what is allocated may grow in a stretch for no reason: locks on their way are never
+    /// the same number.
+    pub const NOISE: u64 = 192 << 10;
+    /// How much it may grow for each acquire: an eighth of the state of one lock.
+    pub const FOR_ACQUIRE: u64 = 64;
+    /// How much it may grow for each client: the buffer of one connection, because a client has up
+    /// to two for each node.
+    pub const FOR_CLIENT: u64 = 8 << 10;
+
+    pub(super) fn of(looks: &[Sample], lasts: Duration, clients: u16) -> Self {
+        let warm = lasts * WARM_PERCENT / 100;
+        let stretch = (lasts - warm) / STRETCHES;
+        let stretches: Vec<Sample> = (0..STRETCHES)
+            .filter_map(|number| {
+                let (from, to) = (warm + stretch * number, warm + stretch * (number + 1));
+                let within = || looks.iter().filter(|look| (from..to).contains(&look.at));
+                Some(Sample {
+                    at: from,
+                    resident: within().map(|look| look.resident).min()?,
+                    heap: within().map(|look| look.heap).min()?,
+                    acquires: within().map(|look| look.acquires).min()?,
+                })
+            })
+            .collect();
+        let (Some(first), Some(last)) = (stretches.first(), stretches.last()) else {
+            return Self::default();
+        };
+        let mut steps: Vec<u64> =
+            stretches.windows(2).map(|pair| pair[1].heap.saturating_sub(pair[0].heap)).collect();
+        steps.sort_unstable();
+        let median = steps.get(steps.len() / 2).copied().unwrap_or(0);
+        let average = last.heap.saturating_sub(first.heap) / u64::from(STRETCHES - 1);
+        Self {
+            resident: (first.resident, last.resident),
+            heap: (first.heap, last.heap),
+            growth: median.min(average),
+            acquires: (last.acquires - first.acquires) / u64::from(STRETCHES - 1),
+            clients,
+            is_long: lasts >= Self::LONG,
+        }
+    }
+
+    /// How much may have been allocated from one stretch to the next.
+    #[must_use]
+    pub const fn tolerance(&self) -> u64 {
+        Self::NOISE + Self::FOR_ACQUIRE * self.acquires + Self::FOR_CLIENT * self.clients as u64
+    }
+
+    /// Whether no more was, if the run was long; and the system gave no more than half as much
+    /// again.
+    #[must_use]
+    pub const fn is_flat(&self) -> bool {
+        let (warm, end) = self.resident;
+        (!self.is_long || self.growth <= self.tolerance()) && end <= warm + warm / 2
+    }
+}
+
+impl fmt::Display for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kib = |bytes: u64| bytes >> 10;
+        write!(
+            f,
+            "{} KiB allocated when warm, {} KiB at the end: {} KiB more in each of {STRETCHES} stretches of {} \
+             acquires, {} KiB tolerated; resident {} KiB and {} KiB",
+            kib(self.heap.0),
+            kib(self.heap.1),
+            kib(self.growth),
+            self.acquires,
+            kib(self.tolerance()),
+            kib(self.resident.0),
+            kib(self.resident.1)
+        )
+    }
+}
+
+/// One look at the process of the clients.
+#[derive(Debug)]
+pub(super) struct Sample {
+    pub(super) at: Duration,
+    pub(super) resident: u64,
+    pub(super) heap: u64,
+    pub(super) acquires: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LASTS: Duration = Memory::LONG;
+
+    /// 200 acquires a second, and after so many seconds so much memory.
+    fn seen(bytes: impl Fn(u64) -> u64) -> Memory {
+        let look = |quarter: u64| {
+            let at = Duration::from_millis(quarter * 250);
+            let bytes = bytes(at.as_secs());
+            Sample { at, resident: bytes, heap: bytes, acquires: quarter * 50 }
+        };
+        Memory::of(&(0..1200).map(look).collect::<Vec<_>>(), LASTS, 200)
+    }
+
+    #[test]
+    fn what_grows_in_the_beginning_or_at_once_is_no_leak() {
+        let step = |at| if at > 225 { 10 << 20 } else { 0 };
+        let flat = seen(|at| (30 << 20) + at.min(20) * (1 << 20) + step(at));
+        assert!(flat.is_flat(), "{flat}");
+        assert_eq!(flat.heap, (50 << 20, 60 << 20));
+        let up_and_down =
+            seen(|at| (50 << 20) + ([0, 3, 6, 9, 4, 0][at.max(120) as usize / 30 - 4] << 20));
+        assert!(up_and_down.is_flat(), "{up_and_down}");
+        // Peaks are none either.
+        let peaks = seen(|at| (50 << 20) + if at % 5 == 0 { 20 << 20 } else { 0 });
+        assert!(peaks.is_flat(), "{peaks}");
+    }
+
+    #[test]
+    fn a_state_of_a_lock_for_each_acquire_is_a_leak() {
+        let leak = seen(|at| (50 << 20) + at * 200 * 512);
+        assert!(!leak.is_flat(), "{leak}");
+        let half = seen(|at| (50 << 20) + if at > 225 { 26 << 20 } else { 0 });
+        assert!(!half.is_flat(), "{half}");
+    }
+}
