@@ -150,6 +150,10 @@ fn every_adapter_has_a_manifest_and_at_most_80_lines_of_code() {
 
 /// An adapter that is like the example but for one mistake, and the line that has to tell of it.
 fn assert_caught(rule: &str, told: &str, mistakes: &[(&str, &str)]) {
+    assert_marked(("FAILED", 1), rule, told, mistakes);
+}
+
+fn assert_marked((mark, code): (&str, i32), rule: &str, told: &str, mistakes: &[(&str, &str)]) {
     let mut source = example();
     for (right, mistaken) in mistakes {
         let changed = source.replacen(right, mistaken, 1);
@@ -161,8 +165,9 @@ fn assert_caught(rule: &str, told: &str, mistakes: &[(&str, &str)]) {
     words.extend(command.argv.iter().map(String::as_str));
     let output = try_out(&words);
     let text = text(&output);
-    assert_eq!(output.status.code(), Some(1), "{text}");
-    let begin = text.find(&format!("FAILED {rule} ")).unwrap_or_else(|| panic!("{rule}: {text}"));
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    let begin =
+        text.find(&format!("{mark:<6} {rule} ")).unwrap_or_else(|| panic!("{rule}: {text}"));
     assert!(text[begin..].contains(told), "{told}: {text}");
 }
 
@@ -235,6 +240,18 @@ fn a_lock_that_is_granted_twice_is_caught() {
 fn a_key_that_release_leaves_is_caught() {
     let mistake = ("redis.call('DEL', KEYS[1])", "1");
     assert_caught("release", "still have the key", &[mistake]);
+}
+
+#[test]
+fn a_command_that_compares_no_token_is_noted() {
+    let mistake = ("redis.call('GET', KEYS[1]) == ARGV[1]", "true");
+    assert_marked(("note", 0), "stale", "release deletes the key of another", &[mistake]);
+    let op =
+        r#""extend": lambda it: {"valid_ms": int(node.pexpire(locks[it["handle"]][0], 500))}, "#;
+    let mistakes = pretend("extend", op);
+    let mistakes = mistakes.each_ref().map(|(right, mistaken)| (*right, mistaken.as_str()));
+    assert_marked(("note", 0), "stale", "extend changes the key of another", &mistakes);
+    assert_marked(("ok", 0), "stale", "", &[]);
 }
 
 #[test]

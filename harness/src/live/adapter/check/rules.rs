@@ -34,6 +34,7 @@ pub(super) const RULES: &[(&str, &str)] = &[
     ("check", "check returns how long the lock is still valid, and fails after its ttl"),
     ("fence", "`fence` grows with each grant"),
     ("expiry", "a lock that is not extended expires after its ttl"),
+    ("stale", "extend and release of an expired lock leave the keys of its next holder alone"),
     ("lost", "the event `lost` reports a lock that has expired"),
     ("nobody", "init or acquire fails if no node can be reached"),
     ("unknown", "the reply to an unknown op has `ok` false, and unknown fields are ignored"),
@@ -116,6 +117,7 @@ impl Trial<'_> {
             "check" => self.checks().await,
             "fence" => self.fences().await,
             "expiry" => self.expires().await,
+            "stale" => self.compares_tokens().await,
             "lost" => self.tells_loss().await,
             "nobody" => self.bears_silence().await,
             "unknown" => self.bears_news().await,
@@ -345,9 +347,7 @@ impl Trial<'_> {
         let resource = fresh();
         let grant = client.take(&resource, SHORT).await?;
         let key = client.hello.key_of(&resource);
-        while self.nodes.look(&key)?.iter().any(|key| *key != Key::Absent) {
-            tokio::time::sleep(LOOK).await;
-        }
+        self.wait_for_expiry(&key).await?;
         let answer = client.adapter.extend(&grant.handle, SHORT, self.patience).await?;
         match answer.outcome {
             Err(_) => Ok(Found::Kept),
@@ -419,17 +419,38 @@ impl Trial<'_> {
         let resource = fresh();
         let key = holder.hello.key_of(&resource);
         holder.take(&resource, SHORT).await?;
-        if let Some(left) = self.left_of(&key).await? {
-            return Err(wrong(
-                format!(
-                    "{left} nodes still have the key long after the ttl of {} ms",
-                    SHORT.as_millis()
-                ),
-                "turn off what renews locks by itself: the harness asks for every extension",
-            ));
-        }
+        self.wait_for_expiry(&key).await?;
         let grant = other.take(&resource, LONG).await?;
         other.give_back(&grant.handle).await?;
+        Ok(Found::Kept)
+    }
+
+    /// A fault of the library, not of its adapter: so it is a note here, and fails in `live`.
+    async fn compares_tokens(&mut self) -> Attempt {
+        let (mut old, mut new) = (self.client().await?, self.client().await?);
+        let resource = fresh();
+        let key = old.hello.key_of(&resource);
+        let expired = old.take(&resource, SHORT).await?.handle;
+        self.wait_for_expiry(&key).await?;
+        let grant = new.take(&resource, LONG).await?;
+        let is_intact = |key: &Key| matches!(key, Key::For(left) if *left > SHORT);
+        let mut intact =
+            || self.nodes.look(&key).map(|it| it.into_iter().filter(is_intact).count());
+        let before = intact()?;
+        let note = |what| {
+            Found::Note(format!("{what} the key of another client: compare its token first"))
+        };
+        if old.hello.can(Ability::Extend) {
+            old.adapter.extend(&expired, SHORT, self.patience).await?;
+            if intact()? < before {
+                return Ok(note("extend changes"));
+            }
+        }
+        old.adapter.release(&expired, self.patience).await?;
+        if intact()? < before {
+            return Ok(note("release deletes"));
+        }
+        new.give_back(&grant.handle).await?;
         Ok(Found::Kept)
     }
 
@@ -541,6 +562,19 @@ impl Trial<'_> {
                 "end when stdin ends, whatever else is going on: the harness may have been killed",
             )),
         }
+    }
+
+    async fn wait_for_expiry(&mut self, key: &str) -> Result<(), Trouble> {
+        if let Some(left) = self.left_of(key).await? {
+            return Err(wrong(
+                format!(
+                    "{left} nodes still have the key long after the ttl of {} ms",
+                    SHORT.as_millis()
+                ),
+                "turn off what renews locks by itself: the harness asks for every extension",
+            ));
+        }
+        Ok(())
     }
 
     /// On how many nodes the key still is when patience is over; nothing, once it is on none.
