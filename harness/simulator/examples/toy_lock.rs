@@ -174,7 +174,6 @@ pub(crate) fn find_a_flaw<const COMPARES: bool>() -> Option<String> {
 pub(crate) fn main() {
     assert_eq!(find_a_flaw::<true>(), None);
     let flaw = find_a_flaw::<false>();
-    // I1 witness at 4.010 ms: c1 believes until 98.500 ms that it holds c1.1/1, but only 1 of 3
-    // nodes back it, n0 has none, …
+    // I1 witness at 4.010 ms: c1 held r0, but at most 1 of 3 nodes kept its key: …
     println!("{}", flaw.unwrap_or_else(|| "nothing was found".into()));
 }

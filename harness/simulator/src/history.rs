@@ -318,6 +318,10 @@ pub enum What {
         /// Which one.
         invariant: Invariant,
     },
+    /// An operation has not ended by its deadline.
+    Hung,
+    /// The locks of this client are shared ones.
+    Reader,
 }
 
 impl What {
@@ -353,6 +357,8 @@ impl What {
             | Self::FaultEnded { .. }
             | Self::Clock { .. }
             | Self::Healed
+            | Self::Hung
+            | Self::Reader
             | Self::Demand { .. } => "info",
         }
     }
@@ -406,6 +412,8 @@ impl What {
             Self::Violated { invariant } => (28, invariant as u64),
             Self::Calls { token } => (29 | name(token), 0),
             Self::Notified { node, token } => (30 | name(token), node as u64),
+            Self::Hung => (31, 0),
+            Self::Reader => (32, 0),
         }
     }
 }

@@ -5,12 +5,15 @@
 //! Both pass what they see to the same rules, so the simulator's planted bugs also test the judge
 //! of real runs.
 
+mod backing;
 mod fences;
 mod resource;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use self::backing::{Backing, judge_backers, judge_backing};
+pub(crate) use self::backing::{describe_backers, is_backed};
 pub(crate) use self::fences::{Fences, Grant};
 pub use self::resource::{Access, Resource};
 use crate::check::Invariant;
@@ -200,20 +203,6 @@ pub(crate) fn lost_update(resource: usize, client: usize, fence: Option<u64>) ->
 
 fn describe(fence: Option<u64>) -> String {
     fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}"))
-}
-
-/// Judges whether enough nodes back `client`, which holds the lock of resource number `resource`:
-/// I1. `bare` of `nodes` surely do not.
-#[must_use]
-pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
-    let majority = nodes / 2 + 1;
-    (bare > nodes - majority).then(|| Broken {
-        invariant: Invariant::Witness,
-        story: format!(
-            "c{client} held r{resource}, but at most {} of {nodes} nodes kept its key ({majority} needed)",
-            nodes - bare
-        ),
-    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use redlatch_harness::live::adapter::check::{self, Mark, Point};
 use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder, native};
 use redlatch_harness::live::node::{Backend, Processes};
 
-use super::{Error, Verdict};
+use super::{Error, Verdict, quote};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -45,7 +45,7 @@ pub(crate) struct Where {
 impl Where {
     /// As words of a command.
     pub(crate) fn words(&self) -> String {
-        let words = |folder: &PathBuf| format!(" --adapters '{}'", folder.display());
+        let words = |folder: &PathBuf| format!(" --adapters {}", quote(folder));
         self.adapters.as_ref().map(words).unwrap_or_default()
     }
 }
@@ -152,7 +152,7 @@ fn tried(args: &Check) -> Result<Verdict, Error> {
     let mut worst = Verdict::Valid;
     let mut told = |point: &Point| {
         say!("{}", line(point, colour));
-        worst = worst.worse(match point.mark {
+        worst = worst.max(match point.mark {
             Mark::Ok | Mark::Note | Mark::Skipped => Verdict::Valid,
             Mark::Wrong => Verdict::Violation,
         });

@@ -1,13 +1,13 @@
 //! Where artefacts go.
 
-use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use redlatch_harness::check::Violation;
 use redlatch_harness::model::{STEP, Story};
-use redlatch_harness::report::{self, Axis, Case, Files, Shape, Suite};
+use redlatch_harness::report::{self, Axis, Case, CaseResult, Files, Outcome, Shape, Suite};
 
-use super::{Error, commit};
+use super::{Error, Verdict, commit, write};
 
 /// Where artefacts go.
 #[derive(Clone, Debug, clap::Args)]
@@ -36,16 +36,32 @@ impl Place {
         Ok(files)
     }
 
-    /// Writes the report of the whole run, if one is asked for.
-    pub(crate) fn write_junit(&self, suite: &Suite) -> Result<(), Error> {
-        let Some(path) = &self.junit else { return Ok(()) };
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+    /// Ends a command: writes its report if one is asked for, and prints the command that repeats
+    /// its first failure, or else `replay`.
+    pub(crate) fn conclude(
+        &self,
+        name: &str,
+        outcomes: Vec<Outcome>,
+        replay: Option<String>,
+    ) -> Result<Verdict, Error> {
+        let suite = Suite { name: name.to_owned(), outcomes };
+        if let Some(path) = &self.junit {
+            write(path, &report::junit(&suite))?;
         }
-        fs::write(path, report::junit(suite))
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-        Ok(())
+        let results = || suite.outcomes.iter().map(|outcome| &outcome.told);
+        let failed = results().find_map(|result| {
+            if let CaseResult::Violated { replay, .. } = result { Some(replay) } else { None }
+        });
+        if let Some(command) = failed.or(replay.as_ref()) {
+            say!("{command}");
+        }
+        Ok(results().map(Verdict::of).max().unwrap_or(Verdict::Unknown))
     }
+}
+
+/// An entry of a report, without files.
+pub(crate) fn outcome(tier: &str, name: &str, elapsed: Duration, told: CaseResult) -> Outcome {
+    Outcome { tier: tier.to_owned(), name: name.to_owned(), elapsed, told, attachments: Vec::new() }
 }
 
 /// Each line two blanks further to the right.

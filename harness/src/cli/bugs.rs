@@ -7,7 +7,7 @@ use redlatch_harness::bugs::{
 };
 use redlatch_harness::live::count;
 use redlatch_harness::model::Budget;
-use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
+use redlatch_harness::report::{Case, CaseResult};
 
 use super::artefacts::{self, Place};
 use super::{Error, Verdict, heading, spinner};
@@ -36,10 +36,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let wanted: Vec<&PlantedBug> = BUGS.iter().filter(is_wanted).collect();
     say!("{}", heading(&count(wanted.len(), "planted bug")));
     let mut report = Report { rows: Vec::new() };
-    let mut suite = Suite { name: "bugs".to_owned(), outcomes: Vec::new() };
+    let mut outcomes = Vec::new();
     for bug in wanted {
         let began = Instant::now();
-        let spinner = spinner(&format!("{} {}", bug.id, bug.description))?;
+        let title = format!("{} {}", bug.id, bug.description);
+        let spinner = spinner(&title)?;
         let row = run_one(bug.id, Budget::default()).ok_or("a bug has vanished")?;
         spinner.finish_and_clear();
         say!("{row}");
@@ -49,20 +50,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
             let name = format!("bugs-{}", bug.id);
             args.place.write(&name, &case(bug, finding))?;
         }
-        suite.outcomes.push(Outcome {
-            tier: "bugs".to_owned(),
-            name: format!("{} {}", bug.id, bug.description),
-            elapsed: began.elapsed(),
-            told: told(&row),
-            attachments: Vec::new(),
-        });
+        outcomes.push(artefacts::outcome("bugs", &title, began.elapsed(), told(&row)));
         report.rows.push(row);
     }
     say!("{report}");
-    args.place.write_junit(&suite)?;
-    let Some(first) = report.unexpected().next() else { return Ok(Verdict::Valid) };
-    say!("{}", command(first.bug));
-    Ok(Verdict::Violation)
+    args.place.conclude("bugs", outcomes, None)
 }
 
 /// The command that puts this bug to the test again.

@@ -2,8 +2,8 @@
 
 use redlatch_harness::live::adapter::AdapterCommand;
 
-use super::Error;
 use super::adapter::{self, Where};
+use super::{Error, quote};
 
 /// Which client is put to the test.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,7 +39,7 @@ impl Client {
             (Some(name), _) => format!("{} --adapter {name}", self.at.words()),
             (None, []) => String::new(),
             (None, words) => {
-                let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
+                let words: Vec<String> = words.iter().map(quote).collect();
                 format!(" -- {}", words.join(" "))
             }
         }

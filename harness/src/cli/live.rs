@@ -4,22 +4,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redlatch_harness::client::Native;
+use redlatch_harness::live::adapter::Ability;
 use redlatch_harness::live::campaign::{Job, campaign};
-use redlatch_harness::live::count;
 use redlatch_harness::live::judge::{Finding, Problem};
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{Run, Setup};
+use redlatch_harness::live::run::{Run, RunError, Setup, simulate};
 use redlatch_harness::live::scenario::{Group, SCENARIOS, Scenario, Sizes};
-use redlatch_harness::plan::parse_seed;
-use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
+use redlatch_harness::live::{count, node};
+use redlatch_harness::plan::{FaultKind, parse_seed};
+use redlatch_harness::report::{Case, CaseResult, Outcome};
 
-use super::artefacts::{Place, folder as as_folder};
+use super::artefacts::{Place, folder as as_folder, outcome};
 use super::client::Client;
 use super::nodes::Nodes;
-use super::{Error, Verdict, heading, stress};
+use super::{Error, Verdict, heading, quote, read, stress};
 
 /// How many seeds each scenario runs with, unless `--smoke` is given.
 const ROUNDS: u64 = 3;
+/// The abilities of the client for Rust.
+const NATIVE: [Ability; 5] =
+    [Ability::Extend, Ability::Fence, Ability::LostEvent, Ability::Guard, Ability::Cleanup];
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
@@ -52,6 +57,10 @@ pub(crate) struct Args {
     /// Runs this plan
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "faults", "seed", "budget"])]
     plan: Option<PathBuf>,
+    /// Runs the plans in the simulator, on the client for Rust: no servers, and a seed repeats a
+    /// run exactly
+    #[arg(long, conflicts_with_all = ["adapter", "command", "backend", "server", "urls"])]
+    simulated: bool,
     /// Also fails for problems that the client does not claim to prevent
     #[arg(long)]
     strict: bool,
@@ -98,13 +107,9 @@ fn names(scenarios: &[Scenario]) -> String {
 }
 
 /// Which runs are to be made, and which scenarios are not possible here.
-fn todo(args: &Args, seed: u64, setup: &Arc<Setup>) -> Result<(Vec<Job>, Vec<String>), Error> {
+fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<String>), Error> {
     if let Some(path) = &args.plan {
-        let json = std::fs::read_to_string(path)
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let plan =
-            Plan::from_json(&json).map_err(|error| format!("{}: {error}", path.display()))?;
-        return Ok((vec![Job { setup: Arc::clone(setup), plan }], Vec::new()));
+        return Ok((vec![read(path, Plan::from_json)?], Vec::new()));
     }
     let is_wanted = |scenario: &&'static Scenario| {
         let by_name = args.scenario.iter().any(|wanted| wanted.name == scenario.name);
@@ -112,28 +117,24 @@ fn todo(args: &Args, seed: u64, setup: &Arc<Setup>) -> Result<(Vec<Job>, Vec<Str
         (args.scenario.is_empty() || by_name) && (args.faults.is_empty() || by_kind)
     };
     let sizes = Sizes { nodes: args.nodes.count(), clients: args.clients, pace: args.nodes.pace() };
-    let abilities = args.nodes.abilities()?;
-    let (mut jobs, mut left_out) = (Vec::new(), Vec::new());
-    let rounds = if args.smoke || !args.scenario.is_empty() { 1 } else { ROUNDS };
-    for round in 0..rounds {
-        for scenario in SCENARIOS.iter().filter(is_wanted) {
-            let lacks = scenario.needs.iter().find(|ability| !abilities.contains(ability));
-            let reason = match lacks {
-                Some(ability) => Some(format!("these nodes cannot {ability}")),
-                None if !scenario.fits(sizes.nodes) => Some("needs more nodes".to_owned()),
-                None => None,
-            };
-            match reason {
-                Some(reason) if round == 0 => left_out.push(format!("{}: {reason}", scenario.name)),
-                Some(_) => {}
-                None => {
-                    let plan = scenario.plan(seed.wrapping_add(round), sizes);
-                    jobs.push(Job { setup: Arc::clone(setup), plan });
-                }
-            }
+    let abilities =
+        if args.simulated { node::Ability::ALL.into() } else { args.nodes.abilities()? };
+    let (mut possible, mut left_out) = (Vec::new(), Vec::new());
+    for scenario in SCENARIOS.iter().filter(is_wanted) {
+        let name = scenario.name;
+        if let Some(ability) = scenario.needs.iter().find(|ability| !abilities.contains(ability)) {
+            left_out.push(format!("{name}: these nodes cannot {ability}"));
+        } else if !scenario.fits(sizes.nodes) {
+            left_out.push(format!("{name}: needs more nodes"));
+        } else if args.simulated && scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
+            left_out.push(format!("{name}: simulated nodes have no scripts"));
+        } else {
+            possible.push(scenario);
         }
     }
-    Ok((jobs, left_out))
+    let rounds = if args.smoke || !args.scenario.is_empty() { 1 } else { ROUNDS };
+    let round = |round| possible.iter().map(move |it| it.plan(seed.wrapping_add(round), sizes));
+    Ok(((0..rounds).flat_map(round).collect(), left_out))
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
@@ -151,89 +152,81 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         adapter: args.client.command()?,
         prefix: format!("live-{seed:x}"),
     });
-    let (jobs, left_out) = todo(args, seed, &setup)?;
-    let shape = jobs.first().map_or_else(String::new, |job| job.plan.shape.to_string());
-    let seed = jobs.first().filter(|_| args.plan.is_some()).map_or(seed, |job| job.plan.seed);
+    let (plans, left_out) = todo(args, seed)?;
+    let shape = plans.first().map_or_else(String::new, |plan| plan.shape.to_string());
+    let seed = plans.first().filter(|_| args.plan.is_some()).map_or(seed, |plan| plan.seed);
     say!(
         "{}  {} of {} on {}: {shape}",
         heading(&format!("seed {seed:#x}")),
-        count(jobs.len(), "run"),
+        count(plans.len(), "run"),
         setup.adapter.name,
-        setup.backend.name()
+        if args.simulated { "simulated nodes" } else { setup.backend.name() }
     );
     for reason in &left_out {
         say!("{:<21} {reason}", "left out");
     }
     let until = args.budget.map(|budget| Instant::now() + budget);
-    let mut told = Runs::new(args);
-    let total = jobs.len();
-    let not_begun = campaign(jobs, args.nodes.jobs(args.jobs), until, |job, came| match came {
-        Ok(run) => told.take(&run),
-        Err(error) => told.not_made(job, &error.to_string()),
-    });
-    if not_begun > 0 {
+    let (mut runs, total) = (Runs::default(), plans.len());
+    if args.simulated {
+        for plan in plans.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until)) {
+            runs.add(args, plan, simulate(&Native::default(), &NATIVE, plan));
+        }
+    } else {
+        let jobs = plans.into_iter().map(|plan| Job { setup: Arc::clone(&setup), plan }).collect();
+        campaign(jobs, args.nodes.jobs(args.jobs), until, |job, run| {
+            runs.add(args, &job.plan, run)
+        });
+    }
+    if let not_begun @ 1.. = total - runs.outcomes.len() {
         say!("{:<21} {not_begun} of {total} runs: the time was over", "left out");
     }
-    told.place.write_junit(&told.suite)?;
-    told.summary(total - not_begun)
+    runs.summary(&args.place)
 }
 
-/// Tells of runs as they end.
-struct Runs<'a> {
-    args: &'a Args,
-    place: &'a Place,
-    suite: Suite,
-    passed: usize,
-    /// Runs in which something went wrong that the client does not promise to prevent, and nothing
-    /// else.
-    skipped: usize,
-    /// The scenarios among them in which a key was left behind.
+/// Reports runs as they end.
+#[derive(Default)]
+struct Runs {
+    outcomes: Vec<Outcome>,
+    /// The scenarios in which a key was left behind without failing them.
     keys_left: Vec<String>,
-    failed: usize,
-    unknown: usize,
-    /// The command that shows the first failure again.
+    /// The command that repeats the first run which failed or proved nothing.
     replay: Option<String>,
     trouble: Option<Error>,
 }
 
-impl<'a> Runs<'a> {
-    fn new(args: &'a Args) -> Self {
-        Self {
-            args,
-            place: &args.place,
-            suite: Suite { name: "live".to_owned(), outcomes: Vec::new() },
-            passed: 0,
-            skipped: 0,
-            keys_left: Vec::new(),
-            failed: 0,
-            unknown: 0,
-            replay: None,
-            trouble: None,
-        }
-    }
-
-    fn take(&mut self, run: &Run) {
-        let case = Case { replay: replay(self.args, &run.plan), ..run.case.clone() };
-        let is_strict = self.args.strict && !run.warnings.is_empty();
-        let (verdict, number, told) = match (&run.unknown, run.warnings.is_empty()) {
-            _ if is_strict || !run.violations.is_empty() => ("FAILED", &mut self.failed, None),
-            (Some(why), _) => {
-                ("unknown", &mut self.unknown, Some(CaseResult::Unknown { why: why.clone() }))
-            }
-            (None, true) => ("passed", &mut self.passed, None),
-            (None, false) => {
-                let why = lines(run).join("; ");
-                ("skipped", &mut self.skipped, Some(CaseResult::Skipped { why }))
+impl Runs {
+    fn add(&mut self, args: &Args, plan: &Plan, run: Result<Run, RunError>) {
+        let outcome = match run {
+            Ok(run) => self.report(args, &run),
+            Err(error) => {
+                let why = error.to_string();
+                say!("{:<8}{:<21} {}", "unknown", plan.scenario, why.replace('\n', "\n        "));
+                outcome("live", &plan.scenario, Duration::ZERO, CaseResult::Unknown { why })
             }
         };
-        *number += 1;
+        if Verdict::of(&outcome.told) != Verdict::Valid {
+            self.replay.get_or_insert_with(|| replay(args, plan));
+        }
+        self.outcomes.push(outcome);
+    }
+
+    fn report(&mut self, args: &Args, run: &Run) -> Outcome {
+        let case = Case { replay: replay(args, &run.plan), ..run.case.clone() };
+        let is_failed = !run.violations.is_empty() || args.strict && !run.warnings.is_empty();
+        let told = match &run.unknown {
+            _ if is_failed => Outcome::of(&case, None).told,
+            Some(why) => CaseResult::Unknown { why: why.clone() },
+            None if run.warnings.is_empty() => CaseResult::Valid,
+            None => CaseResult::Skipped { why: lines(run).join("; ") },
+        };
         let is_key_left = run.warnings.iter().any(|finding| finding.problem == Problem::KeyLeft);
-        if is_key_left && !is_strict && !self.keys_left.contains(&run.plan.scenario) {
+        if is_key_left && !args.strict && !self.keys_left.contains(&run.plan.scenario) {
             self.keys_left.push(run.plan.scenario.clone());
         }
         let counts = run.judgement.counts;
         say!(
-            "{verdict:<8}{:<21} seed {:#x}  {:.1} s  {}, {}, {}, {}, {}",
+            "{:<8}{:<21} seed {:#x}  {:.1} s  {}, {}, {}, {}, {}",
+            word(&told),
             run.plan.scenario,
             run.plan.seed,
             case.elapsed.as_secs_f64(),
@@ -243,53 +236,16 @@ impl<'a> Runs<'a> {
             count(counts.losses_in_time, "loss report"),
             count(counts.rejected_writes, "rejected late write")
         );
-        for line in lines(run) {
-            say!("        {line}");
+        for line in lines(run).iter().chain(&run.unknown) {
+            say!("        {}", line.replace('\n', "\n        "));
         }
-        if let Some(why) = &run.unknown {
-            say!("        {}", why.replace('\n', "\n        "));
-        }
-        let is_telling = !run.violations.is_empty() || !run.warnings.is_empty();
-        let is_worth = is_telling || run.unknown.is_some() || self.args.pictures;
-        let files = match is_worth.then(|| self.place.write(&name(run), &case)) {
-            None => None,
-            Some(Ok(files)) => Some(files),
-            Some(Err(error)) => {
-                self.trouble.get_or_insert(error);
-                None
-            }
-        };
-        // A warning fails nothing.
-        let is_failed = verdict == "FAILED";
-        let violation = case.violation.clone().filter(|_| is_failed);
-        let mut outcome = Outcome::of(&Case { violation, ..case.clone() }, files.as_ref());
-        if let Some(told) = told {
-            outcome.told = told;
-        }
-        if is_failed || run.unknown.is_some() {
-            self.replay.get_or_insert(case.replay);
-        }
-        self.suite.outcomes.push(outcome);
+        let is_drawn = args.pictures || told != CaseResult::Valid;
+        let files = is_drawn.then(|| args.place.write(&name(run), &case));
+        let files = files.and_then(|files| files.map_err(|error| self.trouble = Some(error)).ok());
+        Outcome { told, ..Outcome::of(&case, files.as_ref()) }
     }
 
-    fn not_made(&mut self, job: &Job, why: &str) {
-        say!("{:<8}{:<21} {}", "unknown", job.plan.scenario, why.replace('\n', "\n        "));
-        self.unknown += 1;
-        self.replay.get_or_insert_with(|| replay(self.args, &job.plan));
-        self.suite.outcomes.push(Outcome {
-            tier: "live".to_owned(),
-            name: job.plan.scenario.clone(),
-            elapsed: Duration::ZERO,
-            told: CaseResult::Unknown { why: why.to_owned() },
-            attachments: Vec::new(),
-        });
-    }
-
-    fn summary(self, made: usize) -> Result<Verdict, Error> {
-        if let Some(error) = self.trouble {
-            return Err(error);
-        }
-        let Self { passed, skipped, failed, unknown, .. } = self;
+    fn summary(self, place: &Place) -> Result<Verdict, Error> {
         if !self.keys_left.is_empty() {
             say!(
                 "\nWARNING  the client left keys behind in {}. They block others until they \
@@ -297,16 +253,22 @@ impl<'a> Runs<'a> {
                 self.keys_left.join(", ")
             );
         }
-        let runs = count(made, "run");
-        say!("{runs}: {passed} passed, {skipped} skipped, {failed} failed, {unknown} unknown");
-        if let Some(replay) = self.replay {
-            say!("{replay}");
-        }
-        Ok(match (failed, unknown, passed + skipped) {
-            (1.., ..) => Verdict::Violation,
-            (0, 1.., _) | (0, 0, 0) => Verdict::Unknown,
-            (0, 0, 1..) => Verdict::Valid,
-        })
+        let counts = ["passed", "skipped", "FAILED", "unknown"].map(|verdict| {
+            let runs = self.outcomes.iter().filter(|outcome| word(&outcome.told) == verdict);
+            format!("{} {}", runs.count(), verdict.to_lowercase())
+        });
+        say!("{}: {}", count(self.outcomes.len(), "run"), counts.join(", "));
+        let verdict = place.conclude("live", self.outcomes, self.replay)?;
+        self.trouble.map_or(Ok(verdict), Err)
+    }
+}
+
+const fn word(result: &CaseResult) -> &'static str {
+    match result {
+        CaseResult::Valid => "passed",
+        CaseResult::Skipped { .. } => "skipped",
+        CaseResult::Violated { .. } => "FAILED",
+        CaseResult::Unknown { .. } => "unknown",
     }
 }
 
@@ -331,9 +293,9 @@ fn lines(run: &Run) -> Vec<String> {
             }
         }
         let line = |(finding, more): (&Finding, usize)| {
-            let Finding { invariant, problem, story, .. } = finding;
+            let Finding { invariant, story, .. } = finding;
             let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
-            format!("{problem} ({invariant}){aside}: {story}{more}")
+            format!("{} ({invariant}){aside}: {story}{more}", finding.headline())
         };
         lines.into_iter().map(line).collect::<Vec<_>>()
     };
@@ -346,12 +308,13 @@ fn lines(run: &Run) -> Vec<String> {
 fn replay(args: &Args, plan: &Plan) -> String {
     let Plan { scenario, seed, .. } = plan;
     let what = match &args.plan {
-        Some(path) => format!("--plan '{}'", path.display()),
+        Some(path) => format!("--plan {}", quote(path)),
         None => format!("--scenario {scenario} --seed {seed:#x}"),
     };
     let (nodes, clients, client) = (args.nodes.words(), args.clients, args.client.words());
     let strict = if args.strict { " --strict" } else { "" };
-    format!("redlatch-harness live {what}{nodes} --clients {clients}{strict}{client}")
+    let simulated = if args.simulated { " --simulated" } else { "" };
+    format!("redlatch-harness live{simulated} {what}{nodes} --clients {clients}{strict}{client}")
 }
 
 fn list() {

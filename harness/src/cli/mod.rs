@@ -31,12 +31,17 @@ mod sim;
 mod soak;
 mod stress;
 
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::fs;
 use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use redlatch_harness::report::CaseResult;
 
 /// Tests Redlock clients in a simulator and on real servers that fail.
 #[derive(Debug, Parser)]
@@ -81,15 +86,15 @@ enum Command {
     Adapter(adapter::Args),
 }
 
-/// The verdict on a run, which decides the exit code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The verdict on a run, which decides the exit code. The largest is the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     /// Everything that was checked holds: 0.
     Valid,
-    /// Something does not: 1.
-    Violation,
     /// Nothing is known: the run was empty, or could not be made. 2, as for wrong arguments.
     Unknown,
+    /// Something does not hold: 1.
+    Violation,
 }
 
 impl From<Verdict> for ExitCode {
@@ -103,12 +108,11 @@ impl From<Verdict> for ExitCode {
 }
 
 impl Verdict {
-    /// The worse of two: a violation is worse than not to know.
-    pub(crate) fn worse(self, other: Self) -> Self {
-        match (self, other) {
-            (Self::Violation, _) | (_, Self::Violation) => Self::Violation,
-            (Self::Unknown, _) | (_, Self::Unknown) => Self::Unknown,
-            (Self::Valid, Self::Valid) => Self::Valid,
+    pub(crate) const fn of(result: &CaseResult) -> Self {
+        match result {
+            CaseResult::Valid | CaseResult::Skipped { .. } => Self::Valid,
+            CaseResult::Unknown { .. } => Self::Unknown,
+            CaseResult::Violated { .. } => Self::Violation,
         }
     }
 }
@@ -147,6 +151,30 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
 
 /// An error that ends a subcommand early.
 pub(crate) type Error = Box<dyn std::error::Error>;
+
+/// Reads and parses a file. Errors name it.
+pub(crate) fn read<T, E: Display>(
+    path: &Path,
+    parse: fn(&str) -> Result<T, E>,
+) -> Result<T, Error> {
+    let name = path.display();
+    let text = fs::read_to_string(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    // Some editors begin a file with a byte order mark.
+    Ok(parse(text.trim_start_matches('\u{feff}')).map_err(|error| format!("{name}: {error}"))?)
+}
+
+/// Writes a file, and makes its folder.
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
+    let written =
+        path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, text));
+    Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+}
+
+/// Makes one word of a shell command.
+pub(crate) fn quote(word: impl AsRef<OsStr>) -> String {
+    // Only a zero byte cannot be quoted, and no argument has one.
+    shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
+}
 
 /// The commit of the tree in which the command runs, if it is one; with `-dirty` if files have
 /// changed since.

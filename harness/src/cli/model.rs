@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use redlatch_harness::model::{self, Bounds, Budget};
-use redlatch_harness::report::{CaseResult, Outcome, Suite};
+use redlatch_harness::report::CaseResult;
 use redlatch_harness::system::{Shared, Shipped};
 
 use super::artefacts::{self, Place};
@@ -58,9 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         "M trans/s/core"
     );
     let budget = Budget { threads: args.jobs, max_states: args.max_states };
-    let mut suite = Suite { name: "model".to_owned(), outcomes: Vec::new() };
-    let (mut verdict, mut transitions, mut core_seconds) = (Verdict::Valid, 0, 0.0);
-    let mut replay = None;
+    let (mut outcomes, mut transitions, mut core_seconds) = (Vec::new(), 0, 0.0);
     for bounds in models {
         let spinner = spinner(&bounds.name())?;
         let outcome = match args.shared {
@@ -71,34 +69,22 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         transitions += outcome.transitions;
         core_seconds += outcome.elapsed.as_secs_f64() * outcome.threads as f64;
         say!("{}", row(&outcome));
-        let (found, told) = judge(args, &outcome);
+        let told = judge(args, &outcome);
         if let Some(story) = &outcome.violation {
             let command = command(args, &outcome.name);
             tell!("{}", artefacts::indented(&story.to_string()));
             let case = artefacts::of_story(story, bounds.nodes, bounds.clients, &command);
             args.place.write(&format!("model-{}", artefacts::folder(&outcome.name)), &case)?;
-            replay.get_or_insert(command);
         } else if let CaseResult::Unknown { why } = &told {
             say!("  {why}");
         }
-        verdict = verdict.worse(found);
-        suite.outcomes.push(Outcome {
-            tier: "model".to_owned(),
-            name: outcome.name,
-            elapsed: outcome.elapsed,
-            told,
-            attachments: Vec::new(),
-        });
+        outcomes.push(artefacts::outcome("model", &outcome.name, outcome.elapsed, told));
     }
     say!(
         "{transitions} transitions, {:.2} M a second and core",
         transitions as f64 / core_seconds.max(1e-3) / 1e6
     );
-    args.place.write_junit(&suite)?;
-    if let Some(command) = replay {
-        say!("{command}");
-    }
-    Ok(verdict)
+    args.place.conclude("model", outcomes, None)
 }
 
 fn row(outcome: &model::Outcome) -> String {
@@ -120,19 +106,18 @@ fn command(args: &Args, name: &str) -> String {
     format!("redlatch-harness model{nightly}{shared} --only '{name}'")
 }
 
-fn judge(args: &Args, outcome: &model::Outcome) -> (Verdict, CaseResult) {
+fn judge(args: &Args, outcome: &model::Outcome) -> CaseResult {
     if let Some(story) = &outcome.violation {
-        let told = CaseResult::Violated {
+        return CaseResult::Violated {
             invariant: story.invariant.to_string(),
             story: story.end.clone(),
             replay: command(args, &outcome.name),
         };
-        return (Verdict::Violation, told);
     }
     let why = match (outcome.complete, outcome.missing.as_slice()) {
-        (true, []) => return (Verdict::Valid, CaseResult::Valid),
+        (true, []) => return CaseResult::Valid,
         (false, _) => format!("given up after {} states; --max-states allows more", outcome.states),
         (true, missing) => format!("never happened, so this proves little: {}", missing.join(", ")),
     };
-    (Verdict::Unknown, CaseResult::Unknown { why })
+    CaseResult::Unknown { why }
 }

@@ -8,7 +8,7 @@ use redlatch_harness::live::node::Containers;
 use redlatch_harness::live::node::{Ability, Backend, External, Processes};
 use redlatch_harness::live::scenario::Pace;
 
-use super::Error;
+use super::{Error, quote};
 
 /// Where nodes come from.
 #[derive(Clone, Debug, clap::Args)]
@@ -104,7 +104,7 @@ impl Nodes {
 
     /// As words of a command, without what may have a password in it.
     pub(crate) fn words(&self) -> String {
-        let server = self.server.as_ref().map(|server| format!(" --server '{server}'"));
+        let server = self.server.as_ref().map(|server| format!(" --server {}", quote(server)));
         let server = server.unwrap_or_default();
         match self.backend {
             Source::Processes => format!(" --nodes {}{server}", self.count),

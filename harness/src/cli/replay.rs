@@ -1,6 +1,5 @@
-//! `replay`: one plan of the simulator again, with everything that happens.
+//! `replay`: one run again, with everything that happens.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
@@ -13,7 +12,7 @@ use redlatch_harness::system::Shared;
 
 use super::artefacts::Place;
 use super::sim::{SizesArg, Subject};
-use super::{Cli, Command, Error, Verdict, execute, heading, live};
+use super::{Cli, Command, Error, Verdict, execute, heading, live, quote, read};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -36,16 +35,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     match (&args.folder, args.seed) {
-        (Some(folder), _) => {
-            let plan = folder.join("plan.json");
-            if is_live(folder) {
-                run_live(folder, &plan)
-            } else if plan.exists() && !is_of_a_bug(folder) {
-                run_file(args, folder, &plan)
-            } else {
-                run_command(folder)
-            }
-        }
+        (Some(folder), _) => run_folder(args, folder),
         (None, Some(seed)) => {
             let plan = Plan::draw_sized(seed, args.profile, args.sizes.sizes()?);
             let words = args.sizes.words();
@@ -60,74 +50,46 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     }
 }
 
-/// The plan of a run on real servers is not the simulator's.
-fn is_live(folder: &Path) -> bool {
-    command_text(folder).contains(" live ")
-}
-
-/// The command that made the folder; empty if that is not known.
-fn command_text(folder: &Path) -> String {
-    fs::read_to_string(folder.join("replay.txt")).unwrap_or_default()
-}
-
-/// The same client and nodes, with the plan as it lies there: it may have been changed by hand.
-fn run_live(folder: &Path, plan: &Path) -> Result<Verdict, Error> {
-    if let Command::Live(args) = command(folder)?.command {
-        return live::run(&args.of_plan(plan));
-    }
-    run_command(folder)
-}
-
-/// A planted bug has a plan, but it is not the shipped lock that fails with it.
-fn is_of_a_bug(folder: &Path) -> bool {
-    command_text(folder).contains(" bugs ")
-}
-
-fn run_file(args: &Args, folder: &Path, path: &Path) -> Result<Verdict, Error> {
-    let json = fs::read_to_string(path)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let plan = Plan::from_json(&json).map_err(|error| format!("{}: {error}", path.display()))?;
-    let flags = command_text(folder) + args.subject.flag();
-    let subject =
-        Subject { native: flags.contains(" --native"), shared: flags.contains(" --shared") };
-    let flag = subject.flag();
-    let command = format!("redlatch-harness replay{flag} {}", folder.display());
-    run_plan(args, subject, &plan, &command)
-}
-
-/// Replays a folder without a plan by its command.
-fn run_command(folder: &Path) -> Result<Verdict, Error> {
-    let cli = command(folder)?;
-    // That folder could name this one again.
-    if let Command::Replay(Args { folder: Some(other), .. }) = &cli.command {
-        let (folder, other) = (folder.display(), other.display());
-        return Err(format!("{folder} has no plan.json, and only refers to {other}").into());
-    }
-    execute(cli)
-}
-
-/// The command that shows it again.
-fn command(folder: &Path) -> Result<Cli, Error> {
-    let path = folder.join("replay.txt");
-    let command = fs::read_to_string(&path).map_err(|error| {
-        format!("{} has neither plan.json nor replay.txt ({error})", folder.display())
-    })?;
-    say!("{}", command.trim());
-    Ok(Cli::try_parse_from(words(&command))
-        .map_err(|error| format!("{} is no command of this program: {error}", path.display()))?)
-}
-
-/// The words of a command, some of which may be in single quotes.
-fn words(command: &str) -> Vec<String> {
-    let parts = command.trim().split('\'').enumerate();
-    let mut words = Vec::new();
-    for (index, part) in parts {
-        match index % 2 {
-            0 => words.extend(part.split_whitespace().map(str::to_owned)),
-            _ => words.push(part.to_owned()),
+/// Runs the plan in a folder, which may have been changed by hand, as its command says.
+fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
+    let (plan, replay) = (folder.join("plan.json"), folder.join("replay.txt"));
+    let command = match read(&replay, parse) {
+        Ok(cli) => cli.command,
+        // The folder of a test has a plan, but its command is not one of this program.
+        Err(_) if plan.exists() => return run_file(args, args.subject, folder),
+        Err(_) if !replay.exists() => {
+            return Err(format!("{} has neither plan.json nor replay.txt", folder.display()).into());
         }
+        Err(error) => return Err(error),
+    };
+    match (command, plan.exists()) {
+        (Command::Live(live), true) => live::run(&live.of_plan(&plan)),
+        (Command::Replay(Args { subject, .. }), true) => run_file(
+            args,
+            if args.subject.flag().is_empty() { subject } else { args.subject },
+            folder,
+        ),
+        // That folder could name this one again.
+        (Command::Replay(Args { folder: Some(other), .. }), false) => {
+            let (folder, other) = (folder.display(), other.display());
+            Err(format!("{folder} has no plan.json, and only refers to {other}").into())
+        }
+        // A planted bug has a plan, but it is not the shipped lock that fails with it.
+        (command @ Command::Bugs(_), true) | (command, false) => execute(Cli { command }),
+        (_, true) => run_file(args, args.subject, folder),
     }
-    words
+}
+
+fn parse(command: &str) -> Result<Cli, String> {
+    say!("{}", command.trim());
+    let words = shlex::split(command.trim()).ok_or("a quote is not closed")?;
+    Cli::try_parse_from(words).map_err(|error| format!("no command of this program: {error}"))
+}
+
+fn run_file(args: &Args, subject: Subject, folder: &Path) -> Result<Verdict, Error> {
+    let plan = read(&folder.join("plan.json"), Plan::from_json)?;
+    let command = format!("redlatch-harness replay{} {}", subject.flag(), quote(folder));
+    run_plan(args, subject, &plan, &command)
 }
 
 fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result<Verdict, Error> {
@@ -157,15 +119,4 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     args.place.write(&name, &Case::of(&found, "sim", command))?;
     say!("{command}");
     Ok(Verdict::Violation)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::words;
-
-    #[test]
-    fn a_command_is_taken_apart_as_a_shell_would() {
-        let command = "redlatch-harness model --only 'N3 K2, validity 2'\n";
-        assert_eq!(words(command), ["redlatch-harness", "model", "--only", "N3 K2, validity 2"]);
-    }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs;
 use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +20,7 @@ use redlatch_harness::report::{self, Case};
 use super::adapter::{self, Where};
 use super::artefacts::folder as as_folder;
 use super::nodes::Nodes;
-use super::{Error, Verdict, commit, heading};
+use super::{Error, Verdict, commit, heading, read};
 
 /// Adapters that are no libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
@@ -66,10 +65,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     if let Some(path) = &args.from {
-        let text = fs::read_to_string(path)
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let card = from_json(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        write(args, &card)?;
+        write(args, &read(path, from_json)?)?;
         return Ok(Verdict::Valid);
     }
     let chosen = chosen(args)?;
@@ -146,15 +142,19 @@ fn chosen(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
     Ok(chosen)
 }
 
+fn replay(args: &Args, scenario: &str, seed: u64, adapter: &str) -> String {
+    let (nodes, clients) = (args.nodes.words(), args.clients);
+    format!(
+        "redlatch-harness live --scenario {scenario} --seed {seed:#x}{nodes} --clients {clients} \
+         --adapter {adapter}"
+    )
+}
+
 fn column(args: &Args, adapter: &AdapterCommand) -> Column {
-    let words = args.nodes.words();
     let cell = |scenario: &Scenario| Cell {
         scenario: scenario.name.to_owned(),
         unknown: Some("not possible with these nodes".to_owned()),
-        replay: format!(
-            "redlatch-harness live --scenario {} --seed {:#x}{words} --clients {} --adapter {}",
-            scenario.name, args.seed, args.clients, adapter.name
-        ),
+        replay: replay(args, scenario.name, args.seed, &adapter.name),
         ..Cell::default()
     };
     Column {
@@ -247,6 +247,8 @@ impl Table<'_> {
         let name = as_folder(&client.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
         let cell = &mut client.cells[row];
+        // The command has to repeat this run, not the first of the cell.
+        cell.replay = replay(self.args, &run.plan.scenario, run.plan.seed, &client.adapter);
         let case = Case { replay: cell.replay.clone(), ..run.case.clone() };
         match report::write(&folder, &case) {
             Ok(files) => cell.timeline = Some(files.html.display().to_string()),
@@ -286,11 +288,7 @@ fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
                 );
             }
         };
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
-        }
-        fs::write(path, text)
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        super::write(path, &text)?;
         say!("{}", path.display());
     }
     let told = |client: &Column| {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
-use redlatch_harness::report::{Case, CaseResult, Outcome, Suite};
+use redlatch_harness::report::{Case, CaseResult};
 use redlatch_harness::sim::{Campaign, Failure, Report, Sessions, System, Verdict as Found, check};
 use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::artefacts::{self, Place};
-use super::{Error, Verdict, heading, progress};
+use super::{Error, Verdict, heading, progress, quote};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -109,9 +109,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         "grants",
         "x real time"
     );
-    let mut suite = Suite { name: "sim".to_owned(), outcomes: Vec::new() };
-    let mut verdict = Verdict::Valid;
-    let mut replay = None;
+    let mut outcomes = Vec::new();
     for &profile in profiles {
         let began = cpu_time();
         let report = campaign(args, profile)?;
@@ -119,40 +117,23 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         if args.subject.native {
             say!("  {}", rates(&report, cpu_time() - began));
         }
-        let (found, told) = match report.verdict() {
-            Found::Valid => (Verdict::Valid, CaseResult::Valid),
+        let told = match report.verdict() {
+            Found::Valid => CaseResult::Valid,
             Found::Unknown(missing) => {
                 let names: Vec<&str> = missing.iter().map(|mark| mark.name()).collect();
                 let why = format!("never happened, so this proves little: {}", names.join(", "));
                 say!("  {why}");
-                (Verdict::Unknown, CaseResult::Unknown { why })
+                CaseResult::Unknown { why }
             }
-            Found::Violated => {
-                let (told, command) = match args.subject.native {
-                    true => explain(args, &report, &Native::default())?,
-                    false if args.subject.shared => {
-                        explain(args, &report, &Shared::new(Sessions::default()))?
-                    }
-                    false => explain(args, &report, &Sessions::default())?,
-                };
-                replay.get_or_insert(command);
-                (Verdict::Violation, told)
+            Found::Violated if args.subject.native => explain(args, &report, &Native::default())?,
+            Found::Violated if args.subject.shared => {
+                explain(args, &report, &Shared::new(Sessions::default()))?
             }
+            Found::Violated => explain(args, &report, &Sessions::default())?,
         };
-        verdict = verdict.worse(found);
-        suite.outcomes.push(Outcome {
-            tier: "sim".to_owned(),
-            name: profile.to_string(),
-            elapsed: report.elapsed,
-            told,
-            attachments: Vec::new(),
-        });
+        outcomes.push(artefacts::outcome("sim", profile.name(), report.elapsed, told));
     }
-    args.place.write_junit(&suite)?;
-    if let Some(command) = replay {
-        say!("{command}");
-    }
-    Ok(verdict)
+    args.place.conclude("sim", outcomes, None)
 }
 
 fn campaign(args: &Args, profile: Profile) -> Result<Report, Error> {
@@ -205,12 +186,8 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// Tells of the first seed that failed, and writes its artefacts; with the command that replays it.
-fn explain<S: System>(
-    args: &Args,
-    report: &Report,
-    system: &S,
-) -> Result<(CaseResult, String), Error> {
+/// Tells of the first seed that failed, and writes its artefacts.
+fn explain<S: System>(args: &Args, report: &Report, system: &S) -> Result<CaseResult, Error> {
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
     let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
@@ -229,12 +206,11 @@ fn explain<S: System>(
     let tier = if args.subject.native { "client" } else { "sim" };
     let name = format!("{tier}-{profile}-{seed:#x}");
     let folder = args.place.folder(&name);
-    let shrunk_replay = format!("redlatch-harness replay{flag} {}", folder.display());
+    let shrunk_replay = format!("redlatch-harness replay{flag} {}", quote(folder));
     args.place.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
-    let told = CaseResult::Violated {
+    Ok(CaseResult::Violated {
         invariant: violation.invariant.to_string(),
         story: shrunk.violation.to_string(),
-        replay: replay.clone(),
-    };
-    Ok((told, replay))
+        replay,
+    })
 }

@@ -3,7 +3,6 @@
 mod page;
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +14,12 @@ use redlatch_harness::live::run::Setup;
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Sizes};
 use redlatch_harness::live::stress::{Stress, stress};
 use redlatch_harness::plan::Profile;
-use redlatch_harness::report;
+use redlatch_harness::report::{self, Case};
 use redlatch_harness::sim::Campaign;
 
 use super::adapter::{self, Where};
 use super::stress::clients_command;
-use super::{Error, Verdict, commit, heading, live};
+use super::{Error, Verdict, commit, heading, live, write};
 
 /// About how long a round takes. In each, every check has its turn.
 const ROUND: Duration = Duration::from_secs(900);
@@ -94,10 +93,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         covered.run_scenarios(&setups, Instant::now() + round * 3 / 8);
         let stressed = covered.stress(round * 3 / 8);
         covered.end_round(start.elapsed());
-        if let Some(folder) = args.out.parent() {
-            fs::create_dir_all(folder)?;
-        }
-        fs::write(&args.out, page::markdown(&covered, commit.as_deref()))?;
+        write(&args.out, &page::markdown(&covered, commit.as_deref()))?;
         stressed?;
     }
     say!("{}", args.out.display());
@@ -175,12 +171,14 @@ impl Covered {
                     *check.faults.entry(fault.kind.name()).or_default() += 1;
                 }
                 if let Some(finding) = run.violations.first() {
-                    let folder = PathBuf::from("target/redlatch-harness").join(live::name(&run));
-                    drop(report::write(&folder, &run.case));
                     let (scenario, seed) = (&run.plan.scenario, run.plan.seed);
                     let replay =
                         format!("live --scenario {scenario} --seed {seed:#x} --adapter {adapter}");
-                    self.fail(format!("{}: {}", finding.problem, finding.story), &replay);
+                    let folder = PathBuf::from("target/redlatch-harness").join(live::name(&run));
+                    let case =
+                        Case { replay: format!("redlatch-harness {replay}"), ..run.case.clone() };
+                    drop(report::write(&folder, &case));
+                    self.fail(format!("{}: {}", finding.headline(), finding.story), &replay);
                 }
             });
         }

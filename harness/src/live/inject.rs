@@ -8,12 +8,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::count;
+use super::cues::Cues;
 use super::network::Network;
 use super::node::{Node, NodeError};
 use super::plan::{Cue, Fault};
 use super::proxy::{self, Command, Connections, Link, Match, Rule, Then};
 use super::record::{FaultRecord, Recorder, client_of};
-use super::workload::{Cues, Order};
+use super::workload::Order;
 use crate::history::{Process, What};
 use crate::plan::{Direction, FaultKind, Keep, Target, Tier};
 

@@ -18,6 +18,7 @@
 
 pub mod adapter;
 pub mod campaign;
+mod cues;
 mod host;
 mod inject;
 pub mod judge;

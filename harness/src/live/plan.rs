@@ -1,7 +1,9 @@
-//! Test plans for a lock client on real servers.
+//! Test plans for a lock client, on real servers or [in the simulator](Plan::simulated).
 //!
 //! A [`Plan`] names its scenario and its seed, how many of everything there are, what the workers
 //! do, and its faults and their targets. It is stored as JSON with a version.
+
+mod simulated;
 
 use std::fmt;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 /// The version of the JSON form.
 pub const VERSION: u32 = 1;
 
-/// One run on real servers.
+/// One run of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
@@ -145,12 +147,21 @@ impl Plan {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.shape.ttl_ms.into())
+    }
+
+    /// Returns how long it may take to get a free lock: clients retry in their own time.
+    pub(super) fn max_progress(&self) -> Duration {
+        self.ttl() * 2 + Duration::from_secs(2)
+    }
+
     /// Returns how long a key may stay: a slow clock keeps it for longer than its ttl.
     pub(super) fn max_keep(&self) -> Duration {
         let is_node =
             |target: Target| (0..self.shape.nodes).any(|node| target.is_node(node.into()));
         let slowest = f64::from(self.rates(is_node).min().unwrap_or(0).clamp(-900_000, 0));
-        Duration::from_millis(self.shape.ttl_ms.into()).mul_f64(1e6 / (1e6 + slowest))
+        self.ttl().mul_f64(1e6 / (1e6 + slowest))
     }
 
     /// Returns how much faster than true time this client's clock runs, in parts per million.

@@ -1,6 +1,8 @@
 //! The record of a run, for [`judge`](super::judge).
 //!
-//! All times are since the run's origin, on the one clock of the machine that it runs on.
+//! All times are since the run's origin, on one clock.
+
+mod read;
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::adapter::{Ability, FailureKind};
 use crate::history::{Event, Process, What};
 
-/// The record of one run.
+/// The record of one run, on real servers or in the simulator.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// How many nodes the clients used.

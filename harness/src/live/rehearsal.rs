@@ -29,8 +29,8 @@ use super::node::{Backend, Node, Processes};
 use super::plan::Plan;
 use super::proxy::{Link, Log};
 use super::record::FaultRecord;
-use super::run::{RunError, nodes::keep_on_disk};
-use super::scenario::{Pace, Scenario, Sizes};
+use super::run::{self, RunError, nodes::keep_on_disk};
+use super::scenario::{Pace, Sizes};
 use crate::plan::FaultKind;
 
 /// Real servers, each behind a proxy, and a client's way to them. Everything ends when it is
@@ -102,8 +102,7 @@ impl Rehearsal {
     /// # Errors
     /// If there is no such scenario, or it takes more nodes.
     pub fn play(&self, scenario: &str, seed: u64) -> Result<Faults, RunError> {
-        let unknown = || RunError::Plan(format!("there is no scenario {scenario:?}"));
-        let scenario = Scenario::named(scenario).ok_or_else(unknown)?;
+        let scenario = run::scenario(scenario)?;
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         if !scenario.fits(nodes) {
             return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));

@@ -1,11 +1,14 @@
-//! One plan, carried out on real servers with real clients.
+//! One plan, carried out on real servers or in the simulator, and judged.
 //!
 //! ```text
-//! Scenario ──seed──▶ Plan ──stage──▶ Record ──judge──▶ findings ──verdict──▶ Run
+//!                       ┌─── run ────┐
+//! Scenario ──▶ Plan ────┤            ├──▶ Record ──judge──▶ Run
+//!                       └─ simulate ─┘
 //! ```
 
 pub(super) mod nodes;
 mod pulse;
+mod simulation;
 mod stage;
 mod verdict;
 
@@ -15,12 +18,14 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 use self::stage::Stage;
-use super::adapter::{AdapterCommand, AdapterError, Hello};
+use self::verdict::Context;
+use super::adapter::{Ability, AdapterCommand, AdapterError, Hello};
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
 use super::plan::Plan;
 use super::scenario::Scenario;
 use crate::report::Case;
+use crate::system::System;
 
 /// Between two looks at whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -75,13 +80,12 @@ pub enum RunError {
     Plan(String),
 }
 
-/// Carries `plan` out and judges what came of it. Blocks for some seconds.
+/// Carries `plan` out on real servers, and judges what came of it. Blocks for some seconds.
 ///
 /// # Errors
 /// [`RunError`] if it could not be carried out.
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    let scenario = Scenario::named(&plan.scenario)
-        .ok_or_else(|| RunError::Plan(format!("there is no scenario {:?}", plan.scenario)))?;
+    let scenario = scenario(&plan.scenario)?;
     let origin = Instant::now();
     let stage = Stage::new(setup, scenario, plan, origin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -89,6 +93,24 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     // What is still blocked is blocked by something that will end.
     runtime.shutdown_background();
     let too_long = |_| RunError::Plan(format!("the run did not end within {MAX_RUN:?}"));
-    let (record, context) = played.map_err(too_long)??;
-    Ok(verdict::of(scenario, plan, &record, context, origin.elapsed()))
+    let (record, hello, context) = played.map_err(too_long)??;
+    Ok(verdict::of(scenario, plan, &record, hello, context, origin.elapsed()))
+}
+
+/// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as
+/// [`run`] does. Equal plans give equal runs.
+///
+/// # Errors
+/// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
+pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
+    let (scenario, origin) = (scenario(&plan.scenario)?, Instant::now());
+    let record = simulation::play(system, abilities, scenario, plan)
+        .map_err(|error| RunError::Plan(error.to_string()))?;
+    let hello =
+        Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
+    Ok(verdict::of(scenario, plan, &record, hello, Context::default(), origin.elapsed()))
+}
+
+pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {
+    Scenario::named(name).ok_or_else(|| RunError::Plan(format!("there is no scenario {name:?}")))
 }

@@ -135,7 +135,7 @@ const NOTES: &str = "
 – The failure does not affect this client, or is not possible with these nodes.
 
 A failure in one of these rows may not matter to you: many applications need less. \
-The ttl is short, so a client that is merely slow when a node hangs, such as rslock, gets no lock. On a faster or busier machine, results may differ.
+Clients have their default timeouts, and redis-py uses one node only. On a faster or busier machine, results may differ.
 ";
 
 /// As Markdown.

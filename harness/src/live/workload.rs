@@ -1,146 +1,27 @@
 //! The workload of the clients: contend for a few resources, work under the lock, give it up.
 
-use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, sleep_until};
 
-use super::adapter::{Adapter, AdapterError, Answer, Grant, Handle};
+use super::adapter::{Ability, Adapter, AdapterError, Answer, Failure, Grant, Handle, Hello};
+use super::cues::Cues;
 use super::judge::LOSS_LATE;
-use super::plan::{Cue, Fault, First, Plan};
-use super::record::{Acquire, Demand, End, Extension, Hold, Recorder, client_of, nanos, small};
+use super::plan::{First, Plan};
+use super::record::{Demand, Recorder, client_of, nanos, small};
 use crate::history::{Process, TokenName, What};
 use crate::judge::{Access, Resource};
-use crate::plan::FaultKind;
 
 /// How much longer than it has to an operation may take before it is said to hang: clients retry,
 /// and some bound that by a number of tries.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// How long the slow client waits for faults that are to meet it.
-const MAX_CUE: Duration = Duration::from_secs(3);
 /// How long a client that holds beyond its lease goes on.
 const BEYOND: Duration = Duration::from_millis(60);
 /// Of how many hundredths of its lease the slow client makes use.
 const SLOW_PERCENT: u32 = 85;
-
-/// How faults that have to meet a client at one point come to know of it.
-#[derive(Debug)]
-pub(super) struct Cues {
-    /// The calm beginning is over.
-    is_armed: AtomicBool,
-    /// How many faults wait for client 0 to ask.
-    asking_faults: usize,
-    /// Whether some wait for it to be granted what it asked for.
-    waits_for_grant: bool,
-    /// How many other clients still use the first resource, or wait for it.
-    others: watch::Sender<usize>,
-    begun: watch::Sender<usize>,
-    asking: watch::Sender<bool>,
-    granted: watch::Sender<bool>,
-    /// Client 0 has had its answer; others may take its resource again.
-    is_over: AtomicBool,
-    is_stopped: AtomicBool,
-    /// How many clients have had a lock.
-    warm: AtomicUsize,
-}
-
-impl Cues {
-    pub(super) fn new(plan: &Plan) -> Self {
-        let wait_for = |cue| plan.faults.iter().filter(move |fault| fault.when == cue).count();
-        // A program that occupies the key waits for it too.
-        let is_occupied = |fault: &Fault| fault.kind == FaultKind::OccupyKey;
-        Self {
-            asking_faults: wait_for(Cue::Asking),
-            waits_for_grant: wait_for(Cue::Granted) > 0 || plan.faults.iter().any(is_occupied),
-            is_armed: AtomicBool::new(false),
-            asking: watch::Sender::new(false),
-            granted: watch::Sender::new(false),
-            is_over: AtomicBool::new(false),
-            ..Self::given()
-        }
-    }
-
-    /// All given: nobody waits for anything.
-    pub(super) fn given() -> Self {
-        Self {
-            is_armed: AtomicBool::new(true),
-            asking_faults: 0,
-            waits_for_grant: false,
-            others: watch::Sender::new(0),
-            begun: watch::Sender::new(0),
-            asking: watch::Sender::new(true),
-            granted: watch::Sender::new(true),
-            is_over: AtomicBool::new(true),
-            is_stopped: AtomicBool::new(false),
-            warm: AtomicUsize::new(0),
-        }
-    }
-
-    pub(super) fn arm(&self) {
-        self.is_armed.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn warm(&self) -> usize {
-        self.warm.load(Ordering::Relaxed)
-    }
-
-    /// Waits until client 0 is about to ask; false if it never is.
-    pub(super) async fn asked(&self) -> bool {
-        let mut asking = self.asking.subscribe();
-        timeout(MAX_CUE, asking.wait_for(|asking| *asking)).await.is_ok()
-    }
-
-    /// A fault that waited for that has begun.
-    pub(super) fn begin(&self) {
-        self.begun.send_modify(|begun| *begun += 1);
-    }
-
-    /// Waits until client 0 was granted what it asked for then; false if it never was.
-    pub(super) async fn granted(&self) -> bool {
-        let mut granted = self.granted.subscribe();
-        timeout(MAX_CUE * 2, granted.wait_for(|granted| *granted)).await.is_ok()
-    }
-
-    /// Whether client 0 is to have the first resource for itself, to meet its faults there.
-    fn is_reserved(&self) -> bool {
-        self.is_armed.load(Ordering::Relaxed) && !self.is_over.load(Ordering::Relaxed)
-    }
-
-    /// Client 0 is about to ask: it lets the faults begin first that wait for that. Whether they
-    /// meet it this time.
-    async fn about_to_ask(&self) -> bool {
-        if !self.is_reserved() {
-            return false;
-        }
-        let mut others = self.others.subscribe();
-        // A client that hangs shows that elsewhere.
-        drop(timeout(MAX_CUE, others.wait_for(|others| *others == 0)).await);
-        self.asking.send_replace(true);
-        let mut begun = self.begun.subscribe();
-        // A fault that does not come shows nothing, which its record tells.
-        drop(timeout(MAX_CUE, begun.wait_for(|begun| *begun >= self.asking_faults)).await);
-        true
-    }
-
-    /// Client 0 has had its answer.
-    fn answered(&self, is_granted: bool) {
-        if is_granted {
-            self.granted.send_replace(true);
-        } else if self.waits_for_grant {
-            // It asks again.
-            return;
-        }
-        self.is_over.store(true, Ordering::Relaxed);
-    }
-}
 
 /// The effect of a fault on a client.
 #[derive(Debug)]
@@ -166,20 +47,36 @@ pub(super) struct Shared {
 /// A client at work.
 #[derive(Debug)]
 pub(super) struct Worker {
-    pub(super) client: usize,
+    client: usize,
     adapter: Adapter,
     shared: Arc<Shared>,
     orders: mpsc::Receiver<Order>,
-    can_extend: bool,
+    hello: Hello,
     rng: Rng,
-    pub(super) acquires: Vec<Acquire>,
-    pub(super) pauses: Vec<Range<Duration>>,
+    acquires: u32,
     is_killed: bool,
+    is_warm: bool,
+    output: Output,
+}
+
+/// A client's messages, which explain a failure.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    /// The operations that failed: when, which, and why.
+    pub(super) errors: Vec<(Duration, &'static str, Failure)>,
+    /// The last lines of its standard error.
+    pub(super) stderr: Vec<(Duration, String)>,
     /// Why it does not work any more: it hangs, or it died without being killed.
     pub(super) broken: Option<String>,
-    is_warm: bool,
-    /// The operations that failed: when, which, and why.
-    errors: Vec<(Duration, &'static str, String)>,
+}
+
+/// The lock under which a client works.
+struct Lease {
+    handle: Handle,
+    fence: Option<u64>,
+    since: Duration,
+    until: Duration,
+    is_lost: bool,
 }
 
 /// The worker does not go on.
@@ -192,7 +89,7 @@ impl Worker {
         adapter: Adapter,
         shared: Arc<Shared>,
         orders: mpsc::Receiver<Order>,
-        can_extend: bool,
+        hello: Hello,
     ) -> Self {
         let seed = shared.plan.seed.wrapping_mul(31).wrapping_add(client as u64 + 1);
         Self {
@@ -200,20 +97,18 @@ impl Worker {
             adapter,
             shared,
             orders,
-            can_extend,
+            hello,
             rng: Rng::with_seed(seed),
-            acquires: Vec::new(),
-            pauses: Vec::new(),
+            acquires: 0,
             is_killed: false,
-            broken: None,
             is_warm: false,
-            errors: Vec::new(),
+            output: Output::default(),
         }
     }
 
     /// Works until it is told to stop, or its process is gone.
     pub(super) async fn run(mut self) -> Self {
-        while !self.shared.cues.is_stopped.load(Ordering::Relaxed) {
+        while !self.shared.cues.is_stopped() {
             if self.turn().await.is_err() {
                 break;
             }
@@ -224,7 +119,7 @@ impl Worker {
         }
         // So that nothing waits for it in vain.
         if self.is_first() {
-            self.shared.cues.is_over.store(true, Ordering::Relaxed);
+            self.shared.cues.end_reservation();
         }
         // Drops waiting orders, too: no fault may wait for a client that has ended.
         self.orders = mpsc::channel(1).1;
@@ -233,19 +128,13 @@ impl Worker {
 
     /// Whether it can still be asked for something.
     pub(super) const fn is_well(&self) -> bool {
-        !self.is_killed && self.broken.is_none()
+        !self.is_killed && self.output.broken.is_none()
     }
 
-    /// Tells of its latest operation that had failed by then.
-    pub(super) fn last_error(&self, by: Duration) -> Option<String> {
-        let (at, operation, text) = self.errors.iter().rfind(|(at, ..)| *at <= by)?;
-        Some(format!("c{}'s {operation} failed at {} ms: \"{text}\"", self.client, at.as_millis()))
-    }
-
-    /// Quotes the last line of its standard error.
-    pub(super) fn last_stderr(&self) -> Option<String> {
-        let line: String = self.adapter.errors().trim().lines().last()?.chars().take(300).collect();
-        Some(format!("c{}'s stderr ends with \"{line}\"", self.client))
+    /// Ends its process.
+    pub(super) fn into_output(self) -> Output {
+        let lines = self.adapter.stderr_lines().into_iter();
+        Output { stderr: lines.map(|(at, line)| (self.since(at), line)).collect(), ..self.output }
     }
 
     /// Client 0, where it works differently.
@@ -254,12 +143,14 @@ impl Worker {
     }
 
     fn ttl(&self) -> Duration {
-        Duration::from_millis(self.shared.plan.shape.ttl_ms.into())
+        self.shared.plan.ttl()
     }
 
     /// Returns how long this time on the client's clock takes.
     fn true_time(&self, time: Duration) -> Duration {
         match self.shared.plan.client_rate(self.client) {
+            // Its own timer ends the lease, and it may then delete its keys.
+            _ if self.hello.can(Ability::LostEvent) => time,
             0 => time,
             ppm => time.mul_f64(1e6 / (1e6 + f64::from(ppm.max(-900_000)))),
         }
@@ -283,8 +174,7 @@ impl Worker {
 
     /// The token of the last acquire, as histories name it.
     fn token(&self) -> TokenName {
-        let acquire = self.acquires.last().map_or(0, |last| last.number);
-        TokenName { client: small(self.client), acquire, attempt: 1 }
+        TokenName { client: small(self.client), acquire: self.acquires, attempt: 1 }
     }
 
     async fn turn(&mut self) -> Result<(), Over> {
@@ -300,10 +190,7 @@ impl Worker {
         if self.is_first() || resource != 0 {
             return self.work_on(resource).await;
         }
-        cues.others.send_modify(|others| *others += 1);
-        let flow = self.work_on(resource).await;
-        cues.others.send_modify(|others| *others -= 1);
-        flow
+        cues.as_rival(self.work_on(resource)).await
     }
 
     /// Acquires the lock of a resource, works under it, and releases it.
@@ -315,85 +202,59 @@ impl Worker {
         if is_cued {
             cues.answered(matches!(granted, Ok(Some(_))));
         }
-        let Some((handle, mut hold)) = granted? else { return Ok(()) };
+        let Some(lease) = granted? else { return Ok(()) };
         if !self.is_warm {
             self.is_warm = true;
-            cues.warm.fetch_add(1, Ordering::Relaxed);
+            cues.add_warm();
         }
-        let flow = self.hold(resource, &handle, &mut hold, is_cued).await;
-        self.keep(hold);
-        flow
-    }
-
-    /// Puts what became of the last lock into its acquire.
-    fn keep(&mut self, hold: Hold) {
-        if let Some(last) = self.acquires.last_mut() {
-            last.end = End::Granted(hold);
-        }
+        self.hold(resource, lease, is_cued).await
     }
 
     /// Asks for a lock once.
-    async fn acquire(
-        &mut self,
-        resource: usize,
-        wait: Duration,
-    ) -> Result<Option<(Handle, Hold)>, Over> {
-        let (ttl, asked) = (self.ttl(), self.now());
-        let shared = Arc::clone(&self.shared);
-        let name = &shared.resources[resource].0;
+    async fn acquire(&mut self, resource: usize, wait: Duration) -> Result<Option<Lease>, Over> {
+        self.acquires += 1;
+        self.note(self.now(), What::Acquire { resource: small(resource), acquire: self.acquires });
+        let (name, ttl) = (&self.shared.resources[resource].0, self.ttl());
         let answer = self.adapter.acquire(name, ttl, wait, wait + ttl + PATIENCE).await;
-        let client = self.client;
-        let number = u32::try_from(self.acquires.len()).unwrap_or(u32::MAX).saturating_add(1);
-        let asked = answer.as_ref().map_or(asked, |answer| self.since(answer.sent));
-        self.note(asked, What::Acquire { resource: small(resource), acquire: number });
-        let (end, came) = match answer {
-            Ok(Answer { read, outcome: Ok(Grant { handle, valid, fence }), .. }) => {
-                let at = self.since(read);
-                let hold = Hold { at, until: at + self.true_time(valid), fence, ..Hold::default() };
-                (End::Granted(hold.clone()), Ok(Some((handle, hold))))
-            }
-            Ok(Answer { read, outcome: Err(failure), .. }) => {
-                let (at, kind, text) = (self.since(read), failure.kind, failure.text);
-                self.note(at, What::Failed);
-                self.errors.push((at, "acquire", text.clone()));
-                (End::Rejected { at, kind, text }, Ok(None))
-            }
-            Err(error) => {
-                let at = self.now();
-                let is_hung = matches!(error, AdapterError::Hung { .. });
-                let end = if is_hung { End::Hung(at) } else { End::Killed(at) };
-                (end, Err(self.gone(&error)))
-            }
+        let (at, grant) = self.outcome("acquire", answer)?;
+        let Some(Grant { handle, valid, fence }) = grant else {
+            self.note(at, What::Failed);
+            return Ok(None);
         };
-        self.acquires.push(Acquire { client, number, resource, asked, end });
-        if let Ok(Some((_, hold))) = &came {
-            let (token, fence) = (self.token(), hold.fence.unwrap_or(0));
-            self.note(hold.at, What::Granted { token, fence, until: nanos(hold.until) });
-        }
-        came
+        let (token, until) = (self.token(), at + self.true_time(valid));
+        self.note(at, What::Granted { token, fence: fence.unwrap_or(0), until: nanos(until) });
+        Ok(Some(Lease { handle, fence, since: at, until, is_lost: false }))
+    }
+
+    /// Returns when an operation ended, and its result unless it failed.
+    fn outcome<T>(
+        &mut self,
+        operation: &'static str,
+        answer: Result<Answer<T>, AdapterError>,
+    ) -> Result<(Duration, Option<T>), Over> {
+        let Answer { read, outcome, .. } = answer.map_err(|error| self.abandon(&error))?;
+        let at = self.since(read);
+        Ok((at, outcome.map_err(|failure| self.output.errors.push((at, operation, failure))).ok()))
     }
 
     /// Its process is of no more use.
-    fn gone(&mut self, error: &AdapterError) -> Over {
-        self.broken = Some(error.to_string());
+    fn abandon(&mut self, error: &AdapterError) -> Over {
+        let is_hung = matches!(error, AdapterError::Hung { .. });
+        self.note(self.now(), if is_hung { What::Hung } else { What::Crashed });
+        self.output.broken = Some(error.to_string());
         self.adapter.kill();
         Over
     }
 
     /// Works under the lock.
-    async fn hold(
-        &mut self,
-        resource: usize,
-        handle: &Handle,
-        hold: &mut Hold,
-        is_cued: bool,
-    ) -> Result<(), Over> {
-        let read = self.read(resource, hold.fence);
+    async fn hold(&mut self, resource: usize, mut lease: Lease, is_cued: bool) -> Result<(), Over> {
+        let read = self.read(resource, lease.fence);
         let work = self.shared.plan.work;
         // Some libraries compute a validity of years.
-        let valid = (hold.until - hold.at).min(self.ttl() * 2);
+        let valid = (lease.until - lease.since).min(self.ttl() * 2);
         let short = self.draw(work.hold_ms);
-        let extends = self.rng.u16(..1_000) < work.extend_permille && self.can_extend;
+        let extends =
+            self.rng.u16(..1_000) < work.extend_permille && self.hello.can(Ability::Extend);
         let lapses = self.rng.u16(..1_000) < work.lapse_permille;
         let is_careless = self.is_first() && work.first == First::Careless && is_cued;
         let length = match (self.is_first(), work.first) {
@@ -402,34 +263,22 @@ impl Worker {
             _ if is_careless || lapses => valid + LOSS_LATE + BEYOND,
             _ => short,
         };
-        let begin = self.shared.recorder.instant(hold.at);
-        let is_extended = extends && !lapses || is_careless && self.can_extend;
-        let mut extend_at = is_extended.then(|| begin + length.min(valid) / 2);
-        let mut was_paused = false;
-        loop {
-            let end = begin + length;
-            let until = extend_at.map_or(end, |at| at.min(end));
-            match self.rest(until, Some((handle, &mut *hold))).await? {
-                Rested::Through => {}
-                Rested::Paused => {
-                    was_paused = true;
-                    break;
-                }
-                Rested::Lost => break,
-            }
-            if extend_at.take().is_none() {
-                break;
-            }
-            self.extend(handle, hold).await?;
+        let begin = self.shared.recorder.instant(lease.since);
+        let is_extended = extends && !lapses || is_careless && self.hello.can(Ability::Extend);
+        let first_part = if is_extended { length.min(valid) / 2 } else { length };
+        let mut rested = self.rest(begin + first_part, Some(&mut lease)).await?;
+        if is_extended && rested == Rested::Through {
+            self.extend(&mut lease).await?;
+            rested = self.rest(begin + length, Some(&mut lease)).await?;
         }
         // A careful program looks at its lease before it writes; one that was paused in between
         // does not know that it was.
         if let Some(read) = read
-            && (was_paused || hold.lost.is_none() && self.now() < hold.max_until())
+            && (rested == Rested::Paused || !lease.is_lost && self.now() < lease.until)
         {
-            self.write(resource, hold.fence, read);
+            self.write(resource, lease.fence, read);
         }
-        self.release(handle, hold).await
+        self.release(lease).await
     }
 
     /// Reads the resource; nothing if that rejects the fence.
@@ -459,103 +308,79 @@ impl Worker {
         self.shared.recorder.note(self.now(), Process::Resource(small(resource)), what);
     }
 
-    async fn extend(&mut self, handle: &Handle, hold: &mut Hold) -> Result<(), Over> {
-        let ttl = self.ttl();
-        let answer = self.adapter.extend(handle, ttl, ttl + PATIENCE).await;
-        self.note_losses(handle, hold);
-        let Answer { sent, read, outcome } =
-            answer.map_err(|error| self.failed(&error, "extension", hold))?;
-        let (asked, at) = (self.since(sent), self.since(read));
-        self.errors.extend(outcome.as_ref().err().map(|it| (at, "extension", it.text.clone())));
-        let until = outcome.ok().map(|valid| at + self.true_time(valid));
-        hold.extensions.push(Extension { asked, at, until, knew: None });
-        self.note(asked, What::Extend);
-        self.note(
-            at,
-            match until {
-                Some(until) => What::Extended { token: self.token(), until: nanos(until) },
-                None => What::AtRisk,
-            },
-        );
-        Ok(())
-    }
-
-    async fn release(&mut self, handle: &Handle, hold: &mut Hold) -> Result<(), Over> {
-        let given_up = self.now();
-        hold.given_up = Some(given_up);
-        self.note(given_up, What::Release);
-        let answer = self.adapter.release(handle, self.ttl() + PATIENCE).await;
-        self.note_losses(handle, hold);
-        let Answer { read, outcome, .. } =
-            answer.map_err(|error| self.failed(&error, "release", hold))?;
-        let (at, confirmed) = (self.since(read), outcome.is_ok());
-        hold.released = Some((at, confirmed));
-        self.errors.extend(outcome.err().map(|failure| (at, "release", failure.text)));
-        self.note(at, What::Released { confirmed });
-        Ok(())
-    }
-
-    fn failed(&mut self, error: &AdapterError, what: &'static str, hold: &mut Hold) -> Over {
-        if matches!(error, AdapterError::Hung { .. }) {
-            hold.hung = Some((what, self.now()));
+    async fn extend(&mut self, lease: &mut Lease) -> Result<(), Over> {
+        self.note(self.now(), What::Extend);
+        let answer = self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + PATIENCE).await;
+        self.note_losses(lease);
+        match self.outcome("extension", answer)? {
+            (at, Some(valid)) => {
+                let until = at + self.true_time(valid);
+                lease.until = lease.until.max(until);
+                self.note(at, What::Extended { token: self.token(), until: nanos(until) });
+            }
+            (at, None) => self.note(at, What::AtRisk),
         }
-        self.gone(error)
+        Ok(())
     }
 
-    fn note_losses(&mut self, handle: &Handle, hold: &mut Hold) {
+    async fn release(&mut self, mut lease: Lease) -> Result<(), Over> {
+        self.note(self.now(), What::Release);
+        let answer = self.adapter.release(&lease.handle, self.ttl() + PATIENCE).await;
+        self.note_losses(&mut lease);
+        let (at, released) = self.outcome("release", answer)?;
+        self.note(at, What::Released { confirmed: released.is_some() });
+        Ok(())
+    }
+
+    fn note_losses(&mut self, lease: &mut Lease) {
         for loss in self.adapter.losses() {
-            if loss.handle == *handle && hold.lost.is_none() {
-                self.note_loss(loss.read, hold);
+            if loss.handle == lease.handle && !lease.is_lost {
+                self.note_loss(loss.read, lease);
             }
         }
     }
 
-    fn note_loss(&self, read: Instant, hold: &mut Hold) {
-        let at = self.since(read);
-        hold.lost = Some(at);
-        self.note(at, What::Lost { token: self.token() });
+    fn note_loss(&self, read: Instant, lease: &mut Lease) {
+        lease.is_lost = true;
+        // Another thread of the client may have written it before the grant.
+        self.note(self.since(read).max(lease.since), What::Lost { token: self.token() });
     }
 
     /// Waits, with or without a lock, and does what faults want of it meanwhile.
-    async fn rest(
-        &mut self,
-        until: Instant,
-        mut lock: Option<(&Handle, &mut Hold)>,
-    ) -> Result<Rested, Over> {
+    async fn rest(&mut self, until: Instant, mut lock: Option<&mut Lease>) -> Result<Rested, Over> {
         loop {
             tokio::select! {
-                biased;
-                order = self.orders.recv() => match order {
-                    Some(Order::Pause(done)) => {
-                        self.stand_still(done, lock.is_some()).await?;
-                        if lock.is_some() {
-                            return Ok(Rested::Paused);
+                            biased;
+                            order = self.orders.recv() => match order {
+                                Some(Order::Pause(done)) => {
+                                    self.stand_still(done, lock.is_some()).await?;
+                                    if lock.is_some() {
+                                        return Ok(Rested::Paused);
+                                    }
+                                }
+                                Some(Order::Kill(done)) => return Err(self.die(done, lock.is_some())),
+                                Some(Order::Resume(done)) => drop(done.send(())),
+                                None => return Err(Over),
+                            },
+                            lost = self.adapter.lost(), if lock.is_some() => match (lost, &mut lock) {
+                                (Some(loss), Some(lease)) if loss.handle == lease.handle => {
+                                    self.note_loss(loss.read, lease);
+            return Ok(Rested::Lost);
+                                }
+                                (Some(_), _) => {}
+                                // It has closed its stdout; the next operation tells why.
+                                (None, _) => {
+                                    sleep_until(until.into()).await;
+                                    return Ok(Rested::Through);
+                                }
+                            },
+                            () = sleep_until(until.into()) => return Ok(Rested::Through),
                         }
-                    }
-                    Some(Order::Kill(done)) => return Err(self.die(done, lock.is_some())),
-                    Some(Order::Resume(done)) => drop(done.send(())),
-                    None => return Err(Over),
-                },
-                lost = self.adapter.lost(), if lock.is_some() => match (lost, &mut lock) {
-                    (Some(loss), Some((handle, hold))) if loss.handle == **handle => {
-                        self.note_loss(loss.read, hold);
-                        return Ok(Rested::Lost);
-                    }
-                    (Some(_), _) => {}
-                    // It has closed its stdout; the next operation tells why.
-                    (None, _) => {
-                        sleep_until(until.into()).await;
-                        return Ok(Rested::Through);
-                    }
-                },
-                () = sleep_until(until.into()) => return Ok(Rested::Through),
-            }
         }
     }
 
     /// The process is stopped, and so are the tasks that use it.
     async fn stand_still(&mut self, done: oneshot::Sender<bool>, holds: bool) -> Result<(), Over> {
-        let begin = self.now();
         let paused = self.adapter.pause();
         let _ = done.send(holds && paused.is_ok());
         loop {
@@ -563,7 +388,6 @@ impl Worker {
                 Some(Order::Resume(done)) => {
                     // If it has died meanwhile, the next operation tells why.
                     let _ = self.adapter.resume();
-                    self.pauses.push(begin..self.now());
                     let _ = done.send(());
                     return Ok(());
                 }
@@ -591,20 +415,18 @@ impl Worker {
         while self.is_well() && self.now() < due {
             let left = due.saturating_sub(self.now());
             match self.acquire(resource, left.min(self.ttl())).await {
-                Ok(Some((handle, mut hold))) => {
-                    demand.granted = Some(hold.at);
-                    drop(self.release(&handle, &mut hold).await);
-                    self.keep(hold);
+                Ok(Some(lease)) => {
+                    demand.granted = Some(lease.since);
+                    drop(self.release(lease).await);
                     break;
                 }
                 Ok(None) => {
-                    if let Some(End::Rejected { text, .. }) = self.acquires.last().map(|it| &it.end)
-                    {
-                        demand.last.clone_from(text);
+                    if let Some((.., failure)) = self.output.errors.last() {
+                        demand.last.clone_from(&failure.text);
                     }
                     sleep(Duration::from_millis(10)).await;
                 }
-                Err(Over) => demand.last = self.broken.clone().unwrap_or_default(),
+                Err(Over) => demand.last = self.output.broken.clone().unwrap_or_default(),
             }
         }
         demand

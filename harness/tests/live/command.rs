@@ -14,7 +14,7 @@ while read -r line; do
     id=${line#*\"id\":}; id=${id%%[,\}]*}
     case $line in
     *'"op":"init"'*) echo "{\"id\":$id,\"ok\":true,\"name\":\"liar 1\",\"caps\":[]}" ;;
-    *'"op":"acquire"'*) n=$((n + 1)); echo "{\"id\":$id,\"ok\":true,\"handle\":\"h$n\",\"valid_ms\":400}" ;;
+    *'"op":"acquire"'*) n=$((n + 1)); echo "lie $n" >&2; echo "{\"id\":$id,\"ok\":true,\"handle\":\"h$n\",\"valid_ms\":400}" ;;
     *) echo "{\"id\":$id,\"ok\":true}" ;;
     esac
 done
@@ -48,19 +48,19 @@ fn the_list_names_every_scenario() {
 #[test]
 fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_again() {
     let folder = TempDir::new().expect("a folder");
-    fs::write(folder.path().join("liar.sh"), LIAR).expect("a file");
+    fs::write(folder.path().join("it's a liar"), LIAR).expect("a file");
     let args = ["live", "--scenario", "calm", "--seed", "0x11", "--junit", "out/live.xml", "--"];
-    let output = harness(folder.path(), &[&args[..], &["sh", "liar.sh"]].concat());
+    let output = harness(folder.path(), &[&args[..], &["sh", "it's a liar"]].concat());
     assert_status(&output, 1);
     let text = text(&output);
     let first = text.lines().next().expect("a first line");
     assert!(first.starts_with("seed 0x11") && first.contains("n5 k3 r2"), "{first}");
     let last = text.lines().last().expect("a last line");
-    let replay =
-        "redlatch-harness live --scenario calm --seed 0x11 --nodes 5 --clients 3 -- 'sh' 'liar.sh'";
+    let replay = "redlatch-harness live --scenario calm --seed 0x11 --nodes 5 --clients 3 -- sh \"it's a liar\"";
     assert_eq!(last, replay);
     let junit = fs::read_to_string(folder.path().join("out/live.xml")).expect("a report");
     assert!(junit.contains("<failure message=\"I"), "{junit}");
+    assert!(text.contains("'s stderr at ") && text.contains(" ms: \"lie "), "{text}");
 
     let artefacts = "target/redlatch-harness/live-calm-liar-1-0x11";
     for file in ["timeline.html", "history.jsonl", "plan.json", "replay.txt"] {
@@ -68,6 +68,10 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
     }
     let output = harness(folder.path(), &["replay", artefacts]);
     assert_status(&output, 1);
+
+    // The same plan, with a client that is right.
+    let plan = format!("{artefacts}/plan.json");
+    assert_status(&harness(folder.path(), &["live", "--simulated", "--plan", &plan]), 0);
 }
 
 #[test]

@@ -103,6 +103,17 @@ fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
 }
 
 #[test]
+fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
+    for (lost, is_found) in [(481, true), (476, false)] {
+        let mut record = calm();
+        let report = |hold: &mut Hold| (hold.knew, hold.lost) = (Some(hold.at), Some(ms(lost)));
+        record.acquires = vec![with(granted(0, 100, 480, 490), report)];
+        record.kept = vec![kept(0, 470, 500, Content::Free), kept(1, 470, 500, Content::Free)];
+        assert_eq!(found(&record) == [(Invariant::Witness, Problem::Violated)], is_found, "{lost}");
+    }
+}
+
+#[test]
 fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
     let mut record = calm();
     record.acquires = vec![granted(0, 100, 480, 400)];

@@ -9,3 +9,4 @@ mod embedded;
 mod judge;
 mod library;
 mod serve;
+mod simulated;

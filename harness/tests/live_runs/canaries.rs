@@ -130,6 +130,16 @@ fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
 }
 
 #[test]
+fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
+    let _alone = alone();
+    let (backend, prefix) = (Arc::new(Processes::new()), "slow".to_owned());
+    let setup = Setup { backend, adapter: adapter("rslock"), prefix };
+    let plan = |seed| Scenario::named("two-hung").expect("a scenario").plan(seed, SIZES);
+    let mut runs = (1..=MAX_RUNS).map(|seed| run(&setup, &plan(seed)).expect("a run"));
+    assert!(runs.any(|run| run.violations.is_empty() && run.unknown.is_none()));
+}
+
+#[test]
 fn a_failure_names_the_fault_and_quotes_the_client() {
     let violation = |seed| run_toy("node-down", seed, &["all-nodes"]).case.violation;
     let story = (1..=MAX_RUNS).find_map(violation).expect("no lock").story;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use redlatch_core::Lease;
 
-use crate::check::operation::Limits;
 use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, ms, name};
-use crate::judge::judge_exclusion;
+use crate::judge::{Backing, describe_backers, is_backed, judge_backers, judge_exclusion};
 use crate::sim::clock::TrueTime;
 
 /// Why the backing of a belief is checked.
@@ -100,29 +99,30 @@ impl Checker {
         let view = &self.clients[client];
         let belief = view.belief.filter(|belief| now < belief.ends)?;
         let resource = view.resource;
-        let Limits { nodes: count, majority, .. } = self.clients[client].limits;
-        let backing = |at| {
-            let backs = |&node: &usize| {
-                nodes.has(node, resource, at, &belief.token) || nodes.is_withheld(node, at)
-            };
-            (0..count).filter(backs).count()
-        };
+        let count = view.limits.nodes;
+        let backs =
+            |node, at| nodes.has(node, resource, at, &belief.token) || nodes.is_withheld(node, at);
+        let is_gone = |at| !is_backed((0..count).filter(|node| backs(*node, at)).count(), count);
         let last = belief.ends - 1;
-        if backing(last) >= majority {
+        if !is_gone(last) {
             return None;
         }
-        if backing(now) < majority {
-            self.violate(Invariant::Witness, now, Some(client), || {
-                let backers = backers(nodes, count, resource, &belief, now);
-                let (name, ends) = (name(&belief.token), ms(belief.ends));
-                format!("c{client} believes until {ends} that it holds {name}, but {backers}")
-            });
+        let backers = |at| {
+            let backing = |node| match nodes.owner(node, resource, at) {
+                _ if backs(node, at) => Backing::Backs,
+                Some(_) => Backing::OtherKey,
+                None => Backing::NoKey,
+            };
+            (0..count).map(backing).collect::<Vec<_>>()
+        };
+        if let Some(broken) = judge_backers(resource, client, &backers(now)) {
+            self.report(now, client, [broken]);
             return None;
         }
-        let gone = first_time(now, last, |at| backing(at) < majority);
+        let gone = first_time(now, last, is_gone);
         if reason == Reason::Promise {
             self.violate(Invariant::LeaseSound, now, Some(client), || {
-                let backers = backers(nodes, count, resource, &belief, gone);
+                let backers = describe_backers(&backers(gone));
                 let (name, ends, gone) = (name(&belief.token), ms(belief.ends), ms(gone));
                 format!("c{client} was promised {name} until {ends}, but from {gone} on {backers}")
             });
@@ -161,26 +161,4 @@ pub(crate) fn first_time(
         }
     }
     after
-}
-
-fn backers(
-    nodes: &impl Nodes,
-    count: usize,
-    resource: usize,
-    belief: &Belief,
-    at: TrueTime,
-) -> String {
-    let mut text = String::new();
-    let mut backers = 0;
-    for node in 0..count {
-        let what = match nodes.owner(node, resource, at) {
-            _ if nodes.has(node, resource, at, &belief.token) => "has it",
-            _ if nodes.is_withheld(node, at) => "may not vote",
-            Some(_) => "has another token",
-            None => "has none",
-        };
-        backers += usize::from(what == "has it" || what == "may not vote");
-        text = format!("{text}, n{node} {what}");
-    }
-    format!("only {backers} of {count} nodes back it{text}")
 }

@@ -298,6 +298,9 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
 
     fn tell_granted(&mut self, client: u8, lease: &Lease, until: TrueTime) {
         let fence = lease.fence.map_or(0, |fence| fence.get());
+        if lease.token.is_shared() {
+            self.history.note_state(self.now(), Process::Client(client), What::Reader);
+        }
         let granted = What::Granted { token: TokenName::of(&lease.token), fence, until };
         let with_fence = if fence > 0 { format!(" with fence {fence}") } else { String::new() };
         let too_late = if until == OPEN { "" } else { ", though its time is over" };

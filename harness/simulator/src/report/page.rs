@@ -138,7 +138,8 @@ fn standing(events: &[Event]) -> Vec<usize> {
             What::Extended { .. } => ("extension", 0),
             What::Key { resource, .. } => ("key", resource.into()),
             What::Quarantined { .. } => ("quarantine", 0),
-            What::Crashed | What::Restarted => ("process", 0),
+            What::Crashed | What::Restarted | What::Hung => ("process", 0),
+            What::Reader => ("reader", 0),
             What::Clock { .. } => ("clock", 0),
             What::FaultBegan { fault } | What::FaultEnded { fault } => ("fault", fault),
             What::Retrying

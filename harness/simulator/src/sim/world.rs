@@ -1,6 +1,6 @@
 //! One deterministic world: clients, nodes, links and resources under one plan, in virtual time.
 
-use crate::check::{Checker, Coverage, Invariants, Violation};
+use crate::check::{Checker, Coverage, Invariants, Nodes, Violation};
 use crate::history::{History, Process, What};
 use crate::judge::Resource;
 use crate::plan::{Fault, MAX_CLIENTS, MAX_NODES, Plan, PlanError, Shape};
@@ -219,6 +219,10 @@ impl<'a, S: System> World<'a, S> {
             let clock = Clock::new(CLIENT_EPOCH + luck % 1_000_000_000_000, ppm);
             let process = Process::Client(client as u8);
             self.history.note_state(0, process, clock_reading(&clock, 0, ppm));
+            let config = *self.settings.config(client as usize);
+            if self.system.configure(client as usize, config).is_shared() {
+                self.history.note_state(0, process, What::Reader);
+            }
             let lock = self.start_lock(client as usize);
             let skew = off_by(fate(seed, topic::SKEW, client), skew);
             self.clients.push(SimClient::new(lock, clock, ppm, skew));
@@ -277,6 +281,18 @@ impl<'a, S: System> World<'a, S> {
     #[must_use]
     pub const fn now(&self) -> TrueTime {
         self.schedule.now()
+    }
+
+    /// The time of the next step. Until then, nothing but time passes.
+    #[must_use]
+    pub fn next_step(&self) -> Option<TrueTime> {
+        self.schedule.next_time()
+    }
+
+    /// Returns the nodes, to look at their keys.
+    #[must_use]
+    pub fn nodes(&self) -> &impl Nodes {
+        &self.cluster
     }
 
     #[inline(always)]

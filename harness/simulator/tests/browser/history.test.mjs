@@ -32,6 +32,14 @@ test("a lease ends by its time, a release, a loss or a crash", () => {
   }
 });
 
+test("readers share a lock and its key with each other, but not with a writer", () => {
+  const events = [key(0, "n0", "c0", 100), key(0, "n1", "c0", 100), granted(1, "c0", 90), granted(2, "c1", 90)];
+  for (const [readers, expected] of [[["c0", "c1"], [0, undefined]], [["c1"], [1, 2 * MS]], [["c0"], [1, 2 * MS]]]) {
+    const { meetings, leases } = story([...readers.map((client) => [0, client, "reader"]), ...events]);
+    assert.deepEqual([meetings.length, leases[1].unbacked], expected, readers.join());
+  }
+});
+
 test("a clock that changes moves the end of a key", () => {
   const clock = (time, ahead, ppm) => [time, "n0", "clock", { ahead: ahead * MS, ppm }];
   const table = [

@@ -60,7 +60,7 @@ fn a_violation_says_what_is_wrong() {
     let system = Planted::node(NodeBug::ReleaseDoesNotCompare);
     let found = caught(&system, Profile::Synchronous, Invariant::Witness, 200);
     assert!(found.plan.faults.is_empty() && found.plan.shape.clients <= 3, "{}", found.plan);
-    assert!(found.violation.story.contains("nodes back it, n0 has"), "{}", found.violation);
+    assert!(found.violation.story.contains("nodes kept its key: n"), "{}", found.violation);
     let system = Planted::lock(LockBug::HeldInRelease);
     let found = caught(&system, Profile::Synchronous, Invariant::Api, 50);
     assert!(found.violation.story.contains("sends releases"), "{}", found.violation);

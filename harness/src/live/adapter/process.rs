@@ -46,7 +46,8 @@ pub struct Adapter {
     requests: Option<SyncSender<String>>,
     arrived: mpsc::Receiver<Arrived>,
     losses: mpsc::Receiver<Loss>,
-    errors: Arc<Mutex<VecDeque<u8>>>,
+    /// The end of its stderr, and when each byte arrived.
+    errors: Arc<Mutex<VecDeque<(Instant, u8)>>>,
     asked: u64,
     outstanding: Option<Outstanding>,
 }
@@ -302,8 +303,17 @@ impl Adapter {
 
     /// The end of what the process has written to stderr, without secrets.
     pub fn errors(&self) -> String {
+        self.stderr_lines().into_iter().map(|(_, line)| line).collect::<Vec<_>>().join("\n")
+    }
+
+    /// The same, with the time of each line.
+    pub(in crate::live) fn stderr_lines(&self) -> Vec<(Instant, String)> {
         let mut kept = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        redact(&String::from_utf8_lossy(kept.make_contiguous()))
+        let decode = |line: &[(Instant, u8)]| {
+            let bytes: Vec<u8> = line.iter().map(|(_, byte)| *byte).collect();
+            (line[0].0, redact(&String::from_utf8_lossy(&bytes)))
+        };
+        kept.make_contiguous().split_inclusive(|(_, byte)| *byte == b'\n').map(decode).collect()
     }
 
     async fn ask<T>(
@@ -442,11 +452,12 @@ fn quote(line: &str) -> String {
     }
 }
 
-fn keep_tail(mut stderr: impl Read, kept: &Mutex<VecDeque<u8>>) {
+fn keep_tail(mut stderr: impl Read, kept: &Mutex<VecDeque<(Instant, u8)>>) {
     let mut bytes = [0; 4096];
     while let Ok(length @ 1..) = stderr.read(&mut bytes) {
         let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.extend(&bytes[..length]);
+        let now = Instant::now();
+        kept.extend(bytes[..length].iter().map(|byte| (now, *byte)));
         let excess = kept.len().saturating_sub(MAX_ERRORS);
         kept.drain(..excess);
     }

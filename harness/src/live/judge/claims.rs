@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Finding, PIPE, Problem, SHORTEST, ms, standstill};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
-use crate::judge::{Access, Broken, Lease, Lock, Tolerance, judge_backing};
+use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
 use crate::live::record::{Acquire, Content, End, Extension, Kept, Record, small};
 
 /// A key that was set now is seen within this.
@@ -15,7 +15,7 @@ const OLD: Duration = Duration::from_millis(50);
 pub(super) fn judge(record: &Record) -> Vec<Finding> {
     let claims = claims(record);
     let mut findings: Vec<Finding> =
-        claims.iter().filter_map(|claim| judge_backers(record, claim)).collect();
+        claims.iter().filter_map(|claim| find_unbacked(record, claim)).collect();
     let resources = record.acquires.iter().map(|acquire| acquire.resource + 1).max().unwrap_or(1);
     (0..resources).for_each(|resource| judge_lock(record, resource, &claims, &mut findings));
     findings
@@ -75,7 +75,9 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
             let failed =
                 |it: &&Extension| it.until.is_none() && it.asked <= lost && lost <= it.at + PIPE;
             let asked = hold.extensions.iter().find(failed).map(|extension| extension.asked);
-            asked.unwrap_or(lost).min(lost.saturating_sub(PIPE))
+            // A report that the lease has run out takes nothing back of what was claimed.
+            let is_expiry = spans.iter().all(|(span, _)| span.end <= lost + SHORTEST);
+            asked.unwrap_or(lost).min(if is_expiry { lost } else { lost.saturating_sub(PIPE) })
         });
         let ends = [hold.given_up, lost, record.killed(acquire.client)];
         let over = ends.into_iter().flatten().min().unwrap_or(Duration::MAX);
@@ -191,7 +193,7 @@ fn lease(during: Range<Duration>) -> Lease {
 }
 
 /// I1: the first moment at which too many nodes surely do not back `claim`.
-fn judge_backers(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
+fn find_unbacked(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
     let Acquire { client, resource, .. } = *claim.acquire;
     let bare: Vec<(Duration, Duration, &Kept)> = record
         .kept
@@ -208,22 +210,14 @@ fn judge_backers(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
     starts.into_iter().find_map(|at| {
         let lasts =
             |(from, to, _): &&(Duration, Duration, &Kept)| *from <= at && at + SHORTEST <= *to;
-        let mut nodes: Vec<(usize, &str)> = bare
-            .iter()
-            .filter(lasts)
-            .map(|(.., kept)| match kept.content {
-                Content::Free | Content::Withheld => (kept.node, "had no key"),
-                Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => {
-                    (kept.node, "had another key")
-                }
-            })
-            .collect();
-        nodes.sort_unstable();
-        nodes.dedup_by_key(|(node, _)| *node);
-        let Broken { invariant, story } =
-            judge_backing(resource, client, nodes.len(), record.nodes)?;
-        let nodes: Vec<String> = nodes.iter().map(|(node, had)| format!("n{node} {had}")).collect();
-        let story = format!("{story}. At {} {}", ms(at), nodes.join(", "));
+        let backing = |node| match bare.iter().filter(lasts).find(|(.., kept)| kept.node == node) {
+            None => Backing::Backs,
+            Some((.., Kept { content: Content::Free, .. })) => Backing::NoKey,
+            Some(_) => Backing::OtherKey,
+        };
+        let nodes: Vec<Backing> = (0..record.nodes).map(backing).collect();
+        let Broken { invariant, story } = judge_backers(resource, client, &nodes)?;
+        let story = format!("at {}, {story}", ms(at));
         let problem = Problem::Violated;
         Some(Finding { invariant, problem, at, client: Some(client), story })
     })

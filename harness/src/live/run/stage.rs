@@ -1,4 +1,4 @@
-//! Carries out a plan, and records what happens.
+//! Carries out a plan on real servers, and records what happens.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -15,16 +15,17 @@ use super::{LOOK_EVERY, RunError, Setup, nodes};
 use crate::history::{Process, What};
 use crate::judge::Resource;
 use crate::live::adapter::{Ability, Adapter, CLIENT_RATE, Hello, Init, Options};
+use crate::live::cues::Cues;
 use crate::live::inject::{self, Field};
 use crate::live::judge;
 use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::observe::{Guard, Watch};
 use crate::live::plan::Plan;
-use crate::live::record::{Demand, FaultRecord, Record, Recorder};
+use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
 use crate::live::scenario::Scenario;
 use crate::live::wire::Wire;
-use crate::live::workload::{Cues, Shared, Worker};
+use crate::live::workload::{Output, Shared, Worker};
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
@@ -32,8 +33,6 @@ const MAX_START: Duration = Duration::from_secs(30);
 /// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
 /// connections.
 const MAX_WARM: Duration = Duration::from_secs(10);
-/// How much longer than two ttls a free lock may take: clients retry in their own time.
-const MAX_PROGRESS: Duration = Duration::from_secs(2);
 
 /// Everything that a run takes.
 pub(super) struct Stage<'a> {
@@ -59,7 +58,7 @@ impl<'a> Stage<'a> {
         Ok(Self { scenario, setup, plan, nodes, network, recorder })
     }
 
-    pub(super) async fn play(self) -> Result<(Record, Context), RunError> {
+    pub(super) async fn play(self) -> Result<(Record, Hello, Context), RunError> {
         let Self { plan, network, recorder, .. } = &self;
         let clients = usize::from(plan.shape.clients);
         let (adapters, hello) = self.start_clients(clients).await?;
@@ -83,8 +82,8 @@ impl<'a> Stage<'a> {
         for (client, adapter) in adapters.into_iter().enumerate() {
             let (order, to_worker) = mpsc::channel(4);
             orders.push(order);
-            let can_extend = hello.can(Ability::Extend);
-            let worker = Worker::new(client, adapter, Arc::clone(&shared), to_worker, can_extend);
+            let worker =
+                Worker::new(client, adapter, Arc::clone(&shared), to_worker, hello.clone());
             tasks.push(tokio::spawn(worker.run()));
         }
 
@@ -100,25 +99,28 @@ impl<'a> Stage<'a> {
             orders,
             recorder: Arc::clone(recorder),
         });
-        let (faults, window) = self.disturb(&field, cold.is_none()).await?;
+        let (faults, disturbed) = self.disturb(&field, cold.is_none()).await?;
         cues.stop();
         let mut workers = Vec::new();
         for task in tasks {
-            workers.extend(task.await.ok());
+            workers.push(task.await.map_err(|error| RunError::Plan(error.to_string()))?);
         }
         let demands =
             if cold.is_none() { self.demand(&mut workers, keys.len()).await } else { Vec::new() };
         self.wait_until_free(keys.clone()).await;
 
-        let (caps, stalls, looks) = (hello.abilities.clone(), pulse.stop(), watch.looks());
-        let mut record = Record { caps, faults, stalls, demands, ..self.record(&workers, window) };
+        let (events, stalls, looks) = (recorder.events(), pulse.stop(), watch.looks());
+        let record = Record::read(self.scenario, plan, &hello.abilities, events, faults, disturbed);
+        let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
         let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
         let (seen, log) = ((&sightings[..], &looks[..]), network.log());
         let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &wire);
         let messages = wire.events(&record.acquires, record.ended);
         let (foreign_writes, is_log_cut) = (wire.foreign_writes(), log.missed > 0);
-        Ok((record, Context { hello, workers, messages, foreign_writes, cold, is_log_cut }))
+        let outputs: Vec<Output> = workers.into_iter().map(Worker::into_output).collect();
+        add_errors(&mut record, &outputs);
+        Ok((record, hello, Context { outputs, messages, foreign_writes, cold, is_log_cut }))
     }
 
     /// Waits until each client has had a lock. Returns why not, if one has not.
@@ -133,7 +135,7 @@ impl<'a> Stage<'a> {
         })
     }
 
-    /// Injects the faults between two calm phases. Returns them, and when all lasted at once.
+    /// Injects the faults between two calm phases. Returns them, and the time between the phases.
     async fn disturb(
         &self,
         field: &Arc<Field>,
@@ -153,31 +155,7 @@ impl<'a> Stage<'a> {
         let healed = recorder.now();
         recorder.note(healed, Process::Harness, What::Healed);
         wait(work.after_ms).await;
-        let began = faults.iter().filter_map(|fault| fault.began).max().unwrap_or(armed);
-        let ended = faults.iter().filter_map(|fault| fault.ended).min().unwrap_or(healed);
-        Ok((faults, began..ended))
-    }
-
-    /// Records what the clients did, and what the plan expects of them in `window`.
-    fn record(&self, workers: &[Worker], window: Range<Duration>) -> Record {
-        let Self { plan, scenario, recorder, .. } = self;
-        let ttl = Duration::from_millis(plan.shape.ttl_ms.into());
-        let lasts = window.end.saturating_sub(window.start) >= ttl;
-        let pauses =
-            workers.iter().flat_map(|it| it.pauses.iter().map(|span| (it.client, span.clone())));
-        Record {
-            clients: plan.shape.clients.into(),
-            ttl,
-            max_keep: plan.max_keep(),
-            goes_on: (scenario.goes_on && lasts).then(|| window.clone()),
-            outage: scenario.is_outage.then_some(window),
-            acquires: workers.iter().flat_map(|worker| worker.acquires.clone()).collect(),
-            restored: plan.restored(),
-            events: recorder.events(),
-            pauses: pauses.collect(),
-            ended: recorder.now(),
-            ..Record::default()
-        }
+        Ok((faults, armed..healed))
     }
 
     /// Adds what was seen on the nodes and in the proxies.
@@ -194,7 +172,7 @@ impl<'a> Stage<'a> {
     /// Starts all clients at the same time.
     async fn start_clients(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
         let options = Options {
-            max_ttl: Duration::from_millis(self.plan.shape.ttl_ms.into()),
+            max_ttl: self.plan.ttl(),
             restart_guard: true,
             node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
         };
@@ -227,7 +205,7 @@ impl<'a> Stage<'a> {
     /// Everything has healed and no client works: each one has to get the lock, one after the
     /// other.
     async fn demand(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
-        let bound = Duration::from_millis(self.plan.shape.ttl_ms.into()) * 2 + MAX_PROGRESS;
+        let bound = self.plan.max_progress();
         let mut demands = Vec::new();
         for resource in 0..resources {
             for worker in workers.iter_mut().filter(|worker| worker.is_well()) {
@@ -239,7 +217,7 @@ impl<'a> Stage<'a> {
 
     /// Waits until no node keeps a key any more, or until none may.
     async fn wait_until_free(&self, keys: Vec<String>) {
-        let ttl = Duration::from_millis(self.plan.shape.ttl_ms.into());
+        let ttl = self.plan.ttl();
         let deadline = Instant::now() + ttl * 2 + judge::CLEAN_UP * 2;
         let nodes = self.nodes.clone();
         let wait = move || {
@@ -252,5 +230,17 @@ impl<'a> Stage<'a> {
             }
         };
         drop(spawn_blocking(wait).await);
+    }
+}
+
+/// Adds the clients' reasons to the acquires that failed.
+fn add_errors(record: &mut Record, outputs: &[Output]) {
+    for acquire in &mut record.acquires {
+        if let End::Rejected { at, kind, text } = &mut acquire.end
+            && let Some((.., failure)) =
+                outputs[acquire.client].errors.iter().find(|it| it.0 == *at)
+        {
+            (*kind, *text) = (failure.kind, failure.text.clone());
+        }
     }
 }

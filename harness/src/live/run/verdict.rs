@@ -10,18 +10,21 @@ use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge};
 use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Record, nanos};
 use crate::live::scenario::Scenario;
-use crate::live::workload::Worker;
+use crate::live::workload::Output;
 use crate::report::{Case, Fault, Shape};
 
 /// In a run with fewer grants there was nothing to see.
 const MIN_GRANTS: usize = 6;
 /// How many faults a finding names.
 const MAX_NAMED: usize = 3;
+/// How many characters of standard error it quotes.
+const MAX_QUOTED: usize = 300;
 
 /// Helps to explain a record. The judge does not need it.
+#[derive(Default)]
 pub(super) struct Context {
-    pub(super) hello: Hello,
-    pub(super) workers: Vec<Worker>,
+    /// Of each client.
+    pub(super) outputs: Vec<Output>,
     /// Commands, replies and keys, for the timeline.
     pub(super) messages: Vec<Event>,
     /// When a client changed the key of another, and how.
@@ -35,6 +38,7 @@ pub(super) fn of(
     scenario: &Scenario,
     plan: &Plan,
     record: &Record,
+    hello: Hello,
     context: Context,
     elapsed: Duration,
 ) -> Run {
@@ -44,13 +48,13 @@ pub(super) fn of(
     let findings = findings.map(|finding| with_circumstances(finding, plan, record, &context));
     let (violations, warnings): (Vec<Finding>, Vec<Finding>) =
         findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
-    let Context { hello, workers, messages: mut events, cold, is_log_cut, .. } = context;
+    let Context { outputs, messages: mut events, cold, is_log_cut, .. } = context;
     let unknown = match cold {
-        Some(cold) => Some(match last_words(record, &workers) {
+        Some(cold) => Some(match last_words(&outputs) {
             Some(words) => format!("{cold}: {words}"),
             None => cold,
         }),
-        None => unknown(plan, record, &judgement, &workers, is_log_cut),
+        None => unknown(plan, record, &judgement, &outputs, is_log_cut),
     };
     // Where two clients held a lock, the picture shows them, and not the keys that were lost
     // before.
@@ -102,14 +106,20 @@ fn with_circumstances(
     parts.extend(context.foreign_writes.iter().rfind(|it| is_recent(it.0)).map(|it| it.1.clone()));
     parts.extend(claims_whole_ttl(&finding, record));
     parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
-    let concerned = || {
-        context.workers.iter().filter(|it| finding.client.is_none_or(|client| client == it.client))
-    };
-    // The lock that another client had a moment ago does not explain two holders.
-    if !matches!(finding.problem, Problem::Violated | Problem::LateWrite) {
-        parts.extend(concerned().find_map(|worker| worker.last_error(finding.at)));
-    }
-    parts.extend(concerned().find_map(Worker::last_stderr));
+    let is_concerned = |(client, _): &(usize, _)| finding.client.is_none_or(|it| it == *client);
+    let mut concerned = context.outputs.iter().enumerate().filter(is_concerned);
+    // An old message can explain a client that is stuck, but not two holders.
+    let is_unsafe = matches!(finding.problem, Problem::Violated | Problem::LateWrite);
+    let is_relevant = |at| if is_unsafe { is_recent(at) } else { at <= finding.at + PIPE };
+    parts.extend(concerned.clone().filter(|_| !is_unsafe).find_map(|(client, output)| {
+        let (at, operation, failure) = output.errors.iter().rfind(|it| is_relevant(it.0))?;
+        let (millis, text) = (at.as_millis(), &failure.text);
+        Some(format!("c{client}'s {operation} failed at {millis} ms: \"{text}\""))
+    }));
+    parts.extend(concerned.find_map(|(client, output)| {
+        let (at, line) = output.stderr.iter().rfind(|it| is_relevant(it.0) && !it.1.is_empty())?;
+        Some(format!("c{client}'s stderr at {} ms: \"{line:.MAX_QUOTED$}\"", at.as_millis()))
+    }));
     finding.story = parts.join(". ");
     finding
 }
@@ -149,14 +159,9 @@ fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
 }
 
 /// Returns the last message of a client that was not granted a lock.
-fn last_words(record: &Record, workers: &[Worker]) -> Option<String> {
-    let broken = workers.iter().find_map(|worker| worker.broken.clone());
-    broken.or_else(|| {
-        record.acquires.iter().rev().find_map(|acquire| match &acquire.end {
-            End::Rejected { text, .. } => Some(text.clone()),
-            End::Granted(_) | End::Hung(_) | End::Killed(_) => None,
-        })
-    })
+fn last_words(outputs: &[Output]) -> Option<&String> {
+    let broken = outputs.iter().find_map(|output| output.broken.as_ref());
+    broken.or_else(|| outputs.iter().find_map(|output| Some(&output.errors.last()?.2.text)))
 }
 
 /// Why the run proves little, if it does: a fault that did not strike, or a client that broke.
@@ -164,7 +169,7 @@ fn unknown(
     plan: &Plan,
     record: &Record,
     judgement: &Judgement,
-    workers: &[Worker],
+    outputs: &[Output],
     is_log_cut: bool,
 ) -> Option<String> {
     for (fault, came) in plan.faults.iter().zip(&record.faults) {
@@ -179,21 +184,18 @@ fn unknown(
             return Some(format!("the fault did not happen in time ({fault})"));
         }
     }
-    let is_hung = judgement.findings.iter().any(|finding| finding.problem == Problem::Hung);
-    for worker in workers {
-        let hung = |acquire: &Acquire| match &acquire.end {
-            End::Hung(_) => true,
-            End::Granted(hold) => hold.hung.is_some(),
-            End::Rejected { .. } | End::Killed(_) => false,
-        };
-        if let Some(words) = worker.broken.as_ref().filter(|_| !worker.acquires.iter().any(hung)) {
-            return Some(format!("c{} failed: {words}", worker.client));
+    let hung = || judgement.findings.iter().filter(|finding| finding.problem == Problem::Hung);
+    for (client, output) in outputs.iter().enumerate() {
+        if let Some(words) = &output.broken
+            && hung().all(|finding| finding.client != Some(client))
+        {
+            return Some(format!("c{client} failed: {words}"));
         }
     }
     if is_log_cut {
         return Some("the log was too small for this run".to_owned());
     }
     let grants = judgement.counts.grants;
-    (grants < MIN_GRANTS && !is_hung)
+    (grants < MIN_GRANTS && hung().next().is_none())
         .then(|| format!("only {grants} locks were granted in {}", plan.scenario))
 }

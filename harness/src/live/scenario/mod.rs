@@ -123,6 +123,9 @@ enum Timing {
     LongLocks,
     /// Locks outlive the restart of a node, also on a busy machine.
     Restart,
+    /// Locks outlive the timeout of a library that does not let its users set one, such as 500 ms:
+    /// to be slow is no failure.
+    HungNodes,
 }
 
 /// The parameters for drawing a scenario.
@@ -257,6 +260,7 @@ impl Scenario {
             Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 400),
             Timing::ShortWait => (ttl_ms, ttl_ms / 8, node_timeout_ms, 60),
             Timing::Restart => (ttl_ms.max(1_500), wait_ms, node_timeout_ms, 0),
+            Timing::HungNodes => (ttl_ms.max(2_000), ttl_ms / 2, node_timeout_ms, 0),
             Timing::LongLocks => (ttl_ms.max(2_000), wait_ms, node_timeout_ms, 400),
         };
         let shape = Shape {
@@ -332,7 +336,8 @@ impl Scenario {
             Breaks::Nothing | Breaks::Memory => true,
             Breaks::Keys => {
                 self.promised(caps).contains(finding.invariant)
-                    || !caps.contains(&Cap::Fence) && finding.invariant == Invariant::Mutex
+                    || !caps.contains(&Cap::Fence)
+                        && matches!(finding.invariant, Invariant::Witness | Invariant::Mutex)
             }
         }
     }

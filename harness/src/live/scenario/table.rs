@@ -54,6 +54,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything, and locks are still granted",
         notice: "calls wait for the hung node, forever if there is no timeout",
         needs: &[Ability::Pause],
+        timing: Timing::HungNodes,
         min_nodes: 3,
         draw: |stage, rng| {
             // For longer than any operation may take, so that a client that waits for this node is
@@ -72,6 +73,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything, and locks are still granted",
         notice: "timeouts add up: when a lock is granted, most of its ttl has passed",
         needs: &[Ability::Pause],
+        timing: Timing::HungNodes,
         min_nodes: 5,
         draw: |stage, rng| {
             let another = rng.u8(1..stage.shape.nodes);

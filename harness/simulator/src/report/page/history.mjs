@@ -48,7 +48,7 @@ export function read(history) {
       endLease(at, now, "ends");
       const wait = endWait(at, now, true);
       const lease = { from: now, to: until, asked: wait?.from ?? now, resource: wait?.resource ?? 0, isOpen: true };
-      Object.assign(lease, { client: at.id, token, fence, index });
+      Object.assign(lease, { client: at.id, isShared: at.isReader, token, fence, index });
       at.leases.push(lease);
       leases.push(lease);
     },
@@ -56,6 +56,8 @@ export function read(history) {
       if (at.leases.at(-1)?.isOpen) at.leases.at(-1).to = until;
     },
     failed: (at, now) => endWait(at, now, false),
+    hung: (at, now) => endWait(at, now, false),
+    reader: (at) => Object.assign(at, { isReader: true }),
     lost: (at, now) => endLease(at, now, "is lost"),
     release(at, now) {
       endWait(at, now, false);
@@ -142,12 +144,14 @@ export function read(history) {
 }
 
 /** From when on no majority of nodes keeps the key of a lease, although its client relies on it. */
-function unbacked({ history, nodes }, { resource, token, from, to }) {
+function unbacked({ history, lanes, nodes }, { resource, token, isShared, from, to }) {
   // Live nodes are read every few milliseconds, so their keys appear late in the history.
   const LATE = 2 * STEP;
   if (!history.majority || !nodes.length) return undefined;
+  // A history names only one of the readers that share a key.
+  const isOwn = ({ owner }) => owner === token || (isShared && lanes[owner.split(".")[0]]?.isReader);
   const backs = nodes.map((node) => [
-    ...(node.keys[resource] ?? []).filter((key) => key.owner === token),
+    ...(node.keys[resource] ?? []).filter(isOwn),
     // A node that does not vote gives the lock to no other client.
     ...node.quarantined,
     ...(history.guarded ? node.down : []),
@@ -166,6 +170,7 @@ function meetings(leases) {
     for (const other of leases.slice(0, index)) {
       const from = Math.max(one.from, other.from), to = Math.min(one.to, other.to);
       if (one.client === other.client || one.resource !== other.resource || from >= to) continue;
+      if (one.isShared && other.isShared) continue;
       pairs.push({ resource: one.resource, from, to, holders: [other, one] });
     }
   }
@@ -338,6 +343,8 @@ function describe(story, details) {
     calls: (event) => `notifies ${waiter(event.token)} that the lock is free`,
     notified: (event) => `is notified by ${name(`n${event.node}`)}`,
     quarantined: (event) => `may have lost keys, and does not vote${until(event.until)}`,
+    hung: () => "hangs: its operation has not ended in time",
+    reader: () => "is a reader",
     crashed: () => "crashes",
     restarted: () => "is back",
     fault_began: (event) => `fault: ${fault(event)}`,

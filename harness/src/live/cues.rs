@@ -1,0 +1,149 @@
+//! Lets faults meet a client at the right moment.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::plan::{Cue, Fault, Plan};
+use crate::plan::FaultKind;
+
+/// How long the slow client waits for faults that are to meet it.
+const MAX_CUE: Duration = Duration::from_secs(3);
+
+/// Signals between the workers and the faults that wait for them.
+#[derive(Debug)]
+pub(super) struct Cues {
+    /// The calm beginning is over.
+    is_armed: AtomicBool,
+    /// How many faults wait for client 0 to ask.
+    asking_faults: usize,
+    /// Whether some wait for it to be granted what it asked for.
+    waits_for_grant: bool,
+    /// How many other clients still use the first resource, or wait for it.
+    others: watch::Sender<usize>,
+    begun: watch::Sender<usize>,
+    asking: watch::Sender<bool>,
+    granted: watch::Sender<bool>,
+    /// Client 0 has had its answer; others may take its resource again.
+    is_over: AtomicBool,
+    is_stopped: AtomicBool,
+    /// How many clients have had a lock.
+    warm: AtomicUsize,
+}
+
+impl Cues {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let wait_for = |cue| plan.faults.iter().filter(move |fault| fault.when == cue).count();
+        // A program that occupies the key waits for it too.
+        let is_occupied = |fault: &Fault| fault.kind == FaultKind::OccupyKey;
+        Self {
+            asking_faults: wait_for(Cue::Asking),
+            waits_for_grant: wait_for(Cue::Granted) > 0 || plan.faults.iter().any(is_occupied),
+            is_armed: AtomicBool::new(false),
+            asking: watch::Sender::new(false),
+            granted: watch::Sender::new(false),
+            is_over: AtomicBool::new(false),
+            ..Self::given()
+        }
+    }
+
+    /// All given: nobody waits for anything.
+    pub(super) fn given() -> Self {
+        Self {
+            is_armed: AtomicBool::new(true),
+            asking_faults: 0,
+            waits_for_grant: false,
+            others: watch::Sender::new(0),
+            begun: watch::Sender::new(0),
+            asking: watch::Sender::new(true),
+            granted: watch::Sender::new(true),
+            is_over: AtomicBool::new(true),
+            is_stopped: AtomicBool::new(false),
+            warm: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn arm(&self) {
+        self.is_armed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    /// A client has had its first lock.
+    pub(super) fn add_warm(&self) {
+        self.warm.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn warm(&self) -> usize {
+        self.warm.load(Ordering::Relaxed)
+    }
+
+    /// Waits until client 0 is about to ask; false if it never is.
+    pub(super) async fn asked(&self) -> bool {
+        let mut asking = self.asking.subscribe();
+        timeout(MAX_CUE, asking.wait_for(|asking| *asking)).await.is_ok()
+    }
+
+    /// A fault that waited for that has begun.
+    pub(super) fn begin(&self) {
+        self.begun.send_modify(|begun| *begun += 1);
+    }
+
+    /// Waits until client 0 was granted what it asked for then; false if it never was.
+    pub(super) async fn granted(&self) -> bool {
+        let mut granted = self.granted.subscribe();
+        timeout(MAX_CUE * 2, granted.wait_for(|granted| *granted)).await.is_ok()
+    }
+
+    /// Whether client 0 is to have the first resource for itself, to meet its faults there.
+    pub(super) fn is_reserved(&self) -> bool {
+        self.is_armed.load(Ordering::Relaxed) && !self.is_over.load(Ordering::Relaxed)
+    }
+
+    /// Client 0 is about to ask: it lets the faults begin first that wait for that. Whether they
+    /// meet it this time.
+    pub(super) async fn about_to_ask(&self) -> bool {
+        if !self.is_reserved() {
+            return false;
+        }
+        let mut others = self.others.subscribe();
+        // A client that hangs shows that elsewhere.
+        drop(timeout(MAX_CUE, others.wait_for(|others| *others == 0)).await);
+        self.asking.send_replace(true);
+        let mut begun = self.begun.subscribe();
+        // A fault that does not come shows nothing, which its record tells.
+        drop(timeout(MAX_CUE, begun.wait_for(|begun| *begun >= self.asking_faults)).await);
+        true
+    }
+
+    /// Client 0 has had its answer.
+    pub(super) fn answered(&self, is_granted: bool) {
+        if is_granted {
+            self.granted.send_replace(true);
+        } else if self.waits_for_grant {
+            // It asks again.
+            return;
+        }
+        self.end_reservation();
+    }
+
+    pub(super) fn end_reservation(&self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs the work of another client on the first resource. Client 0 waits for its end.
+    pub(super) async fn as_rival<T>(&self, work: impl Future<Output = T>) -> T {
+        self.others.send_modify(|others| *others += 1);
+        let result = work.await;
+        self.others.send_modify(|others| *others -= 1);
+        result
+    }
+}

@@ -1,0 +1,140 @@
+//! Translates a plan for the simulator, whose faults have fixed times.
+
+use super::{Cue, Fault, Plan};
+use crate::check::Invariants;
+use crate::history::{Answered, Process, What};
+use crate::live::adapter::Ability;
+use crate::plan::{self as sim, Direction, FaultKind, PlanError, Profile, Target};
+use crate::sim::World;
+use crate::system::System;
+
+/// The longest acquire without a rival or a fault: two round trips.
+const ACQUIRE_US: u64 = 3_000;
+/// For how many ttls the moment of the cues is looked for.
+const MAX_SEARCH: u32 = 1_000;
+
+impl Plan {
+    /// Returns this plan for a simulated lock that claims these abilities.
+    ///
+    /// # Errors
+    /// [`PlanError`] if it has too many nodes or clients, or a fault that is not simulated.
+    pub fn simulated(
+        &self,
+        system: &impl System,
+        abilities: &[Ability],
+    ) -> Result<sim::Plan, PlanError> {
+        let mut plan = self.without_faults(abilities);
+        let calm_us = micros(self.work.before_ms);
+        let is_cued = self.faults.iter().any(|fault| fault.when != Cue::Start);
+        let (start_us, held_us) =
+            if is_cued { find_cues(system, &plan, calm_us)? } else { (calm_us, calm_us) };
+        let cue_us = |fault: &Fault| if fault.when == Cue::Granted { held_us } else { start_us };
+        plan.faults = self.faults.iter().map(|fault| fault.simulated(cue_us(fault))).collect();
+        let ends = plan.faults.iter().map(|fault| fault.at_us + fault.for_us);
+        let end_us = ends.fold(start_us + micros(self.work.during_ms), u64::max);
+        // At the horizon all holders release, so a lock that a fault has met must be over by then.
+        let horizon_ms = (end_us + micros(self.shape.ttl_ms.max(self.work.after_ms))) / 1_000;
+        plan.shape.horizon_ms = horizon_ms.try_into().unwrap_or(u32::MAX);
+        // The last write to disk is before client 0 asks.
+        plan.shape.sync_ms = (start_us / 1_000).try_into().unwrap_or(u32::MAX);
+        // The strictest profile that allows these faults.
+        for profile in Profile::ALL {
+            plan.profile = profile;
+            if plan.checked().is_ok() {
+                break;
+            }
+        }
+        plan.checked().map(|()| plan)
+    }
+
+    fn without_faults(&self, abilities: &[Ability]) -> sim::Plan {
+        let super::Shape { nodes, clients, ttl_ms, wait_ms, node_timeout_ms, .. } = self.shape;
+        let (can, calm) = (|ability| abilities.contains(&ability), sim::Shape::calm());
+        let shape = sim::Shape {
+            nodes,
+            clients,
+            // A simulated client keeps to one resource, and client 0 needs a rival.
+            resources: self.shape.resources.min(clients.saturating_sub(1)).max(1),
+            horizon_ms: ttl_ms.saturating_mul(MAX_SEARCH),
+            ttl_ms,
+            node_timeout_ms,
+            retries: sim::Retries {
+                max_attempts: u32::MAX,
+                wait_ms: Some(wait_ms),
+                ..calm.retries
+            },
+            queues: true,
+            fenced: can(Ability::Fence),
+            restart_guard_ms: can(Ability::Guard).then_some(ttl_ms),
+            // Cues need a lock that is free at times, and at times held to its end.
+            work: sim::Work {
+                think_ms: self.work.rest_ms.1.max(self.work.hold_ms.1),
+                hold_ms: self.work.hold_ms.1,
+                extend_permille: if can(Ability::Extend) { self.work.extend_permille } else { 0 },
+                access_permille: 1_000,
+                lapse_permille: self.work.lapse_permille.max(100),
+                cancel_permille: 0,
+                careless: true,
+            },
+            ..calm
+        };
+        sim::Plan { shape, ..sim::Plan::calm(self.seed, Profile::Synchronous) }
+    }
+}
+
+/// Finds a lock that client 0 gets from all nodes and holds to its end. Returns when it is about to
+/// ask, and when it reads the resource. A run with faults is the same until they begin.
+fn find_cues(
+    system: &impl System,
+    calm: &sim::Plan,
+    from_us: u64,
+) -> Result<(u64, u64), PlanError> {
+    let mut world = World::new(system, calm, Invariants::NONE)?;
+    let (mut seen, mut asked, mut read) = (0, None, None);
+    while world.step() {
+        for event in &world.history().events()[seen..] {
+            let now_us = event.time / 1_000;
+            match (event.process, event.what, asked.zip(read)) {
+                (Process::Client(0), What::Acquire { .. }, _) if now_us > from_us => {
+                    (asked, read) = (Some(now_us - 1), None);
+                }
+                (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }, _) => {
+                    asked = None
+                }
+                (_, What::Read { client: 0, .. }, _) => {
+                    read = asked.map(|us| now_us.max(us + ACQUIRE_US))
+                }
+                (Process::Client(0), What::Lost { .. }, Some(cues)) => return Ok(cues),
+                _ => {}
+            }
+        }
+        seen = world.history().events().len();
+    }
+    Err(PlanError::new("client 0 never held a lock to its end, which the faults wait for"))
+}
+
+impl Fault {
+    /// The simulator has no proxy and no other programs: some faults become one with their effect.
+    fn simulated(&self, cue_us: u64) -> sim::Fault {
+        let lasts_us = micros(self.for_ms);
+        let by_us = lasts_us.try_into().unwrap_or(u32::MAX);
+        let cut = |direction| (FaultKind::Cut { direction }, lasts_us);
+        let (kind, for_us) = match (self.kind, self.target) {
+            (FaultKind::HoldRequest { reset: false }, _) => (FaultKind::Slow { by_us }, ACQUIRE_US),
+            (FaultKind::HoldRequest { reset: true }, _) => {
+                (FaultKind::Reorder { by_us }, ACQUIRE_US)
+            }
+            (FaultKind::DropReply | FaultKind::ResetReply, _) => cut(Direction::Replies),
+            (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => cut(Direction::Both),
+            (FaultKind::ReadOnly, _) => (FaultKind::Refuse, lasts_us),
+            (FaultKind::OccupyKey, _) => (FaultKind::Refuse, ACQUIRE_US),
+            (FaultKind::Failover, _) => (FaultKind::Failover, ACQUIRE_US),
+            (kind, _) => (kind, lasts_us),
+        };
+        sim::Fault { at_us: cue_us + micros(self.at_ms), for_us, target: self.target, kind }
+    }
+}
+
+fn micros(millis: u32) -> u64 {
+    u64::from(millis) * 1_000
+}

@@ -1,0 +1,116 @@
+//! Carries out a plan in the simulator, and records what could be seen of it on real servers.
+
+use std::time::Duration;
+
+use redlatch_node::is_reservation;
+
+use crate::check::{Invariants, Nodes};
+use crate::history::TokenName;
+use crate::live::adapter::Ability;
+use crate::live::plan::{Cue, Plan};
+use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
+use crate::live::scenario::Scenario;
+use crate::plan::{Fault, PlanError};
+use crate::sim::World;
+use crate::system::System;
+
+/// Nanoseconds between two looks at the nodes.
+const LOOK_EVERY: usize = 1_000_000;
+
+pub(super) fn play(
+    system: &impl System,
+    abilities: &[Ability],
+    scenario: &Scenario,
+    plan: &Plan,
+) -> Result<Record, PlanError> {
+    let simulated = plan.simulated(system, abilities)?;
+    let resources = usize::from(simulated.shape.resources);
+    let healed = Duration::from_millis(simulated.shape.horizon_ms.into());
+    let ended = healed + plan.max_progress();
+    // Its own checks would end the run before the judge has seen anything.
+    let mut world = World::new(system, &simulated, Invariants::NONE)?;
+    let mut kept = vec![Vec::new(); usize::from(plan.shape.nodes) * resources];
+    while world.now() < nanos(ended) && world.step() {
+        let next = world.next_step().unwrap_or(0).min(nanos(ended));
+        for at in (world.now()..next).step_by(LOOK_EVERY) {
+            for (index, kept) in kept.iter_mut().enumerate() {
+                look(world.nodes(), (index / resources, index % resources), at, kept);
+            }
+        }
+    }
+    let (events, faults) =
+        (world.history().events().to_vec(), simulated.faults.iter().map(injected));
+    let mut record =
+        Record::read(scenario, plan, abilities, events, faults.collect(), Duration::ZERO..healed);
+    for acquire in &mut record.acquires {
+        // No pipe delays what a client says.
+        if let End::Granted(hold) = &mut acquire.end {
+            hold.knew = Some(hold.at);
+            hold.extensions.iter_mut().for_each(|extension| extension.knew = Some(extension.at));
+        }
+    }
+    for (index, fault) in plan.faults.iter().enumerate() {
+        record.faults[index].evidence = evidence(&record, fault.when, &record.faults[index]);
+    }
+    let demand = |client| Demand {
+        client,
+        resource: client % resources,
+        asked: healed,
+        due: ended,
+        granted: first_grant(&record, client, healed),
+        last: "no acquire succeeded".to_owned(),
+    };
+    let alive = (0..record.clients).filter(|client| record.killed(*client).is_none());
+    let demands = alive.map(demand).collect();
+    // Without error messages, it cannot be judged whether they name an outage.
+    Ok(Record { kept: kept.concat(), demands, ended, outage: None, ..record })
+}
+
+/// Adds what a node has at this time to what it has `kept` of a resource.
+fn look(nodes: &impl Nodes, (node, resource): (usize, usize), at: u64, kept: &mut Vec<Kept>) {
+    let (owner, now) = (nodes.owner(node, resource, at), Duration::from_nanos(at));
+    let content = |since| match owner.map(|token| (TokenName::of(&token), is_reservation(&token))) {
+        _ if nodes.is_withheld(node, at) => Content::Withheld,
+        None => Content::Free,
+        Some((name, true)) => Content::Reserved { client: name.client.into() },
+        Some((name, false)) => {
+            Content::Key { client: name.client.into(), acquire: name.acquire, last: since }
+        }
+    };
+    match kept.last_mut() {
+        Some(last) if last.content == content(last.during.start) => last.during.end = now,
+        Some(_) | None => {
+            kept.push(Kept { node, resource, during: now..now, content: content(now) })
+        }
+    }
+}
+
+fn injected(fault: &Fault) -> FaultRecord {
+    FaultRecord {
+        began: Some(Duration::from_micros(fault.at_us)),
+        ended: Some(Duration::from_micros(fault.at_us + fault.for_us)),
+        ..FaultRecord::default()
+    }
+}
+
+/// A fault has struck if it met the lock that it waited for, or else any acquire.
+fn evidence(record: &Record, cue: Cue, fault: &FaultRecord) -> Option<String> {
+    let (began, ended) = (fault.began?, fault.ended?);
+    let is_met = |acquire: &&Acquire| match (cue, &acquire.end) {
+        (Cue::Granted, End::Granted(hold)) => {
+            acquire.client == 0
+                && (hold.at..hold.given_up.unwrap_or(hold.max_until())).contains(&began)
+        }
+        (Cue::Granted, _) => false,
+        (Cue::Start | Cue::Asking, _) => (began..=ended).contains(&acquire.asked),
+    };
+    let Acquire { client, number, .. } = record.acquires.iter().find(is_met)?;
+    Some(format!("it met c{client}'s acquire {number}"))
+}
+
+fn first_grant(record: &Record, client: usize, since: Duration) -> Option<Duration> {
+    record.acquires.iter().find_map(|acquire| {
+        let End::Granted(hold) = &acquire.end else { return None };
+        (acquire.client == client && hold.at >= since).then_some(hold.at)
+    })
+}

@@ -1,0 +1,76 @@
+//! Scenarios in the simulator. There it is known who is innocent, and runs are cheap: so they test
+//! the judge of real runs.
+
+use redlatch_harness::bugs::{LockBug, NodeBug, Planted};
+use redlatch_harness::check::Invariant;
+use redlatch_harness::live::adapter::Ability::{self, Cleanup, Extend, Fence, Guard, LostEvent};
+use redlatch_harness::live::judge::Problem;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::run::simulate;
+use redlatch_harness::live::scenario::{Breaks, Pace, SCENARIOS, Scenario, Sizes};
+use redlatch_harness::plan::FaultKind;
+use redlatch_harness::sim::{Sessions, check};
+
+const ALL: &[Ability] = &[Extend, Fence, LostEvent, Guard, Cleanup];
+
+fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
+    let (scenario, sizes) =
+        (Scenario::named(scenario).unwrap(), Sizes { nodes: 5, clients: 3, pace: Pace::Quick });
+    (0..4).map(move |seed| scenario.plan(seed, sizes))
+}
+
+#[test]
+fn neither_the_judge_nor_the_checker_accuses_a_lock_that_is_right() {
+    let plans = SCENARIOS.iter().flat_map(|scenario| plans(scenario.name));
+    for plan in plans.filter(|plan| !plan.has(FaultKind::ForgetScripts)) {
+        let (system, name) = (Sessions::default(), format!("{} {}", plan.scenario, plan.seed));
+        let run = simulate(&system, ALL, &plan).expect(&name);
+        assert_eq!((run.case.violation, run.unknown), (None, None), "{name}");
+        if let Err(failure) = check(&plan.simulated(&system, ALL).unwrap(), &system) {
+            panic!("{name}: {failure}");
+        }
+    }
+}
+
+#[test]
+fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
+    let scenarios = SCENARIOS.iter().filter(|scenario| scenario.breaks != Breaks::Nothing);
+    for plan in scenarios.flat_map(|scenario| plans(scenario.name)) {
+        let run = simulate(&Sessions::default(), &[], &plan).unwrap();
+        let is_shown = run.warnings.iter().any(|it| it.headline() == "holder without a majority");
+        assert!(is_shown && run.violations.is_empty(), "{} {}", plan.scenario, plan.seed);
+    }
+}
+
+#[test]
+fn a_paused_client_writes_late_unless_it_has_fences() {
+    let is_late = |plan: Plan| {
+        let [bare, fenced] =
+            [&[], ALL].map(|it| simulate(&Sessions::default(), it, &plan).unwrap());
+        bare.warnings.iter().any(|finding| finding.problem == Problem::LateWrite)
+            && fenced.judgement.counts.rejected_writes > 0
+    };
+    assert!(plans("client-paused").any(is_late));
+}
+
+#[test]
+fn the_judge_finds_the_planted_bugs_of_the_simulator() {
+    for (scenario, system, invariant) in [
+        ("calm", Planted::node(NodeBug::AcquireOverwrites), Invariant::Mutex),
+        ("calm", Planted::node(NodeBug::ReleaseKeepsTheKey), Invariant::NoGhost),
+        ("clock-drift", Planted::lock(LockBug::NoDriftMargin), Invariant::Witness),
+        ("slow-link", Planted::lock(LockBug::ValidFromReply), Invariant::Witness),
+        ("even-split", Planted::lock(LockBug::HalfIsEnough), Invariant::Witness),
+    ] {
+        let mut found =
+            plans(scenario).flat_map(|plan| simulate(&system, ALL, &plan).unwrap().violations);
+        assert!(found.any(|finding| finding.invariant == invariant), "{system:?}");
+    }
+}
+
+#[test]
+fn a_fault_that_is_not_simulated_is_named() {
+    let plan = plans("scripts-flushed").next().unwrap();
+    let error = simulate(&Sessions::default(), ALL, &plan).unwrap_err();
+    assert_eq!(error.to_string(), "the simulator cannot inject this fault: scripts forgotten");
+}
