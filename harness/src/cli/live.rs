@@ -117,6 +117,9 @@ fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<String>), Error> {
         (args.scenario.is_empty() || by_name) && (args.faults.is_empty() || by_kind)
     };
     let sizes = Sizes { nodes: args.nodes.count(), clients: args.clients, pace: args.nodes.pace() };
+    if args.simulated {
+        redlatch_harness::plan::Sizes::new(Some(sizes.nodes), Some(sizes.clients))?;
+    }
     let abilities =
         if args.simulated { node::Ability::ALL.into() } else { args.nodes.abilities()? };
     let (mut possible, mut left_out) = (Vec::new(), Vec::new());

@@ -1,5 +1,6 @@
 //! `replay`: one run again, with everything that happens.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
@@ -53,43 +54,33 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 /// Runs the plan in a folder, which may have been changed by hand, as its command says.
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let (plan, replay) = (folder.join("plan.json"), folder.join("replay.txt"));
-    let command = match read(&replay, parse) {
-        Ok(cli) => cli.command,
-        // The folder of a test has a plan, but its command is not one of this program.
-        Err(_) if plan.exists() => return run_file(args, args.subject, folder),
-        Err(_) if !replay.exists() => {
-            return Err(format!("{} has neither plan.json nor replay.txt", folder.display()).into());
-        }
-        Err(error) => return Err(error),
-    };
-    match (command, plan.exists()) {
-        (Command::Live(live), true) => live::run(&live.of_plan(&plan)),
-        (Command::Replay(Args { subject, .. }), true) => run_file(
-            args,
-            if args.subject.flag().is_empty() { subject } else { args.subject },
-            folder,
-        ),
+    let command = fs::read_to_string(&replay).unwrap_or_default();
+    // A planted bug has a plan, but it is not the shipped lock that fails with it.
+    if plan.exists() && !matches!(command.split_whitespace().nth(1), Some("live" | "bugs")) {
+        let flags = command + args.subject.flag();
+        let subject =
+            Subject { native: flags.contains(" --native"), shared: flags.contains(" --shared") };
+        let command = format!("redlatch-harness replay{} {}", subject.flag(), quote(folder));
+        return run_plan(args, subject, &read(&plan, Plan::from_json)?, &command);
+    }
+    if !replay.exists() {
+        return Err(format!("{} has neither plan.json nor replay.txt", folder.display()).into());
+    }
+    say!("{}", command.trim());
+    match read(&replay, parse)? {
+        Cli { command: Command::Live(live) } => live::run(&live.of_plan(&plan)),
         // That folder could name this one again.
-        (Command::Replay(Args { folder: Some(other), .. }), false) => {
+        Cli { command: Command::Replay(Args { folder: Some(other), .. }) } => {
             let (folder, other) = (folder.display(), other.display());
             Err(format!("{folder} has no plan.json, and only refers to {other}").into())
         }
-        // A planted bug has a plan, but it is not the shipped lock that fails with it.
-        (command @ Command::Bugs(_), true) | (command, false) => execute(Cli { command }),
-        (_, true) => run_file(args, args.subject, folder),
+        cli => execute(cli),
     }
 }
 
 fn parse(command: &str) -> Result<Cli, String> {
-    say!("{}", command.trim());
     let words = shlex::split(command.trim()).ok_or("a quote is not closed")?;
     Cli::try_parse_from(words).map_err(|error| format!("no command of this program: {error}"))
-}
-
-fn run_file(args: &Args, subject: Subject, folder: &Path) -> Result<Verdict, Error> {
-    let plan = read(&folder.join("plan.json"), Plan::from_json)?;
-    let command = format!("redlatch-harness replay{} {}", subject.flag(), quote(folder));
-    run_plan(args, subject, &plan, &command)
 }
 
 fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result<Verdict, Error> {

@@ -30,7 +30,7 @@ use crate::system::System;
 /// Between two looks at whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How long a run may take in all: most take two seconds.
-const MAX_RUN: Duration = Duration::from_secs(180);
+pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
 
 /// The setup for running a plan.
 #[derive(Debug)]

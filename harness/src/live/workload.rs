@@ -7,7 +7,7 @@ use fastrand::Rng;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until};
 
-use super::adapter::{Ability, Adapter, AdapterError, Answer, Failure, Grant, Handle, Hello};
+use super::adapter::{Adapter, AdapterError, Answer, Failure, Grant, Handle};
 use super::cues::Cues;
 use super::judge::LOSS_LATE;
 use super::plan::{First, Plan};
@@ -40,6 +40,9 @@ pub(super) struct Shared {
     pub(super) plan: Arc<Plan>,
     pub(super) cues: Arc<Cues>,
     pub(super) recorder: Arc<Recorder>,
+    pub(super) can_extend: bool,
+    /// Whether a slow clock makes the leases of a client longer.
+    pub(super) stretches_leases: bool,
     /// The resources that the locks protect, with their names.
     pub(super) resources: Vec<(String, Mutex<Resource>)>,
 }
@@ -51,7 +54,6 @@ pub(super) struct Worker {
     adapter: Adapter,
     shared: Arc<Shared>,
     orders: mpsc::Receiver<Order>,
-    hello: Hello,
     rng: Rng,
     acquires: u32,
     is_killed: bool,
@@ -89,7 +91,6 @@ impl Worker {
         adapter: Adapter,
         shared: Arc<Shared>,
         orders: mpsc::Receiver<Order>,
-        hello: Hello,
     ) -> Self {
         let seed = shared.plan.seed.wrapping_mul(31).wrapping_add(client as u64 + 1);
         Self {
@@ -97,7 +98,6 @@ impl Worker {
             adapter,
             shared,
             orders,
-            hello,
             rng: Rng::with_seed(seed),
             acquires: 0,
             is_killed: false,
@@ -149,8 +149,7 @@ impl Worker {
     /// Returns how long this time on the client's clock takes.
     fn true_time(&self, time: Duration) -> Duration {
         match self.shared.plan.client_rate(self.client) {
-            // Its own timer ends the lease, and it may then delete its keys.
-            _ if self.hello.can(Ability::LostEvent) => time,
+            _ if !self.shared.stretches_leases => time,
             0 => time,
             ppm => time.mul_f64(1e6 / (1e6 + f64::from(ppm.max(-900_000)))),
         }
@@ -253,8 +252,7 @@ impl Worker {
         // Some libraries compute a validity of years.
         let valid = (lease.until - lease.since).min(self.ttl() * 2);
         let short = self.draw(work.hold_ms);
-        let extends =
-            self.rng.u16(..1_000) < work.extend_permille && self.hello.can(Ability::Extend);
+        let extends = self.rng.u16(..1_000) < work.extend_permille && self.shared.can_extend;
         let lapses = self.rng.u16(..1_000) < work.lapse_permille;
         let is_careless = self.is_first() && work.first == First::Careless && is_cued;
         let length = match (self.is_first(), work.first) {
@@ -264,7 +262,7 @@ impl Worker {
             _ => short,
         };
         let begin = self.shared.recorder.instant(lease.since);
-        let is_extended = extends && !lapses || is_careless && self.hello.can(Ability::Extend);
+        let is_extended = extends && !lapses || is_careless && self.shared.can_extend;
         let first_part = if is_extended { length.min(valid) / 2 } else { length };
         let mut rested = self.rest(begin + first_part, Some(&mut lease)).await?;
         if is_extended && rested == Rested::Through {
@@ -350,32 +348,27 @@ impl Worker {
     async fn rest(&mut self, until: Instant, mut lock: Option<&mut Lease>) -> Result<Rested, Over> {
         loop {
             tokio::select! {
-                            biased;
-                            order = self.orders.recv() => match order {
-                                Some(Order::Pause(done)) => {
-                                    self.stand_still(done, lock.is_some()).await?;
-                                    if lock.is_some() {
-                                        return Ok(Rested::Paused);
-                                    }
-                                }
-                                Some(Order::Kill(done)) => return Err(self.die(done, lock.is_some())),
-                                Some(Order::Resume(done)) => drop(done.send(())),
-                                None => return Err(Over),
-                            },
-                            lost = self.adapter.lost(), if lock.is_some() => match (lost, &mut lock) {
-                                (Some(loss), Some(lease)) if loss.handle == lease.handle => {
-                                    self.note_loss(loss.read, lease);
-            return Ok(Rested::Lost);
-                                }
-                                (Some(_), _) => {}
-                                // It has closed its stdout; the next operation tells why.
-                                (None, _) => {
-                                    sleep_until(until.into()).await;
-                                    return Ok(Rested::Through);
-                                }
-                            },
-                            () = sleep_until(until.into()) => return Ok(Rested::Through),
+                biased;
+                order = self.orders.recv() => match order {
+                    Some(Order::Pause(done)) => {
+                        self.stand_still(done, lock.is_some()).await?;
+                        if lock.is_some() {
+                            return Ok(Rested::Paused);
                         }
+                    }
+                    Some(Order::Kill(done)) => return Err(self.die(done, lock.is_some())),
+                    Some(Order::Resume(done)) => drop(done.send(())),
+                    None => return Err(Over),
+                },
+                // If it has closed its stdout, the next operation tells why.
+                Some(loss) = self.adapter.lost(), if lock.is_some() => {
+                    if let Some(lease) = lock.as_mut().filter(|it| it.handle == loss.handle) {
+                        self.note_loss(loss.read, lease);
+                        return Ok(Rested::Lost);
+                    }
+                }
+                () = sleep_until(until.into()) => return Ok(Rested::Through),
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 /// A lock client that asks nobody and grants everything.
 const LIAR: &str = r#"
+echo "lie 0" >&2
 while read -r line; do
     id=${line#*\"id\":}; id=${id%%[,\}]*}
     case $line in

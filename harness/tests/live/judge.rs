@@ -114,6 +114,15 @@ fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
 }
 
 #[test]
+fn to_wait_for_a_holder_is_no_lack_of_progress() {
+    for (released, is_found) in [(150, true), (450, false)] {
+        let acquires = vec![granted(0, 100, 480, released), refused(1, 200, 690, Why::Contended)];
+        let record = Record { acquires, goes_on: Some(span(120, 700)), ..calm() };
+        assert_eq!(found(&record) == [(Invariant::Progress, Problem::Stuck)], is_found);
+    }
+}
+
+#[test]
 fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
     let mut record = calm();
     record.acquires = vec![granted(0, 100, 480, 400)];

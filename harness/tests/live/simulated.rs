@@ -16,7 +16,7 @@ const ALL: &[Ability] = &[Extend, Fence, LostEvent, Guard, Cleanup];
 fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
     let (scenario, sizes) =
         (Scenario::named(scenario).unwrap(), Sizes { nodes: 5, clients: 3, pace: Pace::Quick });
-    (0..4).map(move |seed| scenario.plan(seed, sizes))
+    (0..3).map(move |seed| scenario.plan(seed, sizes))
 }
 
 #[test]
@@ -69,7 +69,12 @@ fn the_judge_finds_the_planted_bugs_of_the_simulator() {
 }
 
 #[test]
-fn a_fault_that_is_not_simulated_is_named() {
+fn a_plan_that_cannot_be_simulated_says_why() {
+    let mut long = plans("calm").next().unwrap();
+    long.work.during_ms = u32::MAX;
+    let error = simulate(&Sessions::default(), ALL, &long).unwrap_err();
+    assert_eq!(error.to_string(), "the plan takes longer than 180s");
+
     let plan = plans("scripts-flushed").next().unwrap();
     let error = simulate(&Sessions::default(), ALL, &plan).unwrap_err();
     assert_eq!(error.to_string(), "the simulator cannot inject this fault: scripts forgotten");

@@ -135,8 +135,8 @@ fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
     let (backend, prefix) = (Arc::new(Processes::new()), "slow".to_owned());
     let setup = Setup { backend, adapter: adapter("rslock"), prefix };
     let plan = |seed| Scenario::named("two-hung").expect("a scenario").plan(seed, SIZES);
-    let mut runs = (1..=MAX_RUNS).map(|seed| run(&setup, &plan(seed)).expect("a run"));
-    assert!(runs.any(|run| run.violations.is_empty() && run.unknown.is_none()));
+    let runs = (1..=5).map(|seed| run(&setup, &plan(seed)).expect("a run"));
+    assert_eq!(runs.filter(|run| run.violations.is_empty()).take(3).count(), 3);
 }
 
 #[test]

@@ -101,7 +101,7 @@ invariants! {
 
     /// I10: when all faults are over, the lock is granted again, in time, and a free lock at once.
     Progress "progress" needs []
-    "Once all faults are over, a free lock must be granted."
+    "While a majority of nodes works, a free lock must be granted."
 
     /// I11: every operation ends by its deadline, and an acquire at once if most nodes deny access.
     /// It costs no more commands than allowed, but for extensions, repeated seals and late
@@ -118,7 +118,7 @@ invariants! {
     /// client believes while its keys are being released; and of two attempts one after the other,
     /// notifications begin one at most. Errors and inspections match what the nodes answered.
     Api "api" needs []
-    "What a client is told must make sense: it holds nothing before a grant or after a release."
+    "What a client is told must make sense: it holds nothing before a grant or after a release, and an error names its cause."
 }
 
 /// An assumption of an invariant.

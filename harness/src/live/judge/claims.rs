@@ -76,7 +76,8 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
                 |it: &&Extension| it.until.is_none() && it.asked <= lost && lost <= it.at + PIPE;
             let asked = hold.extensions.iter().find(failed).map(|extension| extension.asked);
             // A report that the lease has run out takes nothing back of what was claimed.
-            let is_expiry = spans.iter().all(|(span, _)| span.end <= lost + SHORTEST);
+            let is_expiry = spans.iter().all(|(span, _)| span.end <= lost + SHORTEST)
+                && standstill(record, acquire.client, lost.saturating_sub(PIPE), lost).is_zero();
             asked.unwrap_or(lost).min(if is_expiry { lost } else { lost.saturating_sub(PIPE) })
         });
         let ends = [hold.given_up, lost, record.killed(acquire.client)];

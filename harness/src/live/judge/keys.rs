@@ -56,9 +56,19 @@ fn judge_key(
     let (over, could_remove) = over(record, acquire);
     let Acquire { client, resource, number, .. } = *acquire;
     let undisturbed = over.max(disturbed);
+    let late = if let Content::Key { last, .. } = kept.content
+        && last.min(kept.during.start) > over + CLEAN_UP
+    {
+        format!(
+            ". The key appeared only at {}: a command of that acquire was late",
+            ms(kept.during.start)
+        )
+    } else {
+        String::new()
+    };
     let found = |problem, at, than: &str| {
         let story = format!(
-            "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, which had ended at {}{than}",
+            "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, which had ended at {}{than}{late}",
             kept.node,
             ms(at),
             ms(over)

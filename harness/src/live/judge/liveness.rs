@@ -1,5 +1,7 @@
 //! Liveness: operations end, locks are granted, and losses and outages are reported.
 
+use std::time::Duration;
+
 use super::claims::told_until;
 use super::{Finding, LOSS_LATE, PIPE, Problem, ms, stalled};
 use crate::check::Invariant;
@@ -157,7 +159,9 @@ fn judge_progress(record: &Record) -> Option<Finding> {
             }
             End::Hung(at) | End::Killed(at) => *at,
         };
-        is_asked |= at >= window.start;
+        // To wait for a holder is no failure, and neither is a slow acquire that began late.
+        let free = window.start.max(free_since(record, acquire.resource, window.end));
+        is_asked |= at >= free && acquire.asked.max(free) + record.ttl <= window.end;
     }
     is_asked.then(|| Finding {
         invariant: Invariant::Progress,
@@ -170,6 +174,16 @@ fn judge_progress(record: &Record) -> Option<Finding> {
             ms(window.end)
         ),
     })
+}
+
+/// Returns when the last hold of `resource` ended that began before `time`.
+fn free_since(record: &Record, resource: usize, time: Duration) -> Duration {
+    let end = |acquire: &Acquire| {
+        let End::Granted(hold) = &acquire.end else { return None };
+        let end = hold.max_until().min(hold.given_up.unwrap_or(Duration::MAX));
+        (acquire.resource == resource && hold.at < time).then_some(end)
+    };
+    record.acquires.iter().filter_map(end).max().unwrap_or_default()
 }
 
 /// Whether errors told an outage from a lock that is taken, while there was one.
@@ -193,7 +207,8 @@ fn judge_errors(record: &Record) -> Option<Finding> {
         at,
         client: Some(client),
         story: format!(
-            "no client could reach a majority of nodes, but the error of c{client} at {} was: {text}",
+            "no client could reach a majority of nodes, but the error of c{client} at {} was not \
+             of the kind `unavailable` or `timeout`: {text}",
             ms(at)
         ),
     })

@@ -1,17 +1,20 @@
 //! Translates a plan for the simulator, whose faults have fixed times.
 
-use super::{Cue, Fault, Plan};
+use std::time::Duration;
+
+use super::{Cue, Fault, Plan, Work};
 use crate::check::Invariants;
 use crate::history::{Answered, Process, What};
 use crate::live::adapter::Ability;
+use crate::live::run::MAX_RUN;
 use crate::plan::{self as sim, Direction, FaultKind, PlanError, Profile, Target};
 use crate::sim::World;
 use crate::system::System;
 
 /// The longest acquire without a rival or a fault: two round trips.
 const ACQUIRE_US: u64 = 3_000;
-/// For how many ttls the moment of the cues is looked for.
-const MAX_SEARCH: u32 = 1_000;
+/// For how long the moment of the cues is looked for.
+const MAX_SEARCH_MS: u32 = 3_600_000;
 
 impl Plan {
     /// Returns this plan for a simulated lock that claims these abilities.
@@ -23,17 +26,22 @@ impl Plan {
         system: &impl System,
         abilities: &[Ability],
     ) -> Result<sim::Plan, PlanError> {
+        let ends = self.faults.iter().map(|fault| micros(fault.at_ms) + micros(fault.for_ms));
+        let Work { before_ms, during_ms, after_ms, .. } = self.work;
+        // At the horizon all holders release, so a lock that a fault has met must be over by then.
+        let lasts_us =
+            ends.fold(micros(during_ms), u64::max) + micros(self.shape.ttl_ms.max(after_ms));
+        if Duration::from_micros(micros(before_ms) + lasts_us) > MAX_RUN {
+            return Err(PlanError::new(format!("the plan takes longer than {MAX_RUN:?}")));
+        }
         let mut plan = self.without_faults(abilities);
-        let calm_us = micros(self.work.before_ms);
+        let calm_us = micros(before_ms);
         let is_cued = self.faults.iter().any(|fault| fault.when != Cue::Start);
         let (start_us, held_us) =
             if is_cued { find_cues(system, &plan, calm_us)? } else { (calm_us, calm_us) };
         let cue_us = |fault: &Fault| if fault.when == Cue::Granted { held_us } else { start_us };
         plan.faults = self.faults.iter().map(|fault| fault.simulated(cue_us(fault))).collect();
-        let ends = plan.faults.iter().map(|fault| fault.at_us + fault.for_us);
-        let end_us = ends.fold(start_us + micros(self.work.during_ms), u64::max);
-        // At the horizon all holders release, so a lock that a fault has met must be over by then.
-        let horizon_ms = (end_us + micros(self.shape.ttl_ms.max(self.work.after_ms))) / 1_000;
+        let horizon_ms = (held_us + lasts_us) / 1_000;
         plan.shape.horizon_ms = horizon_ms.try_into().unwrap_or(u32::MAX);
         // The last write to disk is before client 0 asks.
         plan.shape.sync_ms = (start_us / 1_000).try_into().unwrap_or(u32::MAX);
@@ -55,7 +63,7 @@ impl Plan {
             clients,
             // A simulated client keeps to one resource, and client 0 needs a rival.
             resources: self.shape.resources.min(clients.saturating_sub(1)).max(1),
-            horizon_ms: ttl_ms.saturating_mul(MAX_SEARCH),
+            horizon_ms: MAX_SEARCH_MS,
             ttl_ms,
             node_timeout_ms,
             retries: sim::Retries {
@@ -126,6 +134,8 @@ impl Fault {
             }
             (FaultKind::DropReply | FaultKind::ResetReply, _) => cut(Direction::Replies),
             (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => cut(Direction::Both),
+            // Nobody starts a client again.
+            (kind @ FaultKind::Crash { .. }, Target::Client(_)) => (kind, micros(u32::MAX)),
             (FaultKind::ReadOnly, _) => (FaultKind::Refuse, lasts_us),
             (FaultKind::OccupyKey, _) => (FaultKind::Refuse, ACQUIRE_US),
             (FaultKind::Failover, _) => (FaultKind::Failover, ACQUIRE_US),

@@ -7,10 +7,10 @@ use redlatch_node::is_reservation;
 use crate::check::{Invariants, Nodes};
 use crate::history::TokenName;
 use crate::live::adapter::Ability;
-use crate::live::plan::{Cue, Plan};
+use crate::live::plan::{Cue, Fault, Plan};
 use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
 use crate::live::scenario::Scenario;
-use crate::plan::{Fault, PlanError};
+use crate::plan::PlanError;
 use crate::sim::World;
 use crate::system::System;
 
@@ -38,6 +38,14 @@ pub(super) fn play(
             }
         }
     }
+    if world.now() < nanos(healed) {
+        return Err(PlanError::new("the run has too many events"));
+    }
+    let injected = |fault: &crate::plan::Fault| FaultRecord {
+        began: Some(Duration::from_micros(fault.at_us)),
+        ended: Some(Duration::from_micros(fault.at_us + fault.for_us).min(healed)),
+        ..FaultRecord::default()
+    };
     let (events, faults) =
         (world.history().events().to_vec(), simulated.faults.iter().map(injected));
     let mut record =
@@ -50,7 +58,7 @@ pub(super) fn play(
         }
     }
     for (index, fault) in plan.faults.iter().enumerate() {
-        record.faults[index].evidence = evidence(&record, fault.when, &record.faults[index]);
+        record.faults[index].evidence = evidence(&record, fault, &record.faults[index]);
     }
     let demand = |client| Demand {
         client,
@@ -85,24 +93,19 @@ fn look(nodes: &impl Nodes, (node, resource): (usize, usize), at: u64, kept: &mu
     }
 }
 
-fn injected(fault: &Fault) -> FaultRecord {
-    FaultRecord {
-        began: Some(Duration::from_micros(fault.at_us)),
-        ended: Some(Duration::from_micros(fault.at_us + fault.for_us)),
-        ..FaultRecord::default()
-    }
-}
-
-/// A fault has struck if it met the lock that it waited for, or else any acquire.
-fn evidence(record: &Record, cue: Cue, fault: &FaultRecord) -> Option<String> {
-    let (began, ended) = (fault.began?, fault.ended?);
-    let is_met = |acquire: &&Acquire| match (cue, &acquire.end) {
-        (Cue::Granted, End::Granted(hold)) => {
-            acquire.client == 0
-                && (hold.at..hold.given_up.unwrap_or(hold.max_until())).contains(&began)
+/// A fault has struck if it met the lock that it waited for, or else any acquire or lock.
+fn evidence(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<String> {
+    let (began, ended) = (times.began?, times.ended?);
+    let is_met = |acquire: &&Acquire| {
+        let (granted, over) = match &acquire.end {
+            End::Granted(hold) => (hold.at, hold.given_up.unwrap_or(hold.max_until())),
+            End::Rejected { at, .. } | End::Hung(at) | End::Killed(at) => (*at, *at),
+        };
+        let is_target = (0..record.nodes).any(|node| fault.target.is_link(acquire.client, node));
+        match fault.when {
+            Cue::Granted => acquire.client == 0 && (granted..over).contains(&began),
+            Cue::Start | Cue::Asking => is_target && acquire.asked <= ended && began <= over,
         }
-        (Cue::Granted, _) => false,
-        (Cue::Start | Cue::Asking, _) => (began..=ended).contains(&acquire.asked),
     };
     let Acquire { client, number, .. } = record.acquires.iter().find(is_met)?;
     Some(format!("it met c{client}'s acquire {number}"))

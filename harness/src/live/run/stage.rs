@@ -76,14 +76,17 @@ impl<'a> Stage<'a> {
             plan: Arc::clone(plan),
             cues: Arc::clone(&cues),
             recorder: Arc::clone(recorder),
+            can_extend: hello.can(Ability::Extend),
+            // A client with a timer of its own may delete its keys when that fires. Only ours sets
+            // its clock by `CLIENT_RATE`.
+            stretches_leases: !hello.can(Ability::LostEvent) || self.setup.adapter.name == "native",
             resources: resources.collect(),
         });
         let (mut orders, mut tasks) = (Vec::new(), Vec::new());
         for (client, adapter) in adapters.into_iter().enumerate() {
             let (order, to_worker) = mpsc::channel(4);
             orders.push(order);
-            let worker =
-                Worker::new(client, adapter, Arc::clone(&shared), to_worker, hello.clone());
+            let worker = Worker::new(client, adapter, Arc::clone(&shared), to_worker);
             tasks.push(tokio::spawn(worker.run()));
         }
 
@@ -182,7 +185,7 @@ impl<'a> Stage<'a> {
             let mut command = self.setup.adapter.clone();
             let rate = self.plan.client_rate(client);
             if rate != 0 {
-                // The worker stretches each lease as that clock would. Under libfaketime, timed
+                // The worker stretches leases as that clock would. Under libfaketime, timed
                 // waits on a futex, such as those of Rust's standard library, would never end.
                 command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
             }

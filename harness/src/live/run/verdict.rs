@@ -9,7 +9,7 @@ use crate::live::adapter::{Ability, Hello};
 use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge};
 use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Record, nanos};
-use crate::live::scenario::Scenario;
+use crate::live::scenario::{Breaks, Scenario};
 use crate::live::workload::Output;
 use crate::report::{Case, Fault, Shape};
 
@@ -46,8 +46,9 @@ pub(super) fn of(
     let findings =
         judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
     let findings = findings.map(|finding| with_circumstances(finding, plan, record, &context));
-    let (violations, warnings): (Vec<Finding>, Vec<Finding>) =
+    let (violations, mut warnings): (Vec<Finding>, Vec<Finding>) =
         findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
+    warnings.iter_mut().for_each(|finding| finding.story += remedy(scenario, finding));
     let Context { outputs, messages: mut events, cold, is_log_cut, .. } = context;
     let unknown = match cold {
         Some(cold) => Some(match last_words(&outputs) {
@@ -124,9 +125,23 @@ fn with_circumstances(
     finding
 }
 
+/// For findings that any plain Redlock client has.
+const fn remedy(scenario: &Scenario, finding: &Finding) -> &'static str {
+    match (finding.problem, scenario.breaks) {
+        (Problem::Violated, Breaks::Memory) => ". Only a restart guard prevents this",
+        (Problem::Violated, Breaks::Keys) | (Problem::LateWrite, _) => {
+            ". Only fencing tokens protect a resource from this"
+        }
+        _ => "",
+    }
+}
+
 fn claims_whole_ttl(finding: &Finding, record: &Record) -> Option<String> {
-    let is_whole =
-        |it: &Acquire| matches!(&it.end, End::Granted(hold) if hold.until >= hold.at + record.ttl);
+    // It explains only what happens late in a lease.
+    let is_whole = |it: &Acquire| {
+        matches!(&it.end, End::Granted(hold) if hold.until >= hold.at + record.ttl
+            && (hold.max_until() - record.ttl / 2..hold.given_up.unwrap_or(hold.until)).contains(&finding.at))
+    };
     let story = "The client relies on the whole ttl from the grant, but its keys were set earlier";
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
     (is_about_keys && record.acquires.iter().any(is_whole)).then(|| story.to_owned())
@@ -161,7 +176,8 @@ fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
 /// Returns the last message of a client that was not granted a lock.
 fn last_words(outputs: &[Output]) -> Option<&String> {
     let broken = outputs.iter().find_map(|output| output.broken.as_ref());
-    broken.or_else(|| outputs.iter().find_map(|output| Some(&output.errors.last()?.2.text)))
+    let mut errors = outputs.iter().flat_map(|output| &output.errors);
+    broken.or_else(|| Some(&errors.rfind(|(_, operation, _)| *operation == "acquire")?.2.text))
 }
 
 /// Why the run proves little, if it does: a fault that did not strike, or a client that broke.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::judge::Judge;
 use super::{Counts, Finding, StressBug, heap, witness};
 
-/// How long anything may take beyond what it was given, with two hundred clients on a machine that
+/// How long anything may take beyond a ttl, with two hundred clients on a machine that
 /// does other things as well, and that stood still for some seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a node may take to answer.

@@ -294,21 +294,25 @@ function describe(story, details) {
     return same[0] === first ? same : [];
   };
   const waiter = (token) => token.split("/")[0];
+  const lock = ({ process, time_ns }) => {
+    const wait = story.lanes[process].waits.findLast(({ from }) => from <= time_ns);
+    return wait ? lockOf(story, wait.resource) : "the lock";
+  };
   const keys = {}, clocks = {};
   const access = (verb) => (event) =>
     `${name(`c${event.client}`)} ${verb}${fence(event)}: ${event.accepted ? "accepted" : "rejected"}` +
     (event.lost_update ? ", and overwrites an update that it has not read" : "");
   return {
     acquire: (event) => `asks for ${lockOf(story, event.resource)}`,
-    granted: (event) => `gets the lock${fence(event)}${details ? until(event.until) : ""}`,
+    granted: (event) => `gets ${lock(event)}${fence(event)}${details ? until(event.until) : ""}`,
     retrying: () => "has no majority, and will try again",
-    failed: () => "does not get the lock",
+    failed: (event) => `does not get ${lock(event)}`,
     extend: () => "asks for more time",
     extended: (event) => `has the lock${until(event.until)} now`,
     at_risk: () => "learns that the lock was not extended",
     lost: () => "learns that the lock is lost",
     lapsed: (event) => `no longer holds ${lockOf(story, event.resource)}: its time is over`,
-    release: () => "releases the lock",
+    release: (event) => `releases ${lock(event)}`,
     released: (event) => (event.confirmed ? "knows that a majority released it" : "cannot tell whether a majority released it"),
     sent(event) {
       const same = together(event, "sent");
@@ -319,7 +323,7 @@ function describe(story, details) {
     executed({ message, asked, answered }) {
       if (asked === "connect") return "";
       const verb = { accepted: "accepts", rejected: "rejects", quarantined: "may not vote on" }[answered] ?? "fails at";
-      return `${verb} ${asked} ${byNumber.get(message)?.token ?? ""}`;
+      return `${verb} ${asked} ${byNumber.get(message)?.token ?? "that was sent before this page begins"}`;
     },
     answer(event) {
       const same = together(event, "heard");
