@@ -35,7 +35,7 @@ pub const LABEL: &str = "redlatch.workspace";
 /// Ends what is left of a workspace: `$1` is its folder, `$2` the label of its containers.
 ///
 /// A container that was just being made appears only now, so it looks more than once.
-const INHERIT: &str = r#"
+const CLEAN_UP: &str = r#"
     trap '' INT TERM HUP QUIT
     cat >/dev/null
     for file in "$1"/*/process; do
@@ -96,7 +96,7 @@ impl Workspace {
         fs::rename(unlocked, folder.path().join(OWNER))?;
         let mut cleaner = Command::new("/bin/sh");
         cleaner
-            .args(["-c", INHERIT, "redlatch-cleaner"])
+            .args(["-c", CLEAN_UP, "redlatch-cleaner"])
             .arg(folder.path())
             .arg(label(folder.path()));
         cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
@@ -135,7 +135,7 @@ impl Workspace {
 impl Drop for Workspace {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
-        // Now it finds nothing to inherit, and ends.
+        // Now it finds nothing to remove, and ends.
         drop(self.cleaner.stdin.take());
         let _ = self.cleaner.wait();
     }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_estate_goes_with_its_last_user() {
+    fn a_workspace_goes_with_its_last_user() {
         let workspace = Workspace::open().expect("a workspace");
         let folder = workspace.folder().to_owned();
         let part = workspace.part("n0").expect("a part");

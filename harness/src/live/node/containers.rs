@@ -1,31 +1,28 @@
 //! Nodes that are containers.
 
+mod engine;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
 
 use tempfile::TempDir;
 use testcontainers::bollard::Docker;
 use testcontainers::bollard::errors::Error as EngineError;
-use testcontainers::bollard::models::PortBinding;
-use testcontainers::bollard::query_parameters::{
-    KillContainerOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
-};
-use testcontainers::core::client::docker_client_instance;
+use testcontainers::bollard::models::{ContainerInspectResponse, PortBinding};
+use testcontainers::bollard::query_parameters::KillContainerOptionsBuilder;
 use testcontainers::core::{IntoContainerPort, Mount};
 use testcontainers::runners::AsyncRunner;
 use testcontainers::{ContainerAsync, ContainerRequest, GenericImage, ImageExt};
 
-use super::clock::{self, WallClock};
+use self::engine::{ENGINE_PATIENCE, Engine, Image};
+use super::clock;
 use super::home::{CONFIGURATION, Home};
-use super::launch::{ping, wait_for};
+use super::launch::{last_lines, ping, wait_for};
 use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once};
-use crate::live::host::Host;
+use crate::live::PATIENCE;
 use crate::live::workspace::{self, Workspace};
-use crate::live::{LOOK_EVERY, PATIENCE};
 use crate::port::Port;
 
 /// The image that `scripts/live-image.sh` builds; taken where it is there and no other is named.
@@ -34,24 +31,11 @@ pub const BUILT_IMAGE: &str = "redlatch-live-redis:latest";
 /// The image that is pulled where neither that one is there nor another is named.
 pub const KNOWN_IMAGE: &str = "redis:8";
 
-/// A label of images that have libfaketime: what a server has to preload.
-const PRELOAD: &str = "redlatch.preload";
-
 /// Where a container sees the folder of its node.
 const SEEN_AS: &str = "/redlatch";
 
 /// Where a server listens within its container.
 const PORT: u16 = 6379;
-
-/// An engine that does other things at the same time needs some seconds for a container; ours need
-/// half a second.
-const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
-
-/// An image is some 50 MB.
-const PULL_PATIENCE: Duration = Duration::from_secs(300);
-
-/// Advice for a machine without an engine.
-const NO_ENGINE: &str = "no Docker engine answers (just setup installs and starts one)";
 
 /// Containers of one image, each behind a fixed port of 127.0.0.1.
 ///
@@ -115,144 +99,6 @@ impl Backend for Containers {
     }
 }
 
-/// An image that is there.
-#[derive(Clone, Debug)]
-struct Image {
-    name: String,
-    tag: String,
-    preload: Option<String>,
-}
-
-/// The engine, and the thread on which it is spoken to.
-#[derive(Clone)]
-struct Engine {
-    host: Arc<Host>,
-    docker: Docker,
-}
-
-impl Engine {
-    fn connect() -> Result<Self, String> {
-        let host = Host::start("containers").map_err(|error| error.to_string())?;
-        let connecting = host.run(ENGINE_PATIENCE, async {
-            let docker = docker_client_instance().await.map_err(|error| error.to_string())?;
-            docker.ping().await.map_err(|error| error.to_string())?;
-            Ok::<_, String>(docker)
-        });
-        let docker = connecting.unwrap_or_else(|error| Err(error.to_string()));
-        let docker = docker.map_err(|error| format!("{NO_ENGINE}: {error}"))?;
-        Ok(Self { host, docker })
-    }
-
-    /// Has the engine do something, in bounded time.
-    fn ask<T: Send + 'static, F>(
-        &self,
-        question: impl FnOnce(Docker) -> F,
-    ) -> Result<T, EngineFailure>
-    where
-        F: Future<Output = Result<T, EngineError>> + Send + 'static,
-    {
-        let answer = self.host.run(ENGINE_PATIENCE, question(self.docker.clone()));
-        match answer {
-            Ok(answer) => answer.map_err(EngineFailure::Refused),
-            Err(error) => Err(EngineFailure::Silent(error.to_string())),
-        }
-    }
-
-    /// Removes containers whose workspace has no owner any more.
-    fn sweep(&self) -> Result<(), String> {
-        let filters = [("label", vec![workspace::LABEL])].into();
-        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let ours = self
-            .ask(|docker| async move { docker.list_containers(Some(options)).await })
-            .map_err(|error| error.to_string())?;
-        for container in ours {
-            let owner = container.labels.and_then(|labels| labels.get(workspace::LABEL).cloned());
-            if let (Some(id), Some(owner)) = (container.id, owner)
-                && workspace::is_abandoned(&owner)
-            {
-                // Another process may be at it too.
-                let _ = self.remove(id);
-            }
-        }
-        Ok(())
-    }
-
-    fn remove(&self, id: String) -> Result<(), EngineFailure> {
-        let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
-        self.ask(|docker| async move { docker.remove_container(&id, Some(options)).await })
-    }
-
-    /// The image of this name, or the one that is taken when none is named; pulled if it has to be.
-    fn image(&self, wanted: Option<&str>) -> Result<Image, String> {
-        match wanted {
-            Some(wanted) => self.there_or_pulled(wanted),
-            None => match self.there(BUILT_IMAGE)? {
-                Some(image) => Ok(image),
-                None => self.there_or_pulled(KNOWN_IMAGE),
-            },
-        }
-    }
-
-    fn there_or_pulled(&self, wanted: &str) -> Result<Image, String> {
-        if let Some(image) = self.there(wanted)? {
-            return Ok(image);
-        }
-        let (name, tag) = name_and_tag(wanted);
-        let pulling = self.host.run(PULL_PATIENCE, async move {
-            GenericImage::new(name, tag).pull_image().await.map(drop).map_err(|e| e.to_string())
-        });
-        pulling.unwrap_or_else(|error| Err(error.to_string())).map_err(|error| {
-            format!("{wanted} is not here and cannot be pulled ({error}); on Debian, scripts/live-image.sh builds one")
-        })?;
-        self.there(wanted)?.ok_or_else(|| format!("{wanted} was pulled, and is not here"))
-    }
-
-    fn there(&self, wanted: &str) -> Result<Option<Image>, String> {
-        let (name, tag) = name_and_tag(wanted);
-        let full = format!("{name}:{tag}");
-        match self.ask(|docker| async move { docker.inspect_image(&full).await }) {
-            Ok(found) => {
-                let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
-                Ok(Some(Image { name, tag, preload: labels.get(PRELOAD).cloned() }))
-            }
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-}
-
-/// Why the engine did not do something.
-enum EngineFailure {
-    Refused(EngineError),
-    Silent(String),
-}
-
-impl EngineFailure {
-    fn is_not_found(&self) -> bool {
-        matches!(
-            self,
-            Self::Refused(EngineError::DockerResponseServerError { status_code: 404, .. })
-        )
-    }
-}
-
-impl fmt::Display for EngineFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(error) => write!(f, "{error}"),
-            Self::Silent(error) => f.write_str(error),
-        }
-    }
-}
-
-fn name_and_tag(image: &str) -> (String, String) {
-    match image.rsplit_once(':') {
-        // A colon before a slash is that of a port.
-        Some((name, tag)) if !tag.contains('/') => (name.to_owned(), tag.to_owned()),
-        Some(_) | None => (image.to_owned(), "latest".to_owned()),
-    }
-}
-
 /// One container, over all its lives.
 struct ContainerNode {
     name: String,
@@ -273,7 +119,6 @@ struct ContainerNode {
 struct State {
     home: Home,
     life: Life,
-    started: SystemTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,14 +154,9 @@ impl ContainerNode {
         let mut home = Home::new(folder.path(), Path::new(SEEN_AS), listen, fsync);
         home.prepare(Keep::All).map_err(prepared)?;
         let request = request(image, folder.path(), &port, &label);
-        let started = SystemTime::now();
-        let starting = engine.host.run(ENGINE_PATIENCE, async { request.start().await });
-        let container = match starting {
-            Ok(Ok(container)) => container,
-            Ok(Err(error)) => return Err(failed("start a container", error.to_string())),
-            Err(error) => return Err(failed("start a container", error.to_string())),
-        };
-        let state = State { home, life: Life::Running, started };
+        let container =
+            engine.ask(|_| request.start()).map_err(|why| failed("start a container", why))?;
+        let state = State { home, life: Life::Running };
         let node = Self {
             id: container.id().to_owned(),
             port,
@@ -355,6 +195,12 @@ impl ContainerNode {
         answer.map_err(|error| self.failed(what, error))
     }
 
+    fn inspect(&self) -> Result<ContainerInspectResponse, NodeError> {
+        self.ask("look at the container", |docker, id| async move {
+            docker.inspect_container(&id, None).await
+        })
+    }
+
     fn signal(&self, signal: &'static str) -> Result<(), NodeError> {
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
         self.ask(
@@ -365,12 +211,10 @@ impl ContainerNode {
 
     /// Asks the engine when the process began, to the millisecond: its clock counts from there.
     fn note_start(&self, state: &mut State) -> Result<(), NodeError> {
-        let found = self.ask("look at the container", |docker, id| async move {
-            docker.inspect_container(&id, None).await
-        })?;
+        let found = self.inspect()?;
         let started = found.state.and_then(|state| state.started_at);
         if let Some(started) = started.and_then(|at| humantime::parse_rfc3339_weak(&at).ok()) {
-            state.started = started;
+            state.home.started = started;
         }
         Ok(())
     }
@@ -381,20 +225,19 @@ impl ContainerNode {
     }
 
     fn is_running(&self) -> Result<bool, NodeError> {
-        let found = self.ask("look at the container", |docker, id| async move {
-            docker.inspect_container(&id, None).await
-        })?;
+        let found = self.inspect()?;
         Ok(found.state.and_then(|state| state.running).unwrap_or(false))
     }
 
-    fn wait_gone(&self) -> Result<(), NodeError> {
-        let deadline = Instant::now() + PATIENCE;
-        while self.is_running()? {
-            if Instant::now() > deadline {
-                return Err(self.failed("end", format!("it is still there after {PATIENCE:?}")));
-            }
-            thread::sleep(LOOK_EVERY);
+    fn end(&self, state: &mut State, signal: &'static str) -> Result<(), NodeError> {
+        // One that ended by itself takes no signal.
+        if self.is_running()? {
+            self.signal(signal)?;
+            let is_there = || self.failed("end", format!("it is still there after {PATIENCE:?}"));
+            wait_for(|| if self.is_running()? { Err(is_there()) } else { Ok(()) }, || true)?;
         }
+        state.life = Life::Down;
+        state.home.note_end();
         Ok(())
     }
 
@@ -408,9 +251,7 @@ impl ContainerNode {
         });
         let Ok((container, words)) = words else { return String::new() };
         *self.container.lock().unwrap_or_else(PoisonError::into_inner) = Some(container);
-        let text = String::from_utf8_lossy(&words);
-        let lines: Vec<_> = text.lines().collect();
-        format!("it said:\n{}", lines[lines.len().saturating_sub(15)..].join("\n"))
+        format!("it said:\n{}", last_lines(&words))
     }
 }
 
@@ -461,9 +302,7 @@ impl Node for ContainerNode {
     /// The published port is one of this machine; within the engine's network a container has an
     /// address of its own.
     fn addr_among_nodes(&self) -> Result<SocketAddr, NodeError> {
-        let found = self.ask("look at the container", |docker, id| async move {
-            docker.inspect_container(&id, None).await
-        })?;
+        let found = self.inspect()?;
         let networks = found.network_settings.and_then(|settings| settings.networks);
         let mut addresses =
             networks.into_iter().flatten().filter_map(|(_, network)| network.ip_address);
@@ -501,32 +340,18 @@ impl Node for ContainerNode {
                 )?;
             }
         }
-        // One that ended by itself cannot be killed.
-        if self.is_running()? {
-            self.signal("SIGKILL")?;
-            self.wait_gone()?;
-        }
-        state.life = Life::Down;
-        state.home.note_end();
-        Ok(())
+        self.end(&mut state, "SIGKILL")
     }
 
     fn stop(&self) -> Result<(), NodeError> {
         let mut state = self.state();
         match state.life {
-            Life::Down => return Ok(()),
-            Life::Running => {}
+            Life::Down => Ok(()),
+            Life::Running => self.end(&mut state, "SIGTERM"),
             Life::Paused => {
-                return Err(self.failed("stop", "it is paused, so that it cannot end by itself"));
+                Err(self.failed("stop", "it is paused, so that it cannot end by itself"))
             }
         }
-        if self.is_running()? {
-            self.signal("SIGTERM")?;
-            self.wait_gone()?;
-        }
-        state.life = Life::Down;
-        state.home.note_end();
-        Ok(())
     }
 
     fn start(&self, keep: Keep) -> Result<(), NodeError> {
@@ -534,7 +359,6 @@ impl Node for ContainerNode {
         {
             let mut state = self.state();
             state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
-            state.started = SystemTime::now();
             self.ask("start", |docker, id| async move { docker.start_container(&id, None).await })?;
             state.life = Life::Running;
             self.note_start(&mut state)?;
@@ -575,9 +399,7 @@ impl Node for ContainerNode {
             let why = "its image has no libfaketime, or no label that tells of it; scripts/live-image.sh builds one";
             return Err(NodeError::unable(&self.name, Ability::ClockShift, why));
         }
-        let mut state = self.state();
-        state.home.clock = WallClock::set(ahead_ms, rate_ppm);
-        let written = state.home.clock.write(state.home.folder(), state.started);
+        let written = self.state().home.set_clock(ahead_ms, rate_ppm);
         written.map_err(|error| self.failed("set its clock", error))
     }
 

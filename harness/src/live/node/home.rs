@@ -27,7 +27,9 @@ pub(super) struct Home {
     seen_as: PathBuf,
     listen: (IpAddr, u16),
     settings: BTreeMap<String, String>,
-    pub(super) clock: WallClock,
+    clock: WallClock,
+    /// When the present life began.
+    pub(super) started: SystemTime,
     /// Each life without data begins a new folder of append-only files.
     generation: u32,
     /// How long the file was when the present life began: all that is surely on disk with
@@ -46,6 +48,7 @@ impl Home {
             listen,
             settings: settings.into(),
             clock: WallClock::right(),
+            started: SystemTime::now(),
             generation: 0,
             at_start: 0,
             ended: None,
@@ -79,7 +82,13 @@ impl Home {
         self.at_start = self.append_only_bytes();
         self.ended = None;
         fs::write(self.folder.join(CONFIGURATION), self.configuration())?;
-        self.clock.write(&self.folder, SystemTime::now())
+        self.started = SystemTime::now();
+        self.clock.write(&self.folder, self.started)
+    }
+
+    pub(super) fn set_clock(&mut self, ahead_ms: i64, rate_ppm: i32) -> io::Result<()> {
+        self.clock = WallClock::set(ahead_ms, rate_ppm);
+        self.clock.write(&self.folder, self.started)
     }
 
     fn configuration(&self) -> String {

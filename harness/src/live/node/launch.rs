@@ -34,10 +34,14 @@ pub fn launch<T, E: Display>(
     let answered = wait_for(probe, || process.is_running());
     clock::forget_shared_memory(process.id());
     let Err(error) = answered else { return Ok(process) };
-    let output = String::from_utf8_lossy(&fs::read(path)?).into_owned();
-    let lines: Vec<_> = output.lines().collect();
-    let quoted = lines[lines.len().saturating_sub(MAX_QUOTED)..].join("\n");
+    let quoted = last_lines(&fs::read(path)?);
     Err(io::Error::other(format!("{program} did not start: {error}; its output:\n{quoted}")))
+}
+
+pub(super) fn last_lines(output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output);
+    let lines: Vec<_> = output.lines().collect();
+    lines[lines.len().saturating_sub(MAX_QUOTED)..].join("\n")
 }
 
 pub(super) fn ping(url: &str) -> Result<String, String> {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tempfile::TempDir;
 
-use super::clock::{self, WallClock};
+use super::clock;
 use super::home::{CONFIGURATION, Home};
 use super::launch::{launch, ping};
 use super::{Ability, Backend, Fsync, Keep, Node, NodeError, at_once};
@@ -103,7 +103,6 @@ struct ProcessNode {
 #[derive(Debug)]
 struct State {
     process: Option<Process>,
-    started: std::time::SystemTime,
     home: Home,
 }
 
@@ -122,7 +121,7 @@ impl ProcessNode {
         let port = Port::reserve().map_err(failed)?;
         let listen = (IpAddr::V4(Ipv4Addr::LOCALHOST), port.number());
         let home = Home::new(folder.path(), folder.path(), listen, config.fsync);
-        let state = State { process: None, started: std::time::SystemTime::now(), home };
+        let state = State { process: None, home };
         let (state, config) = (Mutex::new(state), config.clone());
         Ok(Self { name, port, config, state, _folder: folder, _workspace: workspace })
     }
@@ -194,7 +193,6 @@ impl Node for ProcessNode {
         self.kill()?;
         let mut state = self.state();
         state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
-        state.started = std::time::SystemTime::now();
         let process =
             launch(self.command_line(&state.home), state.home.folder(), || ping(&self.url()));
         state.process = Some(process.map_err(|error| self.failed("start", error))?);
@@ -217,9 +215,7 @@ impl Node for ProcessNode {
         if self.config.preload.is_none() {
             return Err(NodeError::unable(&self.name, Ability::ClockShift, NO_FAKETIME));
         }
-        let mut state = self.state();
-        state.home.clock = WallClock::set(ahead_ms, rate_ppm);
-        let written = state.home.clock.write(state.home.folder(), state.started);
+        let written = self.state().home.set_clock(ahead_ms, rate_ppm);
         written.map_err(|error| self.failed("set its clock", error))
     }
 

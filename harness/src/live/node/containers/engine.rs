@@ -1,0 +1,143 @@
+//! Blocking calls to the Docker engine, each with a deadline.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use testcontainers::GenericImage;
+use testcontainers::bollard::Docker;
+use testcontainers::bollard::errors::Error as EngineError;
+use testcontainers::bollard::query_parameters::{
+    ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
+};
+use testcontainers::core::client::docker_client_instance;
+use testcontainers::runners::AsyncRunner;
+
+use super::{BUILT_IMAGE, KNOWN_IMAGE};
+use crate::live::host::Host;
+use crate::live::workspace;
+
+/// A label of images that have libfaketime: what a server has to preload.
+const PRELOAD: &str = "redlatch.preload";
+
+/// An engine that does other things at the same time needs some seconds for a container; ours need
+/// half a second.
+pub(super) const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// An image is some 50 MB.
+const PULL_PATIENCE: Duration = Duration::from_secs(300);
+
+/// Advice for a machine without an engine.
+const NO_ENGINE: &str = "no Docker engine answers (just setup installs and starts one)";
+
+/// An image that is there.
+#[derive(Clone, Debug)]
+pub(super) struct Image {
+    pub(super) name: String,
+    pub(super) tag: String,
+    pub(super) preload: Option<String>,
+}
+
+/// The engine, and the thread on which it is spoken to.
+#[derive(Clone)]
+pub(super) struct Engine {
+    pub(super) host: Arc<Host>,
+    docker: Docker,
+}
+
+impl Engine {
+    pub(super) fn connect() -> Result<Self, String> {
+        let host = Host::start("containers").map_err(|error| error.to_string())?;
+        let connecting = host.run(ENGINE_PATIENCE, async {
+            let docker = docker_client_instance().await.map_err(|error| error.to_string())?;
+            docker.ping().await.map_err(|error| error.to_string())?;
+            Ok::<_, String>(docker)
+        });
+        let docker = connecting.unwrap_or_else(|error| Err(error.to_string()));
+        let docker = docker.map_err(|error| format!("{NO_ENGINE}: {error}"))?;
+        Ok(Self { host, docker })
+    }
+
+    /// Has the engine do something, in bounded time.
+    pub(super) fn ask<T: Send + 'static, E: Display, F>(
+        &self,
+        question: impl FnOnce(Docker) -> F,
+    ) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let answer = question(self.docker.clone());
+        let answer = async { answer.await.map_err(|error| error.to_string()) };
+        self.host.run(ENGINE_PATIENCE, answer).map_err(|error| error.to_string())?
+    }
+
+    /// Removes containers whose workspace has no owner any more.
+    pub(super) fn sweep(&self) -> Result<(), String> {
+        let filters = [("label", vec![workspace::LABEL])].into();
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        let ours = self.ask(|docker| async move { docker.list_containers(Some(options)).await })?;
+        for container in ours {
+            let owner = container.labels.and_then(|labels| labels.get(workspace::LABEL).cloned());
+            if let (Some(id), Some(owner)) = (container.id, owner)
+                && workspace::is_abandoned(&owner)
+            {
+                // Another process may be at it too.
+                let _ = self.remove(id);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self, id: String) -> Result<(), String> {
+        let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
+        self.ask(|docker| async move { docker.remove_container(&id, Some(options)).await })
+    }
+
+    /// The image of this name, or the one that is taken when none is named; pulled if it has to be.
+    pub(super) fn image(&self, wanted: Option<&str>) -> Result<Image, String> {
+        match wanted {
+            Some(wanted) => self.there_or_pulled(wanted),
+            None => match self.there(BUILT_IMAGE)? {
+                Some(image) => Ok(image),
+                None => self.there_or_pulled(KNOWN_IMAGE),
+            },
+        }
+    }
+
+    fn there_or_pulled(&self, wanted: &str) -> Result<Image, String> {
+        if let Some(image) = self.there(wanted)? {
+            return Ok(image);
+        }
+        let (name, tag) = name_and_tag(wanted);
+        let pulling = self.host.run(PULL_PATIENCE, async move {
+            GenericImage::new(name, tag).pull_image().await.map(drop).map_err(|e| e.to_string())
+        });
+        pulling.unwrap_or_else(|error| Err(error.to_string())).map_err(|error| {
+            format!("{wanted} is not here and cannot be pulled ({error}); on Debian, scripts/live-image.sh builds one")
+        })?;
+        self.there(wanted)?.ok_or_else(|| format!("{wanted} was pulled, and is not here"))
+    }
+
+    fn there(&self, wanted: &str) -> Result<Option<Image>, String> {
+        let (name, tag) = name_and_tag(wanted);
+        let full = format!("{name}:{tag}");
+        self.ask(|docker| async move {
+            match docker.inspect_image(&full).await {
+                Ok(found) => {
+                    let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
+                    Ok(Some(Image { name, tag, preload: labels.get(PRELOAD).cloned() }))
+                }
+                Err(EngineError::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
+    }
+}
+
+fn name_and_tag(image: &str) -> (String, String) {
+    match image.rsplit_once(':') {
+        // A colon before a slash is that of a port.
+        Some((name, tag)) if !tag.contains('/') => (name.to_owned(), tag.to_owned()),
+        Some(_) | None => (image.to_owned(), "latest".to_owned()),
+    }
+}
