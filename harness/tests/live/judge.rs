@@ -328,6 +328,15 @@ fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
 }
 
 #[test]
+fn two_reservations_for_one_client_are_not_one_long_one() {
+    let reserved = |from, to| kept(1, from, to, Content::Reserved { client: 0 });
+    let seen_again =
+        |at| found(&Record { kept: vec![reserved(300, 700), reserved(at, 990)], ..calm() });
+    assert_eq!(seen_again(900), NOTHING);
+    assert_eq!(seen_again(705), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
+}
+
+#[test]
 fn a_key_lives_from_the_last_command_that_set_it() {
     let sent_at = |last| {
         let mut record = calm();

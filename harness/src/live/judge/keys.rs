@@ -21,14 +21,16 @@ pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
     let disturbed = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();
     let mut seen = Vec::new();
     // Since when each node has kept what it keeps: commands of other clients cut that into pieces.
-    let mut since: HashMap<(usize, usize), (Content, Duration)> = HashMap::new();
-    for kept in &record.kept {
-        let (content, start) = (kept.content, kept.during.start);
-        let before = since.entry((kept.node, kept.resource)).or_insert((content, start));
-        if before.0 != content {
-            *before = (content, start);
+    let mut latest: HashMap<(usize, usize), Kept> = HashMap::new();
+    for piece in &record.kept {
+        let kept = latest.entry((piece.node, piece.resource)).or_insert_with(|| piece.clone());
+        // Reservations for one client look alike, so after a long gap it may be another one.
+        let may_be_new = matches!(piece.content, Content::Reserved { .. })
+            && piece.during.start > kept.during.end + PIPE;
+        if kept.content != piece.content || may_be_new {
+            kept.clone_from(piece);
         }
-        let kept = &Kept { during: before.1..kept.during.end, ..kept.clone() };
+        kept.during.end = piece.during.end;
         let finding = match kept.content {
             Content::Free | Content::Withheld | Content::Foreign => continue,
             Content::Key { client, acquire, last } => {

@@ -139,8 +139,10 @@ const fn remedy(scenario: &Scenario, finding: &Finding) -> &'static str {
 fn claims_whole_ttl(finding: &Finding, record: &Record) -> Option<String> {
     // It explains only what happens late in a lease.
     let is_whole = |it: &Acquire| {
-        matches!(&it.end, End::Granted(hold) if hold.until >= hold.at + record.ttl
-            && (hold.max_until() - record.ttl / 2..hold.given_up.unwrap_or(hold.until)).contains(&finding.at))
+        let End::Granted(hold) = &it.end else { return false };
+        let late =
+            hold.max_until().saturating_sub(record.ttl / 2)..hold.given_up.unwrap_or(hold.until);
+        hold.until >= hold.at + record.ttl && late.contains(&finding.at)
     };
     let story = "The client relies on the whole ttl from the grant, but its keys were set earlier";
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
