@@ -14,7 +14,7 @@
 //! | [`record`] | what is recorded of a run; [`judge`] says what is wrong in it, by the rules of [`crate::judge`] |
 //! | [`rehearsal`] | servers that fail, for tests of one's own code |
 //! | [`stress`] | hundreds of clients of this project's driver for minutes, judged as they go |
-//! | [`run`] | one plan, carried out here or in the simulator; [`campaign`] is many of them, [`scorecard`] a table of what came of them |
+//! | [`run`] | one plan, carried out here or in the simulator; [`campaign`] is many of them, [`scorecard`] a table of their results |
 
 pub mod adapter;
 pub mod campaign;

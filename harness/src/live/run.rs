@@ -80,7 +80,7 @@ pub enum RunError {
     Plan(String),
 }
 
-/// Carries `plan` out on real servers, and judges what came of it. Blocks for some seconds.
+/// Carries `plan` out on real servers, and judges the record. Blocks for some seconds.
 ///
 /// # Errors
 /// [`RunError`] if it could not be carried out.
