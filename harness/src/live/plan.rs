@@ -14,6 +14,8 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 
 /// The version of the JSON form.
 pub const VERSION: u32 = 1;
+/// How long a run may take in all: most take two seconds.
+pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
 
 /// One run of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

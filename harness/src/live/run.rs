@@ -22,15 +22,13 @@ use self::verdict::Context;
 use super::adapter::{Ability, AdapterCommand, AdapterError, Hello};
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
-use super::plan::Plan;
+use super::plan::{MAX_RUN, Plan};
 use super::scenario::Scenario;
 use crate::report::Case;
 use crate::system::System;
 
 /// Between two looks at whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long a run may take in all: most take two seconds.
-pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
 
 /// The setup for running a plan.
 #[derive(Debug)]

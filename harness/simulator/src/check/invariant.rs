@@ -118,7 +118,7 @@ invariants! {
     /// client believes while its keys are being released; and of two attempts one after the other,
     /// notifications begin one at most. Errors and inspections match what the nodes answered.
     Api "api" needs []
-    "What a client is told must make sense: it holds nothing before a grant or after a release, and an error names its cause."
+    "A client must hold no lock before a grant or after a release, and an error must name its cause."
 }
 
 /// An assumption of an invariant.

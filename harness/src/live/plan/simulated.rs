@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::{Cue, Fault, Plan, Work};
+use super::{Cue, Fault, MAX_RUN, Plan, Work};
 use crate::check::Invariants;
 use crate::history::{Answered, Process, What};
 use crate::live::adapter::Ability;
-use crate::live::run::MAX_RUN;
 use crate::plan::{self as sim, Direction, FaultKind, PlanError, Profile, Target};
 use crate::sim::World;
 use crate::system::System;

@@ -113,7 +113,11 @@ async fn play(init: Init) -> io::Result<()> {
     for client in 0..usize::from(shared.init.clients) {
         workers.spawn(Worker::new(client, &shared, &is_stopped).run());
     }
-    let witness = tokio::spawn(witness::watch(Arc::clone(&shared)));
+    let watched = Arc::clone(&shared);
+    let witness = tokio::spawn(async move {
+        let Shared { init, judge, .. } = &*watched;
+        witness::watch(judge, &init.nodes, &init.resources, || watched.counts().looks += 1).await;
+    });
     loop {
         tokio::select! {
             step = steps.recv() => match step.ok_or_else(gone)?.as_str() {
@@ -155,9 +159,9 @@ async fn tasks_left() -> usize {
 }
 
 /// State that all workers share.
-pub(super) struct Shared {
-    pub(super) init: Init,
-    pub(super) judge: Judge,
+struct Shared {
+    init: Init,
+    judge: Judge,
     counts: Mutex<Counts>,
 }
 
@@ -166,7 +170,7 @@ impl Shared {
         Self { judge: Judge::new(init.resources.len()), init, counts: Mutex::default() }
     }
 
-    pub(super) fn counts(&self) -> MutexGuard<'_, Counts> {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

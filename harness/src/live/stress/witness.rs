@@ -7,7 +7,6 @@
 //! the token in either answer had it at no time in between, because a token that has gone from a
 //! node does not come back: so all of those had it not at the same moment.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,7 +14,7 @@ use redis::aio::MultiplexedConnection;
 use redlatch_core::wire::{MARKER, QUARANTINE};
 use tokio::time::{sleep, timeout};
 
-use super::clients::Shared;
+use super::judge::Judge;
 use crate::judge::judge_backing;
 
 /// How long a node may take to answer; one that is silent says nothing.
@@ -59,17 +58,21 @@ fn bare(fence: u64, first: &[Seen], second: &[Seen]) -> usize {
 }
 
 /// Looks at one resource after the other, until it is aborted.
-pub(super) async fn watch(shared: Arc<Shared>) {
-    let Shared { init, judge, .. } = &*shared;
-    let mut observers: Vec<Observer> = init.nodes.iter().cloned().map(Observer::new).collect();
-    for (resource, name) in init.resources.iter().enumerate().cycle() {
+pub(super) async fn watch(
+    judge: &Judge,
+    nodes: &[String],
+    resources: &[String],
+    on_look: impl Fn(),
+) {
+    let mut observers: Vec<Observer> = nodes.iter().cloned().map(Observer::new).collect();
+    for (resource, name) in resources.iter().enumerate().cycle() {
         sleep(LOOK_EVERY).await;
         let Some(holder @ (client, Some(fence))) = judge.holder(resource) else { continue };
         let first = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
         let second = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
         // It has held the lock all the time.
         if judge.holder(resource) == Some(holder) {
-            shared.counts().looks += 1;
+            on_look();
             let bare = bare(fence, &first, &second);
             judge.report(judge_backing(resource, client, bare, observers.len()));
         }
