@@ -120,7 +120,7 @@ impl From<Error> for Failure {
             | Error::AtRisk { .. }
             | Error::Unconfirmed { .. } => Exit::NoQuorum,
             Error::Lost { .. } => Exit::Lost,
-            Error::Invalid(_) | Error::OtherNodes { .. } => Exit::Usage,
+            Error::Invalid(_) => Exit::Usage,
             Error::NotALock { .. } => Exit::Data,
             Error::System(_) | Error::Closed | _ => Exit::Internal,
         };

@@ -1,8 +1,10 @@
-//! Keeps clients with different lists of nodes from holding one lock.
+//! The lists of nodes that clients register on their nodes, for the doctor and for diagnostics.
 //!
-//! Two such lists nearly always share a node, so clients register theirs on the nodes. A driver
-//! [asks](Comparison::encode) all nodes and [judges](Comparison::judge) the answers. Unless there
-//! is a conflict, it does both once more, which registers its list. [`Schedule`] says when.
+//! A driver [asks](Comparison::encode) all nodes for their ids and [judges](Comparison::judge) the
+//! answers. Then it asks once more, which registers its list. [`Schedule`] says when.
+//!
+//! A registered list must not refuse or delay a lock. To a client, "two of my three servers
+//! restarted empty" looks like "two of my three servers are not those of the others".
 
 use core::time::Duration;
 
@@ -10,54 +12,54 @@ use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
 use crate::wire::{LISTS, fingerprint};
 
-/// How long a driver waits for a majority to answer. Without answers, nothing is refused.
+/// How long a driver waits for a majority to answer.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it then waits for the others, of which one may be the only common node.
 pub const GRACE: Duration = Duration::from_millis(200);
 
 /// How long a list counts after the end of its client's last lock, at most and at least.
 const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
-/// A longer ttl does not block a move for longer.
+/// With a longer ttl, the doctor would report a list long after its client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// Nodes tell whole seconds, and the two rounds of a client may be some seconds apart.
 const SLACK_MS: u64 = 5_000;
-/// The ages that two nodes tell may differ by this for one moment.
-const TICK_MS: u64 = 1_000;
+/// Some services report `run_id:0` for all their servers. A real id is longer than this.
+const MIN_ID_DIGITS: usize = 8;
 
-/// When a client compares its list.
+/// When a client registers its list.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Schedule {
-    counts_until: Instant,
     /// For locks that end later than this, the list has to be registered again.
     covers: Instant,
 }
 
 impl Schedule {
-    /// Whether a lock has to wait for a comparison: the first, and those after a conflict or after
-    /// so long a rest that the nodes have forgotten the list.
+    /// Returns `false`.
+    #[deprecated = "no lock waits for a comparison"]
     #[must_use]
-    pub fn must_wait(&self, now: Instant) -> bool {
-        now >= self.counts_until
+    pub fn must_wait(&self, _now: Instant) -> bool {
+        false
     }
 
     /// Notes that a lock is asked for or extended. If a comparison is due, returns for how long it
     /// registers the list.
     pub fn poll(&mut self, now: Instant, ttl: Duration) -> Option<Duration> {
         let ttl = ttl.min(MAX_TTL);
-        (self.must_wait(now) || now.saturating_add(ttl) > self.covers).then(|| {
+        (now.saturating_add(ttl) > self.covers).then(|| {
             self.covers = now.saturating_add(ttl.saturating_add(MARGIN.1));
             ttl.saturating_add(MARGIN.0)
         })
     }
 
-    /// Notes the end of a comparison. One that found a conflict, or that most nodes missed, is
-    /// repeated before the next lock.
-    pub const fn finish(&mut self, is_agreed: bool) {
-        self.counts_until = if is_agreed { self.covers } else { Instant::ZERO };
+    /// Notes the end of a comparison. One that most nodes missed is repeated with the next lock.
+    pub const fn finish(&mut self, is_registered: bool) {
+        if !is_registered {
+            self.covers = Instant::ZERO;
+        }
     }
 }
 
-/// The reason for which a client takes no lock.
+/// A problem with a client's list of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict<'a> {
     /// These two nodes are one server.
@@ -102,8 +104,6 @@ pub struct Comparison {
     ages: [u64; MAX_NODES],
     /// Identifies the list of names, in any order.
     names: u64,
-    /// Nodes that have lost their data since a majority registered the list. It comes first there.
-    senior_on: NodeSet,
 }
 
 impl Comparison {
@@ -118,7 +118,7 @@ impl Comparison {
         let names =
             proposed.iter().fold(0, |all, id| fingerprint(&id.to_le_bytes()).wrapping_add(all));
         let (ids, ages) = ([None; MAX_NODES], [0; MAX_NODES]);
-        Self { quorum, random, proposed, ids, ages, names, senior_on: NodeSet::EMPTY }
+        Self { quorum, random, proposed, ids, ages, names }
     }
 
     /// Passes on the arguments of a command that only reads. `key` is `redlatch:settings`, with a
@@ -147,70 +147,55 @@ impl Comparison {
         for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
             digits(number, 10, arg);
         }
-        digits(self.senior_on.contains(node).into(), 10, arg);
+        // The list keeps its place among the others.
+        arg(b"0");
         [self.names].iter().chain(self.ids.iter().flatten()).for_each(|id| digits(*id, 16, arg));
     }
 
     fn encode_head(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
         [b"EVAL", LISTS.text.as_bytes(), b"1", key].into_iter().for_each(&mut *arg);
-        digits(self.random, 16, arg);
+        // With all its digits, so that it counts as an id.
+        digits(self.random | 1 << 63, 16, arg);
         digits(node.index() as u64, 10, arg);
     }
 
     /// Takes the answers of a round, in the order of the nodes; empty where there is none.
     pub fn judge<'a>(&mut self, answers: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
-        let answers = self.quorum.nodes().iter().zip(answers.iter().map(AsRef::as_ref));
-        for (node, answer) in answers.clone() {
-            let Some(server) = field(answer, b"server=") else { continue };
-            let mut earlier = answers.clone().take(node.index());
-            if let Some((other, _)) = earlier.find(|(_, it)| field(it, b"server=") == Some(server))
-            {
-                return Some(Conflict::SameServer(other, node));
-            }
-            let id = field(answer, b"id=").filter(|id| !id.is_empty());
-            self.ids[node.index()] =
-                Some(id.map_or(self.proposed[node.index()], |id| number(id, 16)));
-            self.ages[node.index()] =
-                decimal(answer, b"now=").saturating_sub(decimal(answer, b"born="));
+        self.note_ids(answers);
+        match same_server(answers) {
+            Some((one, other)) => Some(Conflict::SameServer(one, other)),
+            None => answers.iter().find_map(|answer| self.other_list(answer.as_ref())),
         }
-        let (mut registered, mut unchecked) = (0, None);
-        for (node, answer) in answers.clone() {
-            let born = self.ages[node.index()].saturating_add(TICK_MS);
-            let older =
-                answers.clone().filter(|(_, it)| self.own(it).is_some_and(|own| own.age > born));
-            if !answer.is_empty() && older.count() >= self.quorum.majority() {
-                self.senior_on.insert(node);
-                continue;
-            }
-            let own = self.own(answer).filter(|own| own.missing() == 0).map(|own| own.ids);
-            // Lists stand in the order in which they came, and the earlier one wins.
-            for list in List::all(answer) {
-                let Ok(theirs) = Quorum::of(list.nodes) else { continue };
-                let (common, at_most) = self.common(&list);
-                let is_same =
-                    common.len() == list.nodes || list.names == self.names || own == Some(list.ids);
-                if theirs == self.quorum && is_same {
-                    registered += 1;
-                    break;
-                }
-                if !self.quorum.meets(theirs, at_most) {
-                    let List { client, nodes, remaining, .. } = list;
-                    let name = client.get(1..).unwrap_or_default();
-                    let conflict =
-                        Some(Conflict::OtherList { client: name, nodes, common, remaining });
-                    if !client.is_empty() {
-                        return conflict;
-                    }
-                    unchecked = conflict;
-                }
-            }
-        }
-        // Clients of commit 45a02a2 overwrite all lists, however wrong their own is.
-        unchecked.filter(|_| registered < self.quorum.majority())
     }
 
-    fn own<'a>(&self, answer: &'a [u8]) -> Option<List<'a>> {
-        List::all(answer).find(|list| list.names == self.names)
+    /// Takes the ids of the nodes from the answers of a round. That is enough to register the list.
+    pub fn note_ids(&mut self, answers: &[impl AsRef<[u8]>]) {
+        for (node, answer) in self.quorum.nodes().iter().zip(answers.iter().map(AsRef::as_ref)) {
+            let Some(id) = field(answer, b"id=") else { continue };
+            let index = node.index();
+            self.ids[index] =
+                Some(if id.is_empty() { self.proposed[index] } else { number(id, 16) });
+            self.ages[index] = decimal(answer, b"now=").saturating_sub(decimal(answer, b"born="));
+        }
+    }
+
+    /// Finds a list in the answer of a node whose majorities can miss ours.
+    fn other_list<'a>(&self, answer: &'a [u8]) -> Option<Conflict<'a>> {
+        let own = List::all(answer).find(|list| list.names == self.names && list.missing() == 0);
+        List::all(answer).find_map(|list| {
+            let theirs = Quorum::of(list.nodes).ok()?;
+            let (common, at_most) = self.common(&list);
+            let is_same = theirs == self.quorum
+                && (list.names == self.names || own.as_ref().is_some_and(|it| it.ids == list.ids));
+            let List { client, nodes, remaining, .. } = list;
+            let client = client.get(1..).unwrap_or_default();
+            (!is_same && !self.quorum.meets(theirs, at_most)).then_some(Conflict::OtherList {
+                client,
+                nodes,
+                common,
+                remaining,
+            })
+        })
     }
 
     /// Returns the nodes that are known to be in the list, and how many may be.
@@ -250,6 +235,25 @@ impl Comparison {
             .iter()
             .all(|node| self.ids[node.index()].is_none_or(|id| id == self.proposed[node.index()]))
     }
+}
+
+/// Finds two nodes that are one server. Each answer is one to a [`Comparison`] or to `INFO server`,
+/// in the order of the nodes; empty where there is none.
+#[must_use]
+pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
+    let ids = answers.iter().map(|answer| server_id(answer.as_ref())).enumerate();
+    ids.clone().find_map(|(other, id)| {
+        let one = ids.clone().take(other).position(|(_, it)| id.is_some() && it == id)?;
+        NodeId::new(one).zip(NodeId::new(other))
+    })
+}
+
+/// Returns the id of a server from its answer to a [`Comparison`] or to `INFO server`, if it has one
+/// that tells it from other servers.
+#[must_use]
+pub fn server_id(answer: &[u8]) -> Option<&[u8]> {
+    let id = field(answer, b"server=").or_else(|| field(answer, b"run_id:"))?;
+    (id.len() > MIN_ID_DIGITS && id.iter().any(|digit| *digit != b'0')).then_some(id)
 }
 
 /// Returns the restart guard of the client before, from the answer of a node; zero if it had none.
@@ -299,7 +303,7 @@ impl<'a> List<'a> {
 }
 
 fn fields<'a>(answer: &'a [u8], name: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
-    answer.split(|byte| *byte == b' ').filter_map(move |word| word.strip_prefix(name))
+    answer.split(u8::is_ascii_whitespace).filter_map(move |word| word.strip_prefix(name))
 }
 
 fn field<'a>(answer: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {

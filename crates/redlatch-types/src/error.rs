@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::lists::Conflict;
 use redlatch_core::wire::{KeyState, KeysError, WireError};
 use redlatch_core::{
     Cause, ConfigError, Loss, NodeId, ProposalError, QuorumError, Response, TtlError,
@@ -109,7 +108,8 @@ pub enum Error {
         /// The content of the key.
         found: Found,
     },
-    /// Another client has nodes so different that both could hold the lock. No lock was taken.
+    /// Another client has nodes so different that both could hold the lock.
+    #[deprecated = "never returned: a lock that such a client holds is `Contended`"]
     #[non_exhaustive]
     OtherNodes {
         /// The name of that client, if it has told one.
@@ -211,6 +211,7 @@ impl fmt::Display for Found {
     }
 }
 
+#[expect(deprecated, reason = "each variant is matched")]
 impl Error {
     /// The answers of the nodes, if they were asked.
     #[must_use]
@@ -273,22 +274,6 @@ impl Error {
         }
     }
 
-    /// Explains why a client with the nodes of these names takes no lock.
-    #[doc(hidden)]
-    pub fn of_conflict(conflict: Conflict<'_>, name: impl Fn(NodeId) -> Arc<str>) -> Self {
-        match conflict {
-            Conflict::SameServer(one, other) => {
-                InvalidInput::SameServer(name(one), name(other)).into()
-            }
-            Conflict::OtherList { client, nodes, common, remaining } => {
-                let client = redact(&String::from_utf8_lossy(client).replace('_', " "));
-                let (client, common) =
-                    (Some(client).filter(|it| !it.is_empty()), common.iter().map(name).collect());
-                Self::OtherNodes { client, nodes, common, remaining }
-            }
-        }
-    }
-
     /// The same error, about other resources.
     #[doc(hidden)]
     pub fn about(mut self, others: &Resources) -> Self {
@@ -314,6 +299,7 @@ impl Error {
     }
 }
 
+#[expect(deprecated, reason = "each variant is matched")]
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -369,15 +355,7 @@ impl fmt::Display for Error {
                      ({votes})"
                 )
             }
-            Self::OtherNodes { client, nodes, common, remaining } => write!(
-                f,
-                "no lock is taken: {} has another list of nodes ({nodes} in all; in common: {}), so \
-                 both could hold one lock. Give all clients the same nodes, or each application a \
-                 key prefix. If that client has stopped, wait for {}",
-                client.as_deref().unwrap_or("another client"),
-                common.join(", "),
-                Human(*remaining)
-            ),
+            Self::OtherNodes { .. } => f.write_str("another client has another list of nodes"),
             Self::Closed => f.write_str("the client was closed"),
             Self::Invalid(input) => input.fmt(f),
             Self::System(error) => f.write_str(error),

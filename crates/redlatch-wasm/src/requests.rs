@@ -12,29 +12,23 @@ const MAX_REQUESTS: u32 = 40;
 const MAX_DELAY_SECS: u64 = 5;
 
 /// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
-/// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which some
-/// are `spent`.
-pub(crate) fn spread(
-    wait: Duration,
-    nodes: u32,
-    max_attempts: Option<NonZeroU32>,
-    spent: u32,
-) -> (Retry, u32) {
+/// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow.
+pub(crate) fn spread(wait: Duration, nodes: u32, max_attempts: Option<NonZeroU32>) -> (Retry, u32) {
     if wait.is_zero() {
-        return (Retry::never(), MAX_REQUESTS - spent);
+        return (Retry::never(), MAX_REQUESTS);
     }
     // Each attempt asks every node for the lock and to release it.
-    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, 2, spent));
+    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, 2));
     let delay = wait / attempts.get();
     let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
     let commands = attempts.get().saturating_mul(2 * nodes).saturating_add(nodes);
-    (retry, commands.max(MAX_REQUESTS - spent))
+    (retry, commands.max(MAX_REQUESTS))
 }
 
 /// How many attempts fit into [`MAX_REQUESTS`] if each costs every node so many `requests`.
-pub(crate) fn attempts(wait: Duration, nodes: u32, requests: u32, spent: u32) -> NonZeroU32 {
+pub(crate) fn attempts(wait: Duration, nodes: u32, requests: u32) -> NonZeroU32 {
     // The last one may also have to seal a fence.
-    let affordable = MAX_REQUESTS.saturating_sub(nodes + spent) / (requests * nodes);
+    let affordable = MAX_REQUESTS.saturating_sub(nodes) / (requests * nodes);
     let useful = u32::try_from(wait.as_secs().div_ceil(MAX_DELAY_SECS)).unwrap_or(u32::MAX);
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)
 }

@@ -236,6 +236,7 @@ impl Redlatch {
         if !held.is_empty() {
             engine.drain(within).await;
         }
+        engine.spawn(self.inner.settings.clone().flush()).await;
         notifications.close();
         held.extend(engine.unreleased());
         held.sort_by(|one, other| one.names().cmp(other.names()));
@@ -278,7 +279,7 @@ impl Redlatch {
 
         let (caller, granted) = oneshot::channel();
         let waiter = self.can_queue(&context, &options).then(|| notifications.waiter(nonce, now));
-        let (verdict, deadline) = (self.inner.settings.register(options.ttl), options.deadline());
+        self.inner.settings.register(options.ttl);
         let new = NewLock {
             resources,
             ttl: options.ttl,
@@ -290,16 +291,6 @@ impl Redlatch {
         };
         let this = self.clone();
         Ok(async move {
-            if let Some(verdict) = verdict {
-                let verdict =
-                    this.spawn(clock::timeout(deadline.unwrap_or(Duration::MAX), verdict));
-                let late =
-                    |_| Error::DeadlineExceeded { resources: new.resources.clone(), votes: None };
-                verdict.await?.map_err(late)??;
-                if this.inner.is_closed.load(Ordering::Relaxed) {
-                    return Err(Error::Closed);
-                }
-            }
             // The guard is part of this future, so dropping the future releases the lock.
             let guard = this.drive(new)?;
             let lease = granted.await.unwrap_or(Err(Error::Closed))?;

@@ -332,11 +332,11 @@ impl Problem {
             Self::OtherNodes { ours, theirs, common } => warning(
                 "other_nodes",
                 format!(
-                    "is used by a client with other nodes (it has {theirs}, this client has {ours}, and they share \
-                     {common}): both could hold one lock, so this list is refused"
+                    "is used by a client with another list of nodes (it has {theirs}, this client has {ours}, and \
+                     they are known to share {common}): if they lock the same resource, both could hold it"
                 ),
-                "give all clients the same nodes, or each application a key prefix; in a move, \
-                 wait until the list before the last step has expired (see the guide)",
+                "give all clients of a lock the same nodes under the same addresses, or each application a key \
+                 prefix; in a move, wait until the list before the last step has expired (see the guide)",
             ),
             Self::OtherRestartGuard { ours, theirs } => warning(
                 "other_restart_guard",

@@ -33,10 +33,3 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
         }
     };
 }
-
-/** Waits for `work`, or rejects with the reason of the signal. @internal */
-export function unlessAborted(work: Promise<void>, signal: Signal | undefined): Promise<void> {
-    return new Promise((resolve, reject) => {
-        work.then(resolve, reject).finally(onAbort(signal, () => reject(signal?.reason)));
-    });
-}

@@ -1,4 +1,4 @@
-import { onAbort, unlessAborted } from "./abort.js";
+import { onAbort } from "./abort.js";
 import { systemTime } from "./clock.js";
 import { createCore, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
@@ -63,7 +63,6 @@ export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 export interface Extras {
     readonly isSingleAttempt?: boolean;
     readonly isRenewed?: boolean;
-    readonly spent?: number;
     /** Names for messages, where they are not those that are locked. */
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
@@ -84,7 +83,6 @@ export class Client {
     readonly #canQueue: boolean;
     readonly #lines = new Lines();
     #handOvers = 0;
-    #comparison: Promise<void> | undefined;
     #context: Context | undefined;
 
     /** @internal */
@@ -226,20 +224,17 @@ export class Client {
                 ? this.#lines.enter(key, wait, signal)
                 : undefined;
         const isBehind = turn && this.#lines.hasMore(key);
-        const isFirst = !this.#options.acceptOtherNodes && context.core.must_compare();
-        if (isBehind || isFirst) loop.detach();
+        if (isBehind) loop.detach();
         const leave = (await turn) ?? (() => {});
         try {
-            if (isFirst && !signal?.aborted)
-                await unlessAborted(this.#register(context, ttl), signal);
-            if (isBehind || isFirst) {
+            if (isBehind) {
                 const left = Math.max(since + wait - clock.performance(), 0);
                 loop = this.#loop(
                     context,
                     names,
                     ttl,
                     { ...options, wait: Math.min(left, wait) },
-                    { ...extras, spent: isFirst ? 2 * this.#nodes.length : 0 },
+                    extras,
                 );
             }
             await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
@@ -252,15 +247,6 @@ export class Client {
         if (this.#canQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
         else loop.afterHold(leave);
         return loop;
-    }
-
-    /** Calls share a comparison where they can. */
-    #register(context: Context, ttl: number): Promise<void> {
-        if (hasIsolatedRequests()) this.#comparison = undefined;
-        this.#comparison ??= register(context, ttl, this.#options.restartGuard).finally(() => {
-            this.#comparison = undefined;
-        });
-        return this.#comparison;
     }
 
     /** Takes over a lease, which ends after `remaining` ms. @internal */
@@ -293,7 +279,6 @@ export class Client {
         } = extras;
         const request: Request = {
             isHttp: this.#isHttp,
-            spent: extras.spent ?? 0,
             ttl,
             isSingleAttempt,
             isRenewed,
@@ -326,9 +311,10 @@ export class Client {
             // Another call may have got here first.
             this.#context ??= {
                 renewList: (ttl) => {
-                    // A conflict stops the next lock.
-                    if (!this.#options.acceptOtherNodes)
-                        this.#register(this.#context as Context, ttl).catch(() => {});
+                    // Where each request has a client, it would cost each of them two rounds.
+                    if (this.#options.acceptOtherNodes || this.#isHttp || hasIsolatedRequests())
+                        return;
+                    void register(this.#context as Context, ttl, restartGuard);
                 },
                 clock,
                 notifications: new Notifications(this.#nodes),

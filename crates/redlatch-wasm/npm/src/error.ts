@@ -56,7 +56,7 @@ export class ContendedError extends AcquireError {
     }
 }
 
-/** Another client has nodes so different that both could hold the lock. */
+/** @deprecated Never thrown: if a client with other nodes holds a lock, it is contended. */
 export class OtherNodesError extends AcquireError {
     override readonly name = "OtherNodesError";
 }

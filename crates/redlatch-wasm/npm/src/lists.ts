@@ -1,14 +1,13 @@
-// Compares the client's nodes with those of other clients. The module `lists` of the core decides.
+// Registers the client's list of nodes, for the doctor. The module `lists` of the core decides.
 import { wakeAfter } from "./clock.js";
 import { encode } from "./core.js";
-import { InvalidRequestError, OtherNodesError, duration } from "./error.js";
 import { type Context, overdue, send } from "./loop.js";
 
 /** `lists::TIMEOUT` and `lists::GRACE`. */
 const TIMEOUT_MS = 2000;
 const GRACE_MS = 200;
 
-/** Registers the list for a lock with this ttl, if that is due. Rejects if there is a conflict. */
+/** Registers the list for a lock with this ttl, if that is due. */
 export async function register(context: Context, ttl: number, restartGuard = 0): Promise<void> {
     const { core, nodes, keyPrefix, name = "" } = context;
     const keep = core.poll_lists(ttl);
@@ -17,38 +16,23 @@ export async function register(context: Context, ttl: number, restartGuard = 0):
     const key = `redlatch:settings${keyPrefix && ":"}${keyPrefix}`;
     // `node 1` is no address.
     const addresses = nodes.map(({ name }) => name.replace(/^node .*/, ""));
-    const judge = (answers: Answers): string[][] => {
+    const commandsAfter = (answers: Answers): string[][] => {
         const commands: string[][] = [];
-        let error: Error | undefined;
         for (const text of [key, name, ...addresses, ...answers]) core.name(encode(text ?? ""));
         const listener = {
             arg: (text: string, isFirst: boolean) =>
                 isFirst ? commands.push([text]) : commands.at(-1)?.push(text),
-            conflict(bits: number, theirs: number, remaining: number, client: string) {
-                const names = nodes.flatMap(({ name }, index) => ((bits >> index) & 1 ? name : []));
-                error =
-                    theirs === 0
-                        ? new InvalidRequestError(
-                              `${names.join(" is the same server as ")}; a majority needs independent servers`,
-                          )
-                        : new OtherNodesError(
-                              `no lock is taken: ${client.replaceAll("_", " ") || "another client"} has another list of nodes ` +
-                                  `(${theirs} in all; in common: ${names.join(", ")}), so both could hold one lock. ` +
-                                  "Give all clients the same nodes, or each application a key prefix. " +
-                                  `If that client has stopped, wait for ${duration(remaining)}`,
-                          );
-            },
         };
         core.compare(listener, random, restartGuard, keep);
-        if (error === undefined) return commands;
-        core.compared(false);
-        throw error;
+        return commands;
     };
     const isMost = (answers: Answers): boolean => answers.length > nodes.length / 2;
-    const first = await ask(context, judge([]));
-    const commands = judge(first).map((command, node) => (first[node] ? command : undefined));
+    const first = await ask(context, commandsAfter([]));
+    const commands = commandsAfter(first).map((command, node) =>
+        first[node] ? command : undefined,
+    );
     if (isMost(first.filter(Boolean))) {
-        judge((await ask(context, commands)).map((answer, node) => answer || first[node]));
+        await ask(context, commands);
     }
     core.compared(isMost(first.filter((answer) => answer !== undefined)));
 }

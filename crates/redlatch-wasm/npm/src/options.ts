@@ -109,7 +109,6 @@ export function checkOptions(options: object, known: readonly string[]): void {
 export interface Request {
     readonly isHttp: boolean;
     /** How many commands the call has sent already. */
-    readonly spent: number;
     readonly ttl: number;
     readonly isSingleAttempt: boolean;
     readonly isRenewed: boolean;
@@ -120,7 +119,7 @@ export type Settings = { [setting in Setting]?: number };
 
 /** @internal */
 export function settingsOf(
-    { isHttp, spent, ttl, isSingleAttempt, isRenewed }: Request,
+    { isHttp, ttl, isSingleAttempt, isRenewed }: Request,
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
@@ -148,7 +147,7 @@ export function settingsOf(
     if (drift !== undefined)
         settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
     if (lock.shared === true) settings[Setting.IsShared] = 1;
-    if (isHttp) settings[Setting.IsHttp] = spent;
+    if (isHttp) settings[Setting.IsHttp] = 1;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
     if (client.fenceRetention !== undefined)

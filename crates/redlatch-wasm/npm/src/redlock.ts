@@ -2,7 +2,7 @@
 import { EventEmitter } from "events";
 import { Client, type Extras, namesOf } from "./client.js";
 import { Op, Vote } from "./enums.js";
-import { AtRiskError, InvalidRequestError, type LostError, OtherNodesError } from "./error.js";
+import { AtRiskError, InvalidRequestError, type LostError } from "./error.js";
 import type { Context, LockLoop, VoteObserver, VoteRecorder } from "./loop.js";
 import { loadModule } from "./module/inlined.js";
 import type { Node, Signal } from "./node.js";
@@ -317,8 +317,7 @@ export default class Redlock extends EventEmitter {
             );
         } catch (error) {
             if (error instanceof InvalidRequestError) throw error;
-            const message = error instanceof OtherNodesError ? error.message : QUORUM_MESSAGE;
-            throw new ExecutionError(message, statistics.attempts("acquire"), {
+            throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("acquire"), {
                 cause: error,
             });
         }

@@ -133,7 +133,8 @@ impl Builder {
                 wait_until: self.wait_until,
                 clock: Clock::new(quorum),
                 id: Cell::new(None),
-                lists: (!self.accepts_other_nodes).then(Default::default),
+                // Over HTTP, it would cost each new client two requests for each node.
+                schedule: (!self.accepts_other_nodes && !self.is_http).then(Default::default),
             }),
         })
     }

@@ -1,4 +1,4 @@
-//! Compares the client's nodes with those of other clients, as [`redlatch_core::lists`] says.
+//! Registers the client's list of nodes, as [`redlatch_core::lists`] says.
 
 use std::boxed::Box;
 use std::rc::Rc;
@@ -17,23 +17,13 @@ use super::Inner;
 use crate::nodes::Value;
 
 impl Inner {
-    /// Compares the lists before a lock, if that is necessary. Returns how many commands it took.
-    pub(super) async fn compare_lists(&self, ttl: Duration) -> Result<u32, Error> {
-        let must_wait = self.lists.as_ref().is_some_and(|it| it.borrow().must_wait(self.now()));
-        let Some(keep) = must_wait.then(|| self.poll_lists(ttl)).flatten() else { return Ok(0) };
-        self.register(keep).await.map(|()| 2 * self.nodes.len() as u32)
-    }
-
-    /// Keeps the list registered while a lock is held. A conflict stops the next lock.
+    /// Keeps the list registered for a lock with this ttl, in the background.
     pub(super) fn renew_list(self: &Rc<Self>, ttl: Duration) {
-        if let Some(keep) = self.poll_lists(ttl) {
+        let Some(schedule) = &self.schedule else { return };
+        if let Some(keep) = schedule.borrow_mut().poll(self.now(), ttl) {
             let this = self.clone();
             self.runtime.spawn(Box::pin(async move { drop(this.register(keep).await) }));
         }
-    }
-
-    fn poll_lists(&self, ttl: Duration) -> Option<Duration> {
-        self.lists.as_ref()?.borrow_mut().poll(self.now(), ttl)
     }
 
     async fn register(&self, keep: Duration) -> Result<(), Error> {
@@ -49,21 +39,16 @@ impl Inner {
             .map(|(name, _)| if name.starts_with("node ") { "" } else { name }.as_bytes());
         let client = (u128::from_be_bytes(self.nonce()?) >> 64) as u64;
         let mut comparison = Comparison::new(self.quorum, names, client);
-        let (mut nodes, mut error) = (self.quorum.nodes(), None);
-        for registration in [None, Some(&own)] {
-            let texts = self.ask_lists(&mut nodes, &comparison, registration).await;
-            let name = |node: NodeId| self.nodes[node.index()].0.clone();
-            error = comparison.judge(&texts).map(|conflict| Error::of_conflict(conflict, name));
-            if error.is_some()
-                || texts.iter().filter(|it| !it.is_empty()).count() < self.quorum.majority()
-            {
-                break;
-            }
+        let mut nodes = self.quorum.nodes();
+        let texts = self.ask_lists(&mut nodes, &comparison, None).await;
+        comparison.note_ids(&texts);
+        if texts.iter().filter(|it| !it.is_empty()).count() >= self.quorum.majority() {
+            self.ask_lists(&mut nodes, &comparison, Some(&own)).await;
         }
-        if let Some(schedule) = &self.lists {
-            schedule.borrow_mut().finish(error.is_none() && nodes.len() >= self.quorum.majority());
+        if let Some(schedule) = &self.schedule {
+            schedule.borrow_mut().finish(nodes.len() >= self.quorum.majority());
         }
-        error.map_or(Ok(()), Err)
+        Ok(())
     }
 
     /// Asks these nodes, and leaves those that answered.

@@ -49,8 +49,8 @@ struct Inner {
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
     clock: Clock,
-    /// `None` if the client does not compare its nodes with those of others.
-    lists: Option<RefCell<Schedule>>,
+    /// `None` if the client does not register its list of nodes.
+    schedule: Option<RefCell<Schedule>>,
     /// The first half of all nonces.
     id: Cell<Option<[u8; 8]>>,
 }
@@ -112,7 +112,6 @@ impl Redlatch {
             target.wire()?.check_shared()?;
         }
         let mut config = options.config(inner.quorum)?;
-        let spent = inner.compare_lists(options.ttl).await?;
         let proposal = match inner.dialect {
             Dialect::Scripts { .. } if options.has_fence() => {
                 target.check_fence()?;
@@ -124,8 +123,7 @@ impl Redlatch {
         let mut max_commands = u32::MAX;
         if inner.is_http && !options.has_delays() {
             let nodes = inner.nodes.len() as u32;
-            let (retry, commands) =
-                requests::spread(options.max_wait(), nodes, options.attempts(), spent);
+            let (retry, commands) = requests::spread(options.max_wait(), nodes, options.attempts());
             (config, max_commands) = (config.with_retry(retry), commands);
         }
         let mut session = Session::new(config);

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
-use redlatch_core::lists::{Comparison, Conflict, Registration, Schedule};
+use redlatch_core::lists::{Comparison, Registration, Schedule};
 use redlatch_core::wire::{Dialect, KeyState, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeSet,
@@ -63,9 +63,6 @@ extern "C" {
     fn granted(this: &Loop, fence: f64, token: &str);
     #[wasm_bindgen(method)]
     fn event(this: &Loop, event: u32, time: f64);
-    /// These nodes, as bits, are one server; or those in common with a client that has `theirs`.
-    #[wasm_bindgen(method)]
-    fn conflict(this: &Loop, nodes: u32, theirs: usize, remaining: f64, client: &str);
     #[wasm_bindgen(method, js_name = wakeAfter)]
     fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method)]
@@ -255,23 +252,18 @@ impl Core {
         Invalid::number(target.wire().map_err(Into::into))
     }
 
-    /// As [`Schedule::must_wait`].
-    pub fn must_compare(&self) -> bool {
-        self.0.lists.borrow().must_wait(self.0.now())
-    }
-
     /// As [`Schedule::poll`]; negative if nothing is due.
     pub fn poll_lists(&self, ttl: f64) -> f64 {
         or_negative(self.0.lists.borrow_mut().poll(self.0.now(), duration(ttl)))
     }
 
     /// As [`Schedule::finish`].
-    pub fn compared(&self, is_agreed: bool) {
-        self.0.lists.borrow_mut().finish(is_agreed);
+    pub fn compared(&self, is_registered: bool) {
+        self.0.lists.borrow_mut().finish(is_registered);
     }
 
-    /// Judges a round of a [`Comparison`]. The key, the client's name, the addresses of the nodes
-    /// and their answers were named. Passes on the conflict, or the next command of each node.
+    /// Passes on the command of each node for a round of a [`Comparison`]. The key, the client's
+    /// name, the addresses of the nodes and their answers to the first round were named.
     pub fn compare(&self, this: &Loop, random: f64, restart_guard: f64, keep: f64) {
         let (texts, nodes) = (self.0.names.take(), self.0.quorum.nodes());
         let [key, client, rest @ ..] = &*texts else { return };
@@ -280,23 +272,13 @@ impl Core {
             Comparison::new(self.0.quorum, names.iter().map(|it| &**it), random.to_bits());
         let own =
             Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
-        let bit = |node: NodeId| 1 << node.index();
-        match comparison.judge(answers) {
-            Some(Conflict::SameServer(one, other)) => {
-                this.conflict(bit(one) | bit(other), 0, 0.0, "")
-            }
-            Some(Conflict::OtherList { client, nodes, common, remaining }) => {
-                this.conflict(common.iter().map(bit).sum(), nodes, millis(remaining), text(client));
-            }
-            None => {
-                for node in nodes {
-                    let registration = (!answers.is_empty()).then_some(&own);
-                    let mut is_first = true;
-                    comparison.encode(key, node, registration, &mut |arg| {
-                        this.arg(text(arg), core::mem::take(&mut is_first))
-                    });
-                }
-            }
+        comparison.note_ids(answers);
+        for node in nodes {
+            let registration = (!answers.is_empty()).then_some(&own);
+            let mut is_first = true;
+            comparison.encode(key, node, registration, &mut |arg| {
+                this.arg(text(arg), core::mem::take(&mut is_first))
+            });
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) enum Setting {
     /// For how long a lock may be held that is renewed automatically. Without it, the lock is not
     /// renewed.
     MaxHold,
-    /// If each command is an HTTP request: how many the call has made already.
+    /// 1 if each command is an HTTP request.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,
@@ -99,8 +99,8 @@ impl Settings<'_> {
         let max_attempts = self.value(Setting::MaxAttempts);
         let max_attempts = max_attempts.and_then(|count| NonZeroU32::new(count as u32));
         let delays = self.duration(Setting::MinDelay).zip(self.duration(Setting::MaxDelay));
-        if let (Some(spent), None) = (self.value(Setting::IsHttp), delays) {
-            return requests::spread(wait, nodes, max_attempts, spent as u32);
+        if self.value(Setting::IsHttp).is_some() && delays.is_none() {
+            return requests::spread(wait, nodes, max_attempts);
         }
         let mut retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
         if let Some(max_attempts) = max_attempts {

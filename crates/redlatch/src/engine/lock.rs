@@ -395,7 +395,8 @@ impl ManagedLock {
     }
 
     fn report(&mut self, event: Event, active: usize) {
-        if let Event::Granted(_) | Event::Extended(_) = event {
+        // Also while it waits: the doctor has to see a standby that has never had the lock.
+        if let Event::Granted(_) | Event::Extended(_) | Event::Retrying { .. } = event {
             self.context.settings.register(self.session.config().ttl().as_duration());
         }
         match event {

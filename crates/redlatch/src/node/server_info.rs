@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join4;
+use redlatch_core::lists::server_id;
 use redlatch_types::redact;
 
 use super::error::NodeError;
@@ -60,7 +61,7 @@ impl ServerInfo {
     }
 
     pub(crate) fn run_id(&self) -> Option<&str> {
-        field(&self.server, "run_id:")
+        str::from_utf8(server_id(self.server.as_bytes())?).ok()
     }
 
     pub(crate) fn is_sentinel(&self) -> bool {

@@ -1,5 +1,5 @@
-//! Compares the client's nodes and restart guard with those of other clients, as
-//! [`redlatch_core::lists`] says.
+//! Registers the client's nodes and restart guard, and compares them with those of other clients,
+//! as [`redlatch_core::lists`] says.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,13 +10,14 @@ use futures_util::{FutureExt, StreamExt};
 use redlatch_core::lists::{self, Comparison, Conflict, Registration, Schedule};
 use redlatch_core::wire::{Compare, Form, LISTS};
 use redlatch_core::{NodeId, NodeSet, Quorum};
-use redlatch_types::{Error, InvalidInput};
 use tokio::runtime::Handle;
 
 use super::{Connection, Node, NodeError, NodeErrorKind, run_script};
 use crate::diagnostic::Problem;
 use crate::sync::lock;
 use crate::{clock, environment};
+
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(25);
 
 pub(crate) struct SharedSettings {
     pub(crate) nodes: Arc<[Arc<Node>]>,
@@ -28,11 +29,11 @@ pub(crate) struct SharedSettings {
     pub(crate) accepts_other_nodes: bool,
     pub(crate) is_plain: bool,
     pub(crate) runtime: Handle,
-    /// With the comparison that is under way.
-    pub(crate) schedule: Mutex<(Schedule, Option<Verdict>)>,
+    /// With the registration that is under way.
+    pub(crate) schedule: Mutex<(Schedule, Option<Registering>)>,
 }
 
-type Verdict = Shared<BoxFuture<'static, Result<(), Error>>>;
+type Registering = Shared<BoxFuture<'static, ()>>;
 
 /// The answers to one round.
 struct Round {
@@ -40,7 +41,6 @@ struct Round {
     texts: Vec<Vec<u8>>,
     /// The nodes that answered, if only with an error.
     reached: NodeSet,
-    same_server: Option<InvalidInput>,
 }
 
 impl SharedSettings {
@@ -48,50 +48,53 @@ impl SharedSettings {
         !self.restart_guard.is_zero()
     }
 
-    /// Keeps the list registered for a lock with this ttl. Returns what a new lock has to wait for.
-    pub(crate) fn register(self: &Arc<Self>, ttl: Duration) -> Option<Verdict> {
+    /// Keeps the list registered for a lock with this ttl, in the background.
+    pub(crate) fn register(self: &Arc<Self>, ttl: Duration) {
         if self.accepts_other_nodes {
-            return None;
+            return;
         }
-        let (now, (schedule, running)) = (clock::now(), &mut *lock(&self.schedule));
+        let (schedule, running) = &mut *lock(&self.schedule);
         if running.is_none()
-            && let Some(keep) = schedule.poll(now, ttl)
+            && let Some(keep) = schedule.poll(clock::now(), ttl)
         {
             let this = self.clone();
             let task = self.runtime.spawn(async move {
-                let result = this.agree(keep).await;
+                let is_registered = this.compare_and_register(keep).await;
                 let (schedule, running) = &mut *lock(&this.schedule);
-                schedule.finish(result == Ok(true));
+                schedule.finish(is_registered);
                 *running = None;
-                result.map(drop)
             });
-            *running = Some(task.map(|it| it.unwrap_or(Err(Error::Closed))).boxed().shared());
+            *running = Some(task.map(drop).boxed().shared());
         }
-        running.clone().filter(|_| schedule.must_wait(now))
+    }
+
+    /// Gives a registration that is under way the time to send its commands, before the process ends.
+    pub(crate) async fn flush(self: Arc<Self>) {
+        let running = lock(&self.schedule).1.clone();
+        if let Some(running) = running {
+            drop(clock::timeout(FLUSH_TIMEOUT, running).await);
+        }
     }
 
     /// Returns whether most nodes took part.
-    async fn agree(&self, keep: Duration) -> Result<bool, Error> {
-        let restart_guard_ms = clock::micros(self.restart_guard) / 1_000;
-        let own = Registration { restart_guard_ms, client: self.client_name.as_bytes(), keep };
-        let (mut comparison, mut nodes) = (self.comparison(), self.quorum.nodes());
-        for registration in [None, Some(&own)] {
-            let round = self
-                .ask(nodes, |node, arg| comparison.encode(&self.key, node, registration, arg))
-                .await;
-            let conflict = comparison.judge(&round.texts);
-            for (node, problem) in self.problems(conflict, &round) {
-                self.nodes[node].report(problem);
-            }
-            let name = |node: NodeId| self.nodes[node.index()].name().clone();
-            let error = conflict.map(|conflict| Error::of_conflict(conflict, name));
-            round.same_server.map(Error::from).or(error).map_or(Ok(()), Err)?;
-            nodes = round.reached;
-            if nodes.len() < self.quorum.majority() || round.texts.iter().all(Vec::is_empty) {
-                break;
-            }
+    async fn compare_and_register(&self, keep: Duration) -> bool {
+        let mut comparison = self.comparison();
+        let round = self
+            .ask(self.quorum.nodes(), |node, arg| comparison.encode(&self.key, node, None, arg))
+            .await;
+        for (node, problem) in self.problems(comparison.judge(&round.texts), &round) {
+            self.nodes[node].report(problem);
         }
-        Ok(nodes.len() >= self.quorum.majority())
+        let has_majority = round.reached.len() >= self.quorum.majority();
+        if has_majority && !round.texts.iter().all(Vec::is_empty) {
+            let restart_guard_ms = clock::micros(self.restart_guard) / 1_000;
+            let own = Registration { restart_guard_ms, client: self.client_name.as_bytes(), keep };
+            self.ask(round.reached, |node, arg| {
+                comparison.encode(&self.key, node, Some(&own), arg)
+            })
+            .await;
+        }
+        has_majority
     }
 
     /// Returns how the settings differ from those of other clients, with a node that shows it.
@@ -131,21 +134,14 @@ impl SharedSettings {
         };
         let mut answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
         let texts = vec![Vec::new(); self.nodes.len()];
-        let mut round = Round { texts, reached: NodeSet::EMPTY, same_server: None };
+        let mut round = Round { texts, reached: NodeSet::EMPTY };
         let mut deadline = clock::now().saturating_add(lists::TIMEOUT);
         while let Ok(Some((id, answer))) =
             clock::timeout(clock::until(deadline), answers.next()).await
         {
-            match answer {
-                Ok(text) => {
-                    round.texts[id.index()] = text;
-                    round.reached.insert(id);
-                }
-                Err(NodeError { kind: NodeErrorKind::SameServer(other), .. }) => {
-                    let name = self.nodes[id.index()].name().clone();
-                    round.same_server = Some(InvalidInput::SameServer(other, name));
-                }
-                Err(_) => {}
+            if let Ok(text) = answer {
+                round.texts[id.index()] = text;
+                round.reached.insert(id);
             }
             if 2 * answers.len() < self.nodes.len() {
                 deadline = deadline.min(clock::now().saturating_add(lists::GRACE));

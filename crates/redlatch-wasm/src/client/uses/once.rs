@@ -40,7 +40,7 @@ impl Redlatch {
         if self.inner.is_http {
             // Each look asks every node once more.
             let nodes = self.inner.nodes.len() as u32;
-            let affordable = requests::attempts(wait, nodes, 3, 2 * nodes);
+            let affordable = requests::attempts(wait, nodes, 3);
             let attempts = options.attempts().unwrap_or(affordable);
             (options, interval) = (options.max_attempts(attempts), wait / attempts.get());
         }
