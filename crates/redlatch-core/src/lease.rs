@@ -92,19 +92,22 @@ impl Token {
 
     /// The token as nodes store it.
     #[must_use]
-    pub fn to_hex(&self) -> [u8; Self::HEX_LEN] {
+    pub const fn to_hex(&self) -> [u8; Self::HEX_LEN] {
         let mut hex = [0; Self::HEX_LEN];
         self.write_hex(&mut hex);
         hex
     }
 
     /// Writes the token into `hex`, which has room for it.
-    pub(crate) fn write_hex(&self, hex: &mut [u8]) {
-        let attempt = self.attempt.to_be_bytes();
-        let bytes = self.nonce.iter().chain(&attempt);
-        for (pair, byte) in hex.as_chunks_mut().0.iter_mut().zip(bytes) {
+    pub(crate) const fn write_hex(&self, hex: &mut [u8]) {
+        let (pairs, _) = hex.as_chunks_mut();
+        let (nonce, attempt) = (&self.nonce, self.attempt.to_be_bytes());
+        let mut at = 0;
+        while at < pairs.len() && at < Self::HEX_LEN / 2 {
+            let byte = if at < nonce.len() { nonce[at] } else { attempt[at - nonce.len()] };
             // The table makes a cycle on five nodes a quarter faster.
-            *pair = HEX[*byte as usize];
+            pairs[at] = HEX[byte as usize];
+            at += 1;
         }
     }
 

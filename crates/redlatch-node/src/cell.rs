@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use redlatch_core::wire::names;
 use redlatch_core::{Fence, Op, Proposal, Reply, Token};
 
 use crate::queue::{Nonce, Notify, Role, WaitQueue};
@@ -10,9 +11,7 @@ use crate::queue::{Nonce, Notify, Role, WaitQueue};
 pub type WallMillis = u64;
 
 /// How long a free key is reserved for the next waiter (R18).
-pub const RESERVATION_MS: u64 = 500;
-/// By how many microseconds a proposed fence may differ from the node's time.
-const PROPOSAL_TOLERANCE: u64 = 250_000;
+pub const RESERVATION_MS: u64 = names::RESERVATION_MS;
 
 /// A node's data for one resource, with room for `W` waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -88,7 +87,7 @@ impl<const W: usize> Cell<W> {
 pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     if let Op::Acquire { proposal: Some(proposal), .. } = &mut op {
         let micros = now * 1_000;
-        if proposal.fence().get().abs_diff(micros) > PROPOSAL_TOLERANCE {
+        if proposal.fence().get().abs_diff(micros) > names::PROPOSAL_TOLERANCE_US {
             *proposal = Proposal::from_unix_micros(micros).unwrap_or(*proposal);
         }
     }

@@ -2,7 +2,7 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
+    RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
 
@@ -153,8 +153,10 @@ impl<'a> Command<'a> {
     }
 }
 
+/// Returns today's version of a script. The model does what that one does.
 fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
-    all_scripts().find(is_wanted)
+    let versions = VERSIONS.iter().find(|versions| versions.all().any(|it| is_wanted(&it)))?;
+    Some(versions.current)
 }
 
 /// The arguments are explained at the top of each Lua file.
@@ -193,7 +195,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         (EXTEND | EXTEND_SEVERAL, [token, ttl]) => {
             run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, count, 0, 0)
         }
-        (RELEASE | RELEASE_45A02A2 | RELEASE_SEVERAL, [token, n, since @ ..]) => {
+        (RELEASE | RELEASE_SEVERAL, [token, n, since @ ..]) => {
             let since = since.first().map(|since| number(since)).transpose()?;
             let position = since.map(QueuePosition::since_millis);
             run(Op::Release { token: parse_token(token)?, position }, n, 0, 0)

@@ -3,11 +3,12 @@
 use std::hash::{Hash, Hasher};
 
 use redlatch_core::QueuePosition;
+use redlatch_core::wire::names::{self, MAX_STEPS};
 
 use crate::WallMillis;
 
 /// How long a queue is kept after the last waiter joined it.
-pub const QUEUE_MS: u64 = 60_000;
+pub const QUEUE_MS: u64 = names::QUEUE_MS;
 
 /// The random bytes of one `acquire` call, which name a waiter. The first half names its client.
 pub type Nonce = [u8; 16];
@@ -59,9 +60,6 @@ pub(crate) enum Role {
 
 /// The first half of a nonce.
 type Client = [u8; 8];
-
-/// How many members a node looks at in one release.
-const MAX_STEPS: usize = 100;
 
 impl<const W: usize> Default for WaitQueue<W> {
     fn default() -> Self {

@@ -3,6 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use redlatch_core::wire::names;
 use redlatch_core::{Fence, Op, QueuePosition, Reply, Token};
 
 use crate::cell::{
@@ -12,7 +13,7 @@ use crate::cell::{
 use crate::queue::{Notified, Notify, Role};
 
 /// How long new readers are kept out after a writer has last asked. Edge workers ask every 5 s.
-pub const WANTED_MS: u64 = 6_000;
+pub const WANTED_MS: u64 = names::WANTED_MS;
 
 const ACCEPTED: Reply = Reply::Accepted { fence: None };
 const REJECTED: Reply = Reply::Rejected { remaining: None, fence: None };

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::wire::{KeyState, KeysError, WireError};
-use redlatch_core::{
-    Cause, ConfigError, Loss, NodeId, ProposalError, QuorumError, Response, TtlError,
-};
+use redlatch_core::{Cause, ConfigError, Loss, ProposalError, QuorumError, Response, TtlError};
 
 use crate::holder::Holder;
 use crate::human::Human;

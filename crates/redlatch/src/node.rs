@@ -29,6 +29,7 @@ use futures_util::future::{BoxFuture, Shared, join};
 use redis::PushInfo;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::Instant;
+use redlatch_core::wire::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
 use redlatch_core::wire::{Compare, EXTEND};
 
 pub(crate) use self::connect::Connector;
@@ -220,7 +221,8 @@ impl Node {
                 connector.connect_for_pushes(&self.name, server, on_push).await?;
             // Clients of commit c9ff9eb notify on another channel. It has a command of its own,
             // because the user may lack the right to either.
-            let (mut same, other) = (subscription.clone(), channel.replace(":notify:", ":call:"));
+            let (mut same, other) =
+                (subscription.clone(), channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL));
             let (old, new) = join(same.subscribe(other), subscription.subscribe(channel)).await;
             new.or(old)?;
             Ok(subscription)

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
+use redlatch_core::wire::names::NOTIFY_CHANNEL;
 use redlatch_core::{Instant, NodeId, NodeSet};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -191,7 +192,7 @@ impl Notifications {
     }
 
     fn channel(&self) -> Option<String> {
-        self.client_id.get().map(|client| format!("redlatch:notify:{client:016x}"))
+        self.client_id.get().map(|client| format!("{NOTIFY_CHANNEL}{client:016x}"))
     }
 
     fn is_unused(&self) -> bool {

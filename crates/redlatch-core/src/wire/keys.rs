@@ -3,28 +3,13 @@
 use core::fmt;
 use core::time::Duration;
 
-/// The prefix of our own keys.
-const RESERVED_PREFIX: &[u8] = b"redlatch:";
-
-/// Prefix of the key in which a node keeps a resource's fence number.
-pub(super) const FENCE: &[u8] = b"redlatch:fence:";
-/// Prefix of the key in which a node keeps who waits for a resource.
-pub(super) const QUEUE: &[u8] = b"redlatch:queue:";
-/// The prefix of the key with the readers of a shared lock.
-pub(super) const READERS: &[u8] = b"redlatch:readers:";
+use super::names::{FENCE, OWN_PREFIX};
 
 /// How long a node keeps the name of a client, which the client writes for people who look who
 /// holds a lock.
 pub const CLIENT_NAME_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
 const MAX_KEYS: usize = 8;
-
-/// The key in which a node with a restart guard keeps the `run_id` it last answered under. If the
-/// application has a name, it follows behind a colon.
-pub const MARKER: &[u8] = b"redlatch:run_id";
-/// The key that keeps a node with a restart guard from voting while it is there. If the application
-/// has a name, it follows behind a colon.
-pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
 
 /// The keys of one lock: one resource, or several that are locked together, all or none on each
 /// node.
@@ -67,7 +52,7 @@ impl<'a> Keys<'a> {
             if name.is_empty() || name.len() > Self::MAX_NAME {
                 return Err(KeysError::Length { index, len: name.len() });
             }
-            if name.starts_with(RESERVED_PREFIX) {
+            if name.starts_with(OWN_PREFIX) {
                 return Err(KeysError::Reserved { index });
             }
             if names[..index].contains(&name) {

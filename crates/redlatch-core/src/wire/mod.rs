@@ -22,7 +22,10 @@
 //! ```
 
 mod args;
+mod assemble;
 mod keys;
+#[doc(hidden)]
+pub mod names;
 mod script;
 
 use core::fmt;
@@ -30,12 +33,13 @@ use core::time::Duration;
 
 pub use args::Args;
 use args::Writer;
-pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, MARKER, QUARANTINE};
-use keys::{FENCE, QUEUE, READERS};
+pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
+use names::{ACCEPTED, FENCE, QUARANTINED, QUEUE, READERS, REJECTED};
+pub use names::{MARKER, QUARANTINE};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
     LISTS, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script,
-    all_scripts,
+    VERSIONS, Versions, all_scripts,
 };
 
 use crate::command::{Op, Reply};
@@ -554,20 +558,24 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
     }
     match (op, &*ints) {
         // Without a proposal the number means nothing; with one, it must be a fence.
-        (Op::Acquire { proposal: None, .. }, [1, _]) => Some(Reply::Accepted { fence: None }),
+        (Op::Acquire { proposal: None, .. }, [ACCEPTED, _]) => {
+            Some(Reply::Accepted { fence: None })
+        }
         // The node may add its time to its answer to an acquire: see `node_time`.
-        (Op::Acquire { .. } | Op::Seal { .. }, &[1, fence])
-        | (Op::Acquire { .. }, &[1, fence, _]) => {
+        (Op::Acquire { .. } | Op::Seal { .. }, &[ACCEPTED, fence])
+        | (Op::Acquire { .. }, &[ACCEPTED, fence, _]) => {
             Some(Reply::Accepted { fence: Some(number(fence)?) })
         }
-        (Op::Acquire { .. }, &[0, left, fence, _]) => {
+        (Op::Acquire { .. }, &[REJECTED, left, fence, _]) => {
             Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
         }
-        (Op::Acquire { .. }, &[2, left]) => {
+        (Op::Acquire { .. }, &[QUARANTINED, left]) => {
             Some(Reply::Quarantined { remaining: millis(left).unwrap_or(Ttl::MAX.as_duration()) })
         }
-        (Op::Extend { .. } | Op::Release { .. }, [1]) => Some(Reply::Accepted { fence: None }),
-        (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, [0]) => {
+        (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED]) => {
+            Some(Reply::Accepted { fence: None })
+        }
+        (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, [REJECTED]) => {
             Some(Reply::Rejected { remaining: None, fence: None })
         }
         (Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, _) => None,

@@ -1,23 +1,24 @@
 //! The Lua texts and their SHA-1.
 
+use super::assemble::assemble;
+
 /// A script that nodes run: each is one atomic step of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Script {
     /// The Lua text, for `EVAL` and `SCRIPT LOAD`: without the comments and the indentation of its
-    /// source, because edge workers carry it in their bundles and send it with every command.
+    /// source, because edge workers carry it in their bundles.
     pub text: &'static str,
     /// Its SHA-1 in lowercase hexadecimal digits, for `EVALSHA`.
     pub sha1: &'static str,
 }
 
-/// The script in a file.
+/// The script whose source is in `lua/`. A test compares the hash.
 macro_rules! script {
     ($file:literal, $sha1:literal) => {{
-        const SOURCE: &[u8] = include_bytes!($file);
-        const LEN: usize = strip(SOURCE, &mut []);
-        const TEXT: [u8; LEN] = {
-            let mut text = [0; LEN];
-            strip(SOURCE, &mut text);
+        const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
+        const TEXT: [u8; assemble(SOURCE, &mut [])] = {
+            let mut text = [0; _];
+            assemble(SOURCE, &mut text);
             text
         };
         Script {
@@ -30,14 +31,21 @@ macro_rules! script {
     }};
 }
 
+/// The script of a release. Nodes know it by its hash, so its text never changes.
+macro_rules! released {
+    ($file:literal, $sha1:literal) => {
+        Script { text: include_str!(concat!("lua/released/", $file)), sha1: $sha1 }
+    };
+}
+
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
+pub const ACQUIRE: Script = script!("acquire.lua", "a46ecb30bf3baf56c3add2e70df29c480a7d3377");
 /// Raises the fence number of a key that holds a token.
-pub const SEAL: Script = script!("seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
+pub const SEAL: Script = script!("seal.lua", "4a183e3f61f541ede3754482fcf5740f4673967a");
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c");
+pub const RELEASE: Script = script!("release.lua", "92ec1b910c6a5ffae4ffb620d7bda02905bc5ecf");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -46,38 +54,91 @@ pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
+    script!("acquire_several.lua", "c0748dd57556769b14c0703aa6b2362b293050c6");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
-    script!("seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
+    script!("seal_several.lua", "24df8c8294099f164a560432d1d42c94f43d5c83");
 /// [`EXTEND`] for several keys.
 pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
+    script!("release_several.lua", "f312911d74e5cd7380b3bf2561a4ec05fe43ed0d");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
-    script!("inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
+    script!("inspect_several.lua", "c3989cc51f146561c0a6bff667d09a2da748e35c");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
+pub const SHARED: Script = script!("shared.lua", "0c51a26d6b99a77b2312ef741aaff7971506ddf4");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
+pub const LISTS: Script = script!("lists.lua", "a8a347a3cc9a5a52b12d43c9b45567f819ff1878");
 
-/// [`RELEASE`] as commit 45a02a2 has it, with the same arguments. Nodes whose users may not send
-/// scripts have only this one until scripts are loaded again, and need it for those clients.
+/// [`RELEASE`] as commit 45a02a2 has it.
 pub const RELEASE_45A02A2: Script =
-    script!("release_45a02a2.lua", "9772260308e329349600b825eae12d5cf077808d");
+    released!("45a02a2/release.lua", "9772260308e329349600b825eae12d5cf077808d");
+
+/// A script, and those of earlier releases that take the same arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Versions {
+    pub name: &'static str,
+    pub current: Script,
+    /// The latest comes first.
+    pub released: &'static [Script],
+}
+
+impl Versions {
+    const fn new(name: &'static str, current: Script, released: &'static [Script]) -> Self {
+        Self { name, current, released }
+    }
+
+    /// Today's script and the released ones.
+    pub fn all(self) -> impl Iterator<Item = Script> {
+        [self.current].into_iter().chain(self.released.iter().copied())
+    }
+}
+
+/// All scripts. Users who may not send scripts call them by their hashes, so a node needs those of
+/// every release whose clients use it.
+#[doc(hidden)]
+#[rustfmt::skip]
+pub const VERSIONS: [Versions; 13] = [
+    Versions::new("acquire", ACQUIRE,
+        &[released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0")]),
+    Versions::new("seal", SEAL,
+        &[released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb")]),
+    Versions::new("extend", EXTEND,
+        &[released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a")]),
+    Versions::new("release", RELEASE,
+        &[released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"), RELEASE_45A02A2]),
+    Versions::new("inspect", INSPECT,
+        &[released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e")]),
+    Versions::new("acquire_several", ACQUIRE_SEVERAL,
+        &[released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6")]),
+    Versions::new("seal_several", SEAL_SEVERAL,
+        &[released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10")]),
+    Versions::new("extend_several", EXTEND_SEVERAL,
+        &[released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9")]),
+    Versions::new("release_several", RELEASE_SEVERAL,
+        &[released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9")]),
+    Versions::new("inspect_several", INSPECT_SEVERAL,
+        &[released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82")]),
+    Versions::new("declare_fresh", DECLARE_FRESH,
+        &[released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e")]),
+    Versions::new("shared", SHARED,
+        &[released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00")]),
+    Versions::new("lists", LISTS,
+        &[released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957")]),
+];
 
 /// Every script that a client of any release calls, for `SCRIPT LOAD`.
 pub fn all_scripts() -> impl Iterator<Item = Script> {
-    SCRIPTS.into_iter().chain([SHARED, LISTS, RELEASE_45A02A2])
+    VERSIONS.into_iter().flat_map(Versions::all)
 }
 
 /// The scripts of exclusive locks. See also [`all_scripts`].
@@ -94,29 +155,3 @@ pub const SCRIPTS: [Script; 11] = [
     INSPECT_SEVERAL,
     DECLARE_FRESH,
 ];
-
-/// Writes the lines of `source` that are no comments, without indentation, into `text`, as far as
-/// there is room, and tells how many bytes they have. No script has a string of several lines, in
-/// which this would change what it says.
-const fn strip(source: &[u8], text: &mut [u8]) -> usize {
-    let mut len = 0;
-    let mut at = 0;
-    while at < source.len() {
-        while source[at] == b' ' {
-            at += 1;
-        }
-        let is_comment = source[at] == b'-' && source[at + 1] == b'-';
-        let mut is_over = false;
-        while !is_over {
-            is_over = source[at] == b'\n';
-            if !is_comment {
-                if len < text.len() {
-                    text[len] = source[at];
-                }
-                len += 1;
-            }
-            at += 1;
-        }
-    }
-    len
-}

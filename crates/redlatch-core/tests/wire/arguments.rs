@@ -3,7 +3,7 @@
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
     INSPECT, INSPECT_SEVERAL, Keys, RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
-    Value, Wire, WireError, encode_declare_fresh,
+    Value, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{
     Config, Fence, Instant, Lock, Op, Proposal, QueuePosition, Quorum, Token, Ttl,
@@ -58,23 +58,18 @@ fn encoded(names: &[&[u8]], dialect: Dialect, op: &Op, form: Form) -> String {
 /// The texts are what the servers hash.
 #[test]
 fn each_sha1_is_that_of_its_text() {
-    for script in SCRIPTS {
-        assert_eq!(script.sha1, sha1_smol::Sha1::from(script.text).digest().to_string());
-    }
+    let sha1 = |script: Script| sha1_smol::Sha1::from(script.text).digest().to_string();
+    let wrong = all_scripts().filter(|script| script.sha1 != sha1(*script));
+    let wrong: Vec<_> = wrong.map(|it| format!("{} is {}", it.sha1, sha1(it))).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// What is sent is the source, line by line, without what only its reader needs.
 #[test]
-fn each_text_is_its_source_without_comments_and_indentation() {
-    let one = ["acquire", "seal", "extend", "release", "inspect"].map(str::to_owned);
-    let several = one.each_ref().map(|name| format!("{name}_several"));
-    let sources = one.into_iter().chain(several).chain(["declare_fresh".to_owned()]);
-    for (script, name) in SCRIPTS.iter().zip(sources) {
-        let path = format!("{}/src/wire/{name}.lua", env!("CARGO_MANIFEST_DIR"));
-        let source = std::fs::read_to_string(path).expect("the source of a script");
-        let lines = source.lines().map(str::trim_start).filter(|line| !line.starts_with("--"));
-        assert_eq!(script.text, lines.map(|line| format!("{line}\n")).collect::<String>());
+fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
+    for script in all_scripts() {
+        assert!(!script.text.contains("--") && !script.text.contains("\n "), "{}", script.text);
     }
+    assert!(RELEASE.text.contains("redis.call('SET', KEYS[1], waiter .. '00000000', 'PX', 500)"));
 }
 
 /// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a
@@ -92,7 +87,7 @@ fn has_fixed_keys(script: &Script) -> bool {
 #[test]
 fn scripts_for_one_key_name_it_literally() {
     let (one, several) = SCRIPTS[..10].split_at(5);
-    assert!(one.iter().all(has_fixed_keys));
+    assert!(one.iter().chain([&redlatch_core::wire::SHARED]).all(has_fixed_keys));
     assert!(!several.iter().any(has_fixed_keys), "they cannot");
 }
 

@@ -1,10 +1,7 @@
--- KEYS: marker. Tells a node that was never seen before that it cannot have forgotten anything.
--- Returns {1} or, if it has a marker already, {0}.
-if redis.call('GET', KEYS[1]) then return {0} end
+-- Sets `run_id` to an id that changes with each start of the server. Dragonfly has no run_id, but
+-- draws its replication id anew at each start.
 local run_id = string.match(redis.call('INFO', 'server'), 'run_id:(%x+)')
   or string.match(redis.call('INFO', 'replication'), 'master_replid:(%x+)')
 if not run_id then
   return redis.error_reply('REDLATCH this server has no run_id, which the restart guard needs')
 end
-redis.call('SET', KEYS[1], run_id)
-return {1}

@@ -1,5 +1,3 @@
--- KEYS: the lock, and its fence number if it can have one. ARGV: 1.
--- Returns {its value or false, ms until it is free (-1: never), fence}.
 local held = redis.call('GET', KEYS[1])
 local left = held and redis.call('PTTL', KEYS[1]) or 0
 local fence = KEYS[2] and redis.call('GET', KEYS[2]) or '0'

@@ -1,0 +1,13 @@
+-- As extend.lua, for several keys: all or none.
+--
+--@ LOCK   KEYS[i]  for each key
+--@ TOKEN  ARGV[1]
+--@ TTL    ARGV[2]  in ms
+
+for i = 1, #KEYS do
+  if redis.call('GET', LOCK) ~= TOKEN then return {REJECTED} end
+end
+for i = 1, #KEYS do
+  --@include prolong
+end
+return {ACCEPTED}

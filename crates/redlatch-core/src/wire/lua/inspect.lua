@@ -1,0 +1,12 @@
+-- Reads who holds a key, and for how long still.
+--
+--@ LOCK   KEYS[1]
+--@ FENCE  KEYS[2]  its fence number, if it can have one
+--  1      ARGV[1]  the number of locks
+--
+-- Returns {its value or false, ms until it is free (-1: never), fence}.
+
+local held = redis.call('GET', LOCK)
+local left = held and redis.call('PTTL', LOCK) or 0
+local fence = FENCE and redis.call('GET', FENCE) or '0'
+return {held, left, tonumber(fence)}

@@ -1,0 +1,4 @@
+-- Lets the key live for at least the ttl. A delayed extension must not cut what a later one has
+-- promised (R10).
+local left = redis.call('PTTL', LOCK)
+if left >= 0 and left < tonumber(TTL) then redis.call('PEXPIRE', LOCK, TTL) end
