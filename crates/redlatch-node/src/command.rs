@@ -2,7 +2,7 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS,
+    RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, all_scripts,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
 
@@ -155,8 +155,9 @@ impl<'a> Command<'a> {
 
 /// Returns today's version of a script. The model does what that one does.
 fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
-    let versions = VERSIONS.iter().find(|versions| versions.all().any(|it| is_wanted(&it)))?;
-    Some(versions.current)
+    let script = all_scripts().find(is_wanted)?;
+    let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));
+    Some(versions.map_or(script, |versions| versions.current))
 }
 
 /// The arguments are explained at the top of each Lua file.

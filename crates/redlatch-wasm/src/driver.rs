@@ -167,15 +167,13 @@ impl Target {
     }
 
     /// Passes on the arguments of a command; without an `op`, of the one that asks who holds the
-    /// lock.
+    /// lock. They name the script by its hash.
     pub(crate) fn encode(&self, op: Option<&Op>, read: impl FnOnce(&[&[u8]])) {
         let Ok(wire) = self.wire() else { return };
         let mut buffer = alloc::vec![0; wire.buffer_len()];
-        // HTTP has no connection that remembers scripts, and one round trip costs more than their
-        // text.
         let args = match op {
-            Some(op) => wire.encode(op, Form::Text, &mut buffer),
-            None => wire.encode_inspect(Form::Text, &mut buffer),
+            Some(op) => wire.encode(op, Form::Sha1, &mut buffer),
+            None => wire.encode_inspect(Form::Sha1, &mut buffer),
         };
         if let Ok(args) = args {
             read(args.as_slice());

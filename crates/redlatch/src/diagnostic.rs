@@ -157,6 +157,12 @@ pub enum Problem {
     /// The node does not sync its append-only file while it saves in the background, and there is
     /// no restart guard.
     NoSyncOnRewrite,
+    /// The node lacks scripts of this version, and the user may not send them. The client calls
+    /// those of an earlier release in their place, if the node has them.
+    MissingScripts {
+        /// Their names, such as `acquire`.
+        scripts: Vec<&'static str>,
+    },
 }
 
 /// A property of a node that can be [unverified](Problem::Unverified).
@@ -319,6 +325,17 @@ impl Problem {
                 format!("runs no scripts for this user: {error}"),
                 "give the user +evalsha, and load the scripts with `redlatch load-scripts` or give the user +eval \
                  (see Permissions in the guide)",
+            ),
+            Self::MissingScripts { scripts } => describe(
+                "missing_scripts",
+                Severity::Advice,
+                format!(
+                    "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
+                     are safe, but clients do not notice holders with another list of nodes",
+                    scripts.join(", ")
+                ),
+                "run `redlatch load-scripts` of this version as a user with +script|load, after each start of \
+                 the server",
             ),
             Self::ClockDiffers { by, from, allowance } => warning(
                 "clock_differs",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use redlatch_core::wire::{DECLARE_FRESH, Dialect, Form};
+use redlatch_core::wire::{Compare, DECLARE_FRESH, Dialect};
 use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
 use redlatch_types::redact;
 
@@ -190,6 +190,7 @@ impl Prober<'_> {
         let info = clock::timeout(TIMEOUT, self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(timed_out()))?;
         let mut problems = Vec::from_iter(self.lock_problem(trial).await);
+        problems.extend(self.scripts_problem(trial).await);
         if !trial.has_restart_guard && info.has_append_only_file() == Some(true) {
             problems.extend(self.sync_problem().await?);
         }
@@ -255,8 +256,7 @@ impl Prober<'_> {
             Op::Release { token, position: None },
         ];
         for op in &ops {
-            let encode = |form| trial.context.encode(dialect, op, form);
-            run_script(self.node, &self.connection, encode).await?;
+            run_script(self.node, &self.connection, trial.context.encode(dialect, op)?).await?;
         }
         Ok(())
     }
@@ -264,16 +264,20 @@ impl Prober<'_> {
     /// Lets a script read the identity of the server as the restart guard does, into another key.
     async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
         let key = trial.context.resources.names().next();
-        let encode = |form| {
-            let (name, script) = match form {
-                Form::Sha1 => ("EVALSHA", DECLARE_FRESH.sha1),
-                Form::Text => ("EVAL", DECLARE_FRESH.text),
-            };
-            Ok(redis::cmd(name).arg(script).arg(1).arg(key).clone())
-        };
-        run_script(self.node, &self.connection, encode).await?;
+        let command = redis::cmd("EVALSHA").arg(DECLARE_FRESH.sha1).arg(1).arg(key).clone();
+        run_script(self.node, &self.connection, command).await?;
         self.send(redis::cmd("DEL").arg(key).clone()).await??;
         Ok(())
+    }
+
+    async fn scripts_problem(&self, trial: &Trial) -> Option<Problem> {
+        if let Dialect::Plain { compare: Compare::Delex | Compare::Delifeq } =
+            trial.context.dialect.with(self.connection.compare)
+        {
+            return None;
+        }
+        let scripts = self.connection.missing_scripts().await;
+        (!scripts.is_empty()).then_some(Problem::MissingScripts { scripts })
     }
 
     /// Finds why the node would not grant locks.

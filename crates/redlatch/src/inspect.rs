@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::wire::{KeyState, Value, all_scripts, encode_declare_fresh};
+use redlatch_core::wire::{Form, KeyState, Value, all_scripts, encode_declare_fresh};
 use redlatch_core::{Agreement, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState, Place};
 
@@ -113,8 +113,8 @@ async fn sight(
 ) -> Result<Sighting, NodeError> {
     let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
     let mut buffer = vec![0; wire.buffer_len() * 2];
-    let encode = |form| Ok(command(&wire.encode_inspect(form, &mut buffer)?));
-    let key = run_script(node, &connection, encode);
+    let args = wire.encode_inspect(Form::Sha1, &mut buffer).map_err(NodeError::new)?;
+    let key = run_script(node, &connection, command(&args));
     let mut buffer = vec![0; wire.buffer_len()];
     let queue = wire.encode_waiters(&mut buffer).map_err(NodeError::new)?.map(|it| command(&it));
     let waiters = async { node.send(&connection, queue?).await.ok() };
@@ -157,8 +157,8 @@ async fn declare_node_fresh(
     key_prefix: &[u8],
 ) -> Result<bool, NodeError> {
     let mut buffer = vec![0; 16 + key_prefix.len()];
-    let encode = |form| Ok(command(&encode_declare_fresh(key_prefix, form, &mut buffer)?));
-    let answer = run_script(node, &connection, encode).await?;
+    let args = encode_declare_fresh(key_prefix, Form::Sha1, &mut buffer).map_err(NodeError::new)?;
+    let answer = run_script(node, &connection, command(&args)).await?;
     Ok(value::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
 }
 

@@ -20,7 +20,7 @@ pub(crate) mod value;
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ use redis::PushInfo;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::Instant;
 use redlatch_core::wire::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
-use redlatch_core::wire::{Compare, EXTEND};
+use redlatch_core::wire::{Compare, ScriptCall};
 
 pub(crate) use self::connect::Connector;
 pub use self::connect::Credentials;
@@ -73,6 +73,8 @@ pub(crate) struct Node {
     /// When the node last failed to answer in time.
     silent_at: AtomicU64,
     in_flight: Arc<AtomicUsize>,
+    /// The [`ScriptCall`] that has worked last.
+    script_call: AtomicU16,
     pub(crate) metrics: Arc<NodeMetrics>,
 }
 
@@ -135,25 +137,6 @@ impl Connection {
         self.channel.socket()
     }
 
-    /// Fails if the server does not run our scripts for this user. Writes nothing.
-    pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
-        let run = async |name: &str, script: &str| {
-            let command = Arc::new(redis::cmd(name).arg(script).arg(0).clone());
-            self.channel.send(command).await.and_then(redis::Value::extract_error).err()
-        };
-        // Without keys, the script fails before it writes.
-        let error = match run("EVALSHA", EXTEND.sha1).await {
-            Some(error) if error.code() == Some("NOSCRIPT") => run("EVAL", "return 1").await,
-            error => error,
-        };
-        match error.map(NodeError::from).filter(|error| error.kind == NodeErrorKind::Forbidden) {
-            Some(error) => {
-                Err(NodeError { kind: NodeErrorKind::NoScripts, is_denied: true, ..error })
-            }
-            None => Ok(()),
-        }
-    }
-
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
         ServerInfo::ask(&*self.channel, self.server.as_deref()).await
     }
@@ -173,6 +156,7 @@ impl Node {
             answered_at: AtomicU64::new(0),
             silent_at: AtomicU64::new(0),
             in_flight: Arc::default(),
+            script_call: ScriptCall::HASH.to_bits().into(),
         }
     }
 
@@ -514,6 +498,8 @@ impl Node {
         for problem in problems.into_iter().chain(self.address_problem()) {
             self.report(problem);
         }
+        // The server may have restarted with other scripts.
+        self.script_call.store(ScriptCall::HASH.to_bits(), Ordering::Relaxed);
         let compare = Compare::of_server(info.server.as_bytes());
         let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
         let connection = Connection { channel, server, generation, compare };

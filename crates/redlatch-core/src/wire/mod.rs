@@ -23,6 +23,7 @@
 
 mod args;
 mod assemble;
+mod call;
 mod keys;
 #[doc(hidden)]
 pub mod names;
@@ -33,6 +34,7 @@ use core::time::Duration;
 
 pub use args::Args;
 use args::Writer;
+pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 use names::{ACCEPTED, FENCE, QUARANTINED, QUEUE, READERS, REJECTED};
 pub use names::{MARKER, QUARANTINE};

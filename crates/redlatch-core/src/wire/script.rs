@@ -88,57 +88,52 @@ pub const RELEASE_45A02A2: Script =
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// The latest comes first.
-    pub released: &'static [Script],
+    /// Their hashes, the latest first. Edge workers need not carry the texts.
+    pub released: &'static [&'static str],
 }
 
-impl Versions {
-    const fn new(name: &'static str, current: Script, released: &'static [Script]) -> Self {
-        Self { name, current, released }
-    }
+macro_rules! versions {
+    ($($name:literal: $current:expr => $($released:expr),+;)+) => {
+        #[doc(hidden)]
+        pub static VERSIONS: &[Versions] =
+            &[$(Versions { name: $name, current: $current, released: &[$($released.sha1),+] }),+];
 
-    /// Today's script and the released ones.
-    pub fn all(self) -> impl Iterator<Item = Script> {
-        [self.current].into_iter().chain(self.released.iter().copied())
-    }
+        /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
+        /// send scripts call them by their hashes.
+        pub fn all_scripts() -> impl Iterator<Item = Script> {
+            [$($current, $($released),+),+].into_iter()
+        }
+    };
 }
 
-/// All scripts. Users who may not send scripts call them by their hashes, so a node needs those of
-/// every release whose clients use it.
-#[doc(hidden)]
-#[rustfmt::skip]
-pub const VERSIONS: [Versions; 13] = [
-    Versions::new("acquire", ACQUIRE,
-        &[released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0")]),
-    Versions::new("seal", SEAL,
-        &[released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb")]),
-    Versions::new("extend", EXTEND,
-        &[released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a")]),
-    Versions::new("release", RELEASE,
-        &[released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"), RELEASE_45A02A2]),
-    Versions::new("inspect", INSPECT,
-        &[released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e")]),
-    Versions::new("acquire_several", ACQUIRE_SEVERAL,
-        &[released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6")]),
-    Versions::new("seal_several", SEAL_SEVERAL,
-        &[released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10")]),
-    Versions::new("extend_several", EXTEND_SEVERAL,
-        &[released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9")]),
-    Versions::new("release_several", RELEASE_SEVERAL,
-        &[released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9")]),
-    Versions::new("inspect_several", INSPECT_SEVERAL,
-        &[released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82")]),
-    Versions::new("declare_fresh", DECLARE_FRESH,
-        &[released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e")]),
-    Versions::new("shared", SHARED,
-        &[released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00")]),
-    Versions::new("lists", LISTS,
-        &[released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957")]),
-];
-
-/// Every script that a client of any release calls, for `SCRIPT LOAD`.
-pub fn all_scripts() -> impl Iterator<Item = Script> {
-    VERSIONS.into_iter().flat_map(Versions::all)
+versions! {
+    "acquire": ACQUIRE
+        => released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
+    "seal": SEAL
+        => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
+    "extend": EXTEND
+        => released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
+    "release": RELEASE
+        => released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
+           RELEASE_45A02A2;
+    "inspect": INSPECT
+        => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
+    "acquire_several": ACQUIRE_SEVERAL
+        => released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
+    "seal_several": SEAL_SEVERAL
+        => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
+    "extend_several": EXTEND_SEVERAL
+        => released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
+    "release_several": RELEASE_SEVERAL
+        => released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
+    "inspect_several": INSPECT_SEVERAL
+        => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
+    "declare_fresh": DECLARE_FRESH
+        => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
+    "shared": SHARED
+        => released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
+    "lists": LISTS
+        => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 }
 
 /// The scripts of exclusive locks. See also [`all_scripts`].

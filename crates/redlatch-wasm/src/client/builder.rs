@@ -2,9 +2,7 @@
 
 use std::boxed::Box;
 use std::cell::Cell;
-use std::format;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
@@ -12,10 +10,11 @@ use redlatch_core::Quorum;
 use redlatch_types::{Error, InvalidInput, dialect};
 
 use super::javascript::JavaScript;
+use super::peer::Peer;
 use super::runtime::{Runtime, Task};
 use super::{Inner, Redlatch};
 use crate::clock::Clock;
-use crate::nodes::{AnyNode, Node};
+use crate::nodes::Node;
 
 impl Redlatch {
     /// Creates a client of these nodes with default settings.
@@ -45,7 +44,7 @@ impl Redlatch {
 /// Creates a [`Redlatch`]. [`build`](Self::build) reports invalid settings.
 #[must_use = "call `build` to create the client"]
 pub struct Builder {
-    nodes: Vec<(Arc<str>, Box<dyn AnyNode>)>,
+    nodes: Vec<Peer>,
     is_http: bool,
     is_plain: bool,
     accepts_other_nodes: bool,
@@ -59,9 +58,8 @@ pub struct Builder {
 impl Builder {
     /// Adds a node. All clients must have the same nodes.
     pub fn node(mut self, node: impl Node) -> Self {
-        let name = node.name().unwrap_or_else(|| format!("node {}", self.nodes.len() + 1));
         self.is_http |= node.is_http();
-        self.nodes.push((name.into(), Box::new(node)));
+        self.nodes.push(Peer::new(self.nodes.len(), node));
         self
     }
 
@@ -116,8 +114,8 @@ impl Builder {
     /// contradict each other.
     pub fn build(self) -> Result<Redlatch, Error> {
         let quorum = Quorum::of(self.nodes.len())?;
-        for (index, (name, _)) in self.nodes.iter().enumerate() {
-            if self.nodes[..index].iter().any(|(other, _)| other == name) {
+        for (index, Peer { name, .. }) in self.nodes.iter().enumerate() {
+            if self.nodes[..index].iter().any(|other| other.name == *name) {
                 return Err(InvalidInput::DuplicateNode { name: name.clone() }.into());
             }
         }

@@ -97,7 +97,7 @@ impl Host {
     }
 
     fn votes(driver: &Driver<Self>) -> Votes {
-        let names = driver.host.client.nodes.iter().map(|(name, _)| name.clone());
+        let names = driver.host.client.nodes.iter().map(|node| node.name.clone());
         let votes = driver.session().responses().map(Vote::of).collect::<Vec<_>>();
         Votes::new(names.zip(votes).collect::<Vec<(Arc<str>, Vote)>>())
     }
@@ -151,7 +151,7 @@ impl driver::Host for Host {
         let driver = driver.clone();
         let client = host.client.clone();
         host.client.runtime.spawn(Box::pin(async move {
-            let Some((_, node)) = client.nodes.get(command.id.node().index()) else { return };
+            let Some(node) = client.nodes.get(command.id.node().index()) else { return };
             match node.send(args, timeout).await {
                 Ok(value) => {
                     let unexpected = || NodeError::new("unexpected answer");

@@ -55,14 +55,13 @@ impl Redlatch {
                 (state, name.map(|name| Holder::new(name, fence)))
             }
         };
-        let nodes =
-            inner.nodes.iter().zip(&sightings).map(|((name, _), sighting)| NodeInspection {
-                node: name.clone(),
-                state: match sighting {
-                    Ok(sighting) => Ok(NodeState::of(&sighting.key)),
-                    Err(error) => Err(error.to_string()),
-                },
-            });
+        let nodes = inner.nodes.iter().zip(&sightings).map(|(node, sighting)| NodeInspection {
+            node: node.name.clone(),
+            state: match sighting {
+                Ok(sighting) => Ok(NodeState::of(&sighting.key)),
+                Err(error) => Err(error.to_string()),
+            },
+        });
         Ok(Inspection { state, holder, waiters: Vec::new(), nodes: nodes.collect() })
     }
 }
@@ -107,10 +106,10 @@ impl Inner {
 
     /// Asks one node something that no lock depends on.
     pub(super) async fn ask(&self, node: usize, command: Vec<Vec<u8>>) -> Result<Value, NodeError> {
-        let Some((_, node)) = self.nodes.get(node) else {
+        let Some(node) = self.nodes.get(node) else {
             return Err(NodeError::new("there is no such node"));
         };
-        let answer = node.send(command, TIMEOUT);
+        let answer = std::pin::pin!(node.send(command, TIMEOUT));
         match select(answer, self.runtime.sleep(TIMEOUT)).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => Err(NodeError::new("no answer within 1 s")),

@@ -33,10 +33,7 @@ impl Inner {
         };
         let own = Registration { restart_guard_ms, client: b"", keep };
         // `node 1` is no address.
-        let names = self
-            .nodes
-            .iter()
-            .map(|(name, _)| if name.starts_with("node ") { "" } else { name }.as_bytes());
+        let names = self.nodes.iter().map(|node| node.address.as_bytes());
         let client = (u128::from_be_bytes(self.nonce()?) >> 64) as u64;
         let mut comparison = Comparison::new(self.quorum, names, client);
         let mut nodes = self.quorum.nodes();
@@ -62,7 +59,7 @@ impl Inner {
         let ask = |id: NodeId| {
             let mut args = Vec::new();
             comparison.encode(&key, id, registration, &mut |arg| args.push(arg.to_vec()));
-            self.nodes[id.index()].1.send(args, lists::TIMEOUT).map(move |answer| (id, answer))
+            self.nodes[id.index()].send(args, lists::TIMEOUT).map(move |answer| (id, answer))
         };
         let mut answers: FuturesUnordered<_> = std::mem::take(nodes).iter().map(ask).collect();
         let (mut texts, mut timer) =

@@ -6,13 +6,13 @@ mod host;
 mod inspect;
 mod javascript;
 mod lists;
+mod peer;
 mod runtime;
 mod uses;
 
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
@@ -24,11 +24,11 @@ use redlatch_types::{Error, InvalidInput, Options, Resources};
 pub use self::builder::Builder;
 pub use self::guard::{Guard, LeaseView};
 use self::host::Host;
+use self::peer::Peer;
 pub use self::runtime::{Runtime, Task};
 pub use self::uses::Semaphore;
 use crate::clock::Clock;
 use crate::driver::{Driver, Target};
-use crate::nodes::AnyNode;
 use crate::requests;
 
 /// A client that takes locks on a majority of independent Redis nodes. Cheap to clone.
@@ -40,7 +40,7 @@ pub struct Redlatch {
 }
 
 struct Inner {
-    nodes: Vec<(Arc<str>, Box<dyn AnyNode>)>,
+    nodes: Vec<Peer>,
     is_http: bool,
     quorum: Quorum,
     dialect: Dialect,

@@ -56,6 +56,13 @@ impl Proxy {
         host.rsplit('@').next().unwrap_or_default().to_string()
     }
 
+    /// The host and the path, which may name a database.
+    pub(super) fn address(&self) -> String {
+        let rest = self.url.split_once("://").map_or(&*self.url, |(_, rest)| rest);
+        let path = rest.find('/').map_or("", |slash| &rest[slash..]);
+        format!("{}{path}", self.host().to_lowercase())
+    }
+
     /// Posts, follows no redirect, and repeats nothing.
     pub(super) async fn post(
         &self,

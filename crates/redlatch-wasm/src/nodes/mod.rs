@@ -54,6 +54,12 @@ pub trait Node: 'static {
         None
     }
 
+    /// Where the server is, without credentials: `HOST:PORT`, and `/DATABASE` unless that is 0. If
+    /// all nodes tell it, the client notices holders that have another list of nodes.
+    fn address(&self) -> Option<String> {
+        None
+    }
+
     /// Whether each command is an HTTP request, which costs time and money. If so, waiters ask less
     /// often.
     fn is_http(&self) -> bool {

@@ -133,6 +133,10 @@ impl Node for Upstash {
         Some(self.proxy.host())
     }
 
+    fn address(&self) -> Option<String> {
+        Some(self.proxy.address())
+    }
+
     fn is_http(&self) -> bool {
         true
     }

@@ -63,6 +63,10 @@ impl Node for Webdis {
         Some(self.proxy.host())
     }
 
+    fn address(&self) -> Option<String> {
+        Some(self.proxy.address())
+    }
+
     fn is_http(&self) -> bool {
         true
     }

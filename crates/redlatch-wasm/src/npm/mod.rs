@@ -14,7 +14,7 @@ use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
 use redlatch_core::lists::{Comparison, Registration, Schedule};
-use redlatch_core::wire::{Dialect, KeyState, Value};
+use redlatch_core::wire::{Dialect, KeyState, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeSet,
     Proposal, QueuePosition, Quorum, Released, Response, Session, Token,
@@ -250,6 +250,29 @@ impl Core {
         let target = Target { names, key_prefix: 0, dialect: Dialect::SCRIPTS };
         target.encode(None, |args| pass(this, args));
         Invalid::number(target.wire().map_err(Into::into))
+    }
+
+    /// Passes on [`ScriptCall::head`]. A call is a number: 0 for the hash, 1 for the text.
+    pub fn script_head(&self, this: &Loop, call: u16, sha1: &[u8]) {
+        if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
+            this.arg(command, true);
+            this.arg(script, false);
+        }
+    }
+
+    /// As [`ScriptCall::after`]: -1 if the error is about something else, -2 if the script is
+    /// missing.
+    pub fn script_after(&self, call: u16, sha1: &[u8], error: &[u8]) -> i32 {
+        match ScriptCall::from_bits(call).after(sha1, error) {
+            Ok(call) => call.to_bits().into(),
+            Err(ScriptFailure::Other) => -1,
+            Err(ScriptFailure::Missing) => -2,
+        }
+    }
+
+    /// As [`ScriptCall::remembered`].
+    pub fn script_remembered(&self, call: u16) -> u16 {
+        ScriptCall::from_bits(call).remembered().to_bits()
     }
 
     /// As [`Schedule::poll`]; negative if nothing is due.

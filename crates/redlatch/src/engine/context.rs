@@ -29,15 +29,11 @@ impl LockContext {
         Ok(Wire::new(self.resources.keys()?, dialect)?.of_application(&self.key_prefix))
     }
 
-    pub(crate) fn encode(
-        &self,
-        dialect: Dialect,
-        op: &Op,
-        form: Form,
-    ) -> Result<redis::Cmd, WireError> {
-        let wire = self.wire(dialect)?;
+    /// Encodes a command. It names a script by its hash.
+    pub(crate) fn encode(&self, dialect: Dialect, op: &Op) -> Result<redis::Cmd, NodeError> {
+        let wire = self.wire(dialect).map_err(NodeError::new)?;
         let mut buffer = vec![0; wire.buffer_len()];
-        Ok(command(&wire.encode(op, form, &mut buffer)?))
+        Ok(command(&wire.encode(op, Form::Sha1, &mut buffer).map_err(NodeError::new)?))
     }
 
     /// The wall clock, corrected by those of the nodes.
@@ -57,9 +53,9 @@ impl LockContext {
         dialect: Dialect,
         id: &CommandId,
         op: &Op,
-        answer: redis::RedisResult<redis::Value>,
-    ) -> redis::RedisResult<Answer> {
-        value::decode(answer, |value| {
+        answer: &redis::Value,
+    ) -> Answer {
+        value::with_value(answer, |value| {
             self.observe_clock(id, value);
             dialect.decode(op, value)
         })

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use redlatch_core::wire::{Answer, Dialect, Form};
+use redlatch_core::wire::{Answer, Dialect};
 use redlatch_core::{Command, CommandId, Op, Reply};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
@@ -18,7 +18,8 @@ use tokio::task::AbortHandle;
 use super::context::{ClientDialect, LockContext, unexpected};
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
-use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket, script};
+use crate::node::script::Call;
+use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket};
 
 /// Sends the commands of all locks.
 pub(crate) struct Outbox {
@@ -39,20 +40,13 @@ pub(crate) struct Requests {
 
 struct Request {
     command: Command,
-    form: Script,
+    /// From the first try on.
+    call: Option<Call>,
     /// `None` while it is being made. It stays open until the answer is there.
     connection: Option<Connection>,
     /// A connection broke after the command was sent, so the node may have run it.
     is_repeated: bool,
     task: Option<Task>,
-}
-
-/// The ways to name a script, in the order in which they are tried.
-enum Script {
-    Hash,
-    Text,
-    /// By the hash of an earlier release, after this error.
-    Earlier(NodeError),
 }
 
 /// Aborts the task when it is dropped.
@@ -70,9 +64,8 @@ impl Requests {
     }
 
     pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) {
-        let form = Script::Hash;
         self.send(
-            Request { command, form, connection: None, is_repeated: false, task: None },
+            Request { command, call: None, connection: None, is_repeated: false, task: None },
             outbox,
         );
     }
@@ -132,14 +125,16 @@ impl Requests {
             }));
         };
         let dialect = self.context.dialect.with(connection.compare);
+        let call = request.call.get_or_insert_with(|| Call::to(node));
+        let encode = || self.context.encode(dialect, &op).map(|command| call.adapt(command));
         let Some(socket) = connection.socket() else {
-            let answer = node.send_unnoted(connection, request.encode(&self.context, dialect)?);
+            let answer = node.send_unnoted(connection, encode()?);
             return Ok(outbox.spawn(lock, id, async { Progress::Answered(answer.await) }));
         };
-        let is_usual = matches!(request.form, Script::Hash);
+        let is_usual = call.is_usual();
         let bytes = match outbox.encoded.take() {
             Some(last) if is_usual && (last.0, last.1, last.2) == (lock, op, dialect) => last.3,
-            Some(_) | None => request.encode(&self.context, dialect)?.get_packed_command(),
+            Some(_) | None => encode()?.get_packed_command(),
         };
         if socket.queue(&bytes, Recipient::Lock(lock, id)) {
             outbox.unsent.push(socket.clone());
@@ -164,29 +159,27 @@ impl Request {
         answer: redis::RedisResult<redis::Value>,
     ) -> Option<Result<Reply, NodeError>> {
         let Command { id, op, .. } = self.command;
-        let (Some(node), Some(connection)) =
-            (context.nodes.get(id.node().index()), &self.connection)
+        let (Some(node), Some(connection), Some(call)) =
+            (context.nodes.get(id.node().index()), &self.connection, &mut self.call)
         else {
             return Some(Err(unexpected()));
         };
-        let answer = node.note_answer(connection, answer);
-        let answer = context.decode(context.dialect.with(connection.compare), &id, &op, answer);
-        match (answer.map_err(NodeError::from), &self.form) {
-            (Ok(Answer::ScriptMissing), Script::Hash) => self.form = Script::Text,
-            (Ok(Answer::ScriptMissing), Script::Earlier(error)) => return Some(Err(error.clone())),
-            (Ok(Answer::ScriptMissing | Answer::Reply(Reply::Unknown)), _) => {
-                return Some(Err(unexpected()));
+        let dialect = context.dialect.with(connection.compare);
+        let encode = || context.encode(dialect, &op);
+        match node.note_answer(connection, answer).map_err(NodeError::from) {
+            Ok(answer) => {
+                call.worked(node, encode);
+                Some(match context.decode(dialect, &id, &op, &answer) {
+                    Answer::ScriptMissing | Answer::Reply(Reply::Unknown) => Err(unexpected()),
+                    Answer::Reply(reply) => self.interpret(context.dialect, reply),
+                })
             }
-            (Ok(Answer::Reply(reply)), _) => return Some(self.interpret(context.dialect, reply)),
-            (Err(error), Script::Text) if error.kind == NodeErrorKind::Forbidden => {
-                self.form = Script::Earlier(error.explained(script::MISSING));
+            Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
+                (self.is_repeated, self.connection, self.call) = (true, None, None);
+                None
             }
-            (Err(error), _) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
-                (self.is_repeated, self.connection, self.form) = (true, None, Script::Hash);
-            }
-            (Err(error), _) => return Some(Err(error)),
+            Err(error) => encode().and_then(|command| call.failed(&command, error)).err().map(Err),
         }
-        None
     }
 
     /// The first try may have set the key that a second one finds, or deleted the one that it
@@ -199,17 +192,6 @@ impl Request {
             }
             (_, Op::Release { .. }) if is_doubtful => Ok(Reply::Accepted { fence: None }),
             (_, _) => Ok(reply),
-        }
-    }
-
-    fn encode(&self, context: &LockContext, dialect: Dialect) -> Result<redis::Cmd, NodeError> {
-        let encode = |form| context.encode(dialect, &self.command.op, form).map_err(NodeError::new);
-        match &self.form {
-            Script::Hash => encode(Form::Sha1),
-            Script::Text => encode(Form::Text),
-            Script::Earlier(error) => {
-                script::of_earlier_release(&encode(Form::Text)?).ok_or_else(|| error.clone())
-            }
         }
     }
 }

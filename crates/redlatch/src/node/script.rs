@@ -1,46 +1,157 @@
-//! Runs a script on a node that may not have it.
+//! Runs a script on a node that may not have it, as [`ScriptCall`] says.
 
-use redlatch_core::wire::{Form, RELEASE, RELEASE_45A02A2, WireError};
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
+use redlatch_core::wire::{ScriptCall, ScriptFailure, VERSIONS};
 
 use super::{Connection, Node, NodeError, NodeErrorKind};
+use crate::diagnostic::Problem;
 
-pub(crate) const MISSING: &str = "has no scripts (run `redlatch load-scripts`)";
-
-/// Runs a script by its hash, or by its text if the node does not have it.
+/// Runs the `EVALSHA` of a script, in whatever way the node allows.
 pub(crate) async fn run_script(
-    node: &Node,
-    connection: &Connection,
-    mut encode: impl FnMut(Form) -> Result<redis::Cmd, WireError>,
-) -> Result<redis::Value, NodeError> {
-    match node.send(connection, encode(Form::Sha1).map_err(NodeError::new)?).await {
-        Err(error) if error.code() == Some("NOSCRIPT") => {
-            send_script(node, connection, encode(Form::Text).map_err(NodeError::new)?).await
-        }
-        answer => Ok(answer?),
-    }
-}
-
-/// Sends an `EVAL`. If the user may not, calls what an earlier release has loaded in its place.
-async fn send_script(
     node: &Node,
     connection: &Connection,
     command: redis::Cmd,
 ) -> Result<redis::Value, NodeError> {
-    let earlier = of_earlier_release(&command);
-    match node.send(connection, command).await.map_err(NodeError::from) {
-        Err(error) if error.kind == NodeErrorKind::Forbidden => {
-            let error = error.explained(MISSING);
-            let Some(earlier) = earlier else { return Err(error) };
-            node.send(connection, earlier).await.map_err(|_| error)
+    let mut call = Call::to(node);
+    loop {
+        match node.send(connection, call.adapt(command.clone())).await {
+            Ok(answer) => {
+                call.worked(node, || Ok(command));
+                return Ok(answer);
+            }
+            Err(error) => call.failed(&command, error.into())?,
         }
-        answer => answer,
     }
 }
 
-/// The `EVALSHA` of an earlier release that does the same as this `EVAL`.
-pub(crate) fn of_earlier_release(command: &redis::Cmd) -> Option<redis::Cmd> {
+/// The tries of one command.
+pub(crate) struct Call {
+    way: ScriptCall,
+    /// The latest answer that said what the user may not do.
+    forbidden: Option<NodeError>,
+}
+
+impl Call {
+    pub(crate) fn to(node: &Node) -> Self {
+        let way = ScriptCall::from_bits(node.script_call.load(Ordering::Relaxed));
+        Self { way, forbidden: None }
+    }
+
+    /// Whether commands are sent as they are encoded.
+    pub(crate) fn is_usual(&self) -> bool {
+        self.way == ScriptCall::HASH
+    }
+
+    pub(crate) fn adapt(&self, command: redis::Cmd) -> redis::Cmd {
+        if self.is_usual() {
+            return command;
+        }
+        let args = args(&command);
+        match self.way.head(sha1(&args)) {
+            Some(head) => redis::Cmd::new().arg(&head).arg(&args[2..]).clone(),
+            None => command,
+        }
+    }
+
+    /// Goes on to the next way, if one can help.
+    pub(crate) fn failed(
+        &mut self,
+        command: &redis::Cmd,
+        error: NodeError,
+    ) -> Result<(), NodeError> {
+        let next = self.way.after(sha1(&args(command)), error.text.as_bytes());
+        if next == Err(ScriptFailure::Other) {
+            return Err(error);
+        }
+        let error = match self.forbidden.take() {
+            Some(forbidden) if error.kind != NodeErrorKind::Forbidden => forbidden,
+            Some(_) | None => error,
+        };
+        let Ok(way) = next else {
+            return Err(error.explained("has no scripts (run `redlatch load-scripts`)"));
+        };
+        (self.way, self.forbidden) = (way, Some(error));
+        Ok(())
+    }
+
+    /// Lets the node's next commands begin with this way, so that they take one round trip.
+    pub(crate) fn worked(
+        &self,
+        node: &Node,
+        command: impl FnOnce() -> Result<redis::Cmd, NodeError>,
+    ) {
+        if self.forbidden.is_none() {
+            return;
+        }
+        node.script_call.store(self.way.remembered().to_bits(), Ordering::Relaxed);
+        if self.way.is_released()
+            && let Ok(command) = command()
+        {
+            let args = args(&command);
+            let lacking = VERSIONS.iter().filter(|it| it.current.sha1.as_bytes() == sha1(&args));
+            node.report(Problem::MissingScripts { scripts: lacking.map(|it| it.name).collect() });
+        }
+    }
+}
+
+fn args(command: &redis::Cmd) -> Vec<&[u8]> {
     let bytes = |arg| if let redis::Arg::Simple(bytes) = arg { Some(bytes) } else { None };
-    let args: Vec<&[u8]> = command.args_iter().filter_map(bytes).collect();
-    let rest = args.strip_prefix(&[b"EVAL", RELEASE.text.as_bytes()])?;
-    Some(redis::cmd("EVALSHA").arg(RELEASE_45A02A2.sha1).arg(rest).clone())
+    command.args_iter().filter_map(bytes).collect()
+}
+
+/// The hash of the script that a command calls; empty if it calls none.
+fn sha1<'a>(args: &[&'a [u8]]) -> &'a [u8] {
+    if let [b"EVALSHA", sha1, ..] = args { sha1 } else { b"" }
+}
+
+impl Connection {
+    /// Fails if the server runs no version of our scripts for this user. Writes nothing.
+    pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
+        let sha1 = redlatch_core::wire::EXTEND.sha1;
+        let mut call = Call { way: ScriptCall::HASH, forbidden: None };
+        let command = without_keys("EVALSHA", sha1);
+        while let Some(error) = self.error_of(call.adapt(command.clone())).await {
+            match call.failed(&command, error) {
+                Ok(()) => {}
+                Err(error) if error.kind == NodeErrorKind::Forbidden => {
+                    return Err(NodeError {
+                        kind: NodeErrorKind::NoScripts,
+                        is_denied: true,
+                        ..error
+                    });
+                }
+                Err(_) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// The names of today's scripts that the server lacks, if the user may not send them.
+    pub(crate) async fn missing_scripts(&self) -> Vec<&'static str> {
+        let refusal = self.error_of(without_keys("EVAL", "return 1")).await;
+        if refusal.is_none_or(|error| error.kind != NodeErrorKind::Forbidden) {
+            return Vec::new();
+        }
+        // Such a user may not send `SCRIPT EXISTS` either.
+        let calls =
+            VERSIONS.iter().map(|it| self.error_of(without_keys("EVALSHA", it.current.sha1)));
+        let is_missing = |error: &NodeError| error.text.starts_with("NOSCRIPT");
+        let scripts = VERSIONS.iter().zip(join_all(calls).await);
+        scripts
+            .filter(|(_, error)| error.as_ref().is_some_and(is_missing))
+            .map(|(it, _)| it.name)
+            .collect()
+    }
+
+    async fn error_of(&self, command: redis::Cmd) -> Option<NodeError> {
+        let answer = self.channel.send(command.into()).await;
+        answer.and_then(redis::Value::extract_error).err().map(NodeError::from)
+    }
+}
+
+/// Without keys, each script fails before it writes.
+fn without_keys(name: &str, script: &str) -> redis::Cmd {
+    redis::cmd(name).arg(script).arg(0).clone()
 }

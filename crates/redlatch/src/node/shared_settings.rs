@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redlatch_core::lists::{self, Comparison, Conflict, Registration, Schedule};
-use redlatch_core::wire::{Compare, Form, LISTS};
+use redlatch_core::wire::{Compare, LISTS};
 use redlatch_core::{NodeId, NodeSet, Quorum};
 use tokio::runtime::Handle;
 
@@ -153,16 +153,13 @@ impl SharedSettings {
 
 /// Fails only if the node cannot be reached. Its user may lack the right to the settings.
 async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
-    let encode = |form| match form {
-        Form::Sha1 => Ok(redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone()),
-        Form::Text => Ok(redis::Cmd::new().arg(&args).clone()),
-    };
+    let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {
         // There, the plain dialect promises to run no script.
         if is_plain && connection.compare != Compare::Script {
             return Ok(Vec::new());
         }
-        match run_script(node, &connection, encode).await {
+        match run_script(node, &connection, command.clone()).await {
             Ok(redis::Value::BulkString(text)) => Ok(text),
             Err(error) if error.kind == NodeErrorKind::Disconnected => Err(error),
             Ok(_) | Err(_) => Ok(Vec::new()),

@@ -1,22 +1,9 @@
 //! Converts values of redis-rs into those of the protocol.
 
-use redlatch_core::wire::{Answer, Value};
+use redlatch_core::wire::Value;
 
 /// The longest array in an answer to our commands.
 const MAX_ITEMS: usize = 4;
-
-/// Decodes an answer that has passed [`without_errors`]. An error of the node stays an error,
-/// unless it says that the node does not have the script.
-pub(crate) fn decode(
-    result: redis::RedisResult<redis::Value>,
-    decode: impl FnOnce(&Value<'_>) -> Answer,
-) -> redis::RedisResult<Answer> {
-    match result {
-        Ok(value) => Ok(with_value(&value, decode)),
-        Err(error) if error.code() == Some("NOSCRIPT") => Ok(Answer::ScriptMissing),
-        Err(error) => Err(error),
-    }
-}
 
 /// Turns an error anywhere in `value` into the result. redis-rs builds each array anew for that.
 pub(crate) fn without_errors(value: redis::Value) -> redis::RedisResult<redis::Value> {

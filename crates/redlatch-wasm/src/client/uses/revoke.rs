@@ -73,7 +73,7 @@ impl Redlatch {
         let answers = places.into_iter().enumerate();
         let answers =
             answers.map(|(node, place)| inner.replace_on(node, place, &target.names, &token));
-        let names = inner.nodes.iter().map(|(name, _)| name.clone());
+        let names = inner.nodes.iter().map(|node| node.name.clone());
         let votes = names.zip(join_all(answers).await).collect();
         let is_revoked = Votes::new(votes).revoked(&resources)?;
         if is_revoked && now {

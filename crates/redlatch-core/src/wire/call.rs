@@ -1,0 +1,140 @@
+//! Calls a script on a node that may not have it, or whose user may not send it.
+
+use super::script::{VERSIONS, Versions};
+
+/// A way to call a script, and the ways that have failed for one command.
+///
+/// Encode the command in [`Form::Sha1`](super::Form::Sha1), and replace its first two arguments by
+/// [`head`](Self::head). If the node answers with an error, ask [`after`](Self::after). Once a way
+/// has worked, begin the next commands for that node with [`remembered`](Self::remembered).
+///
+/// ```
+/// use redlatch_core::wire::{RELEASE, ScriptCall, ScriptFailure};
+///
+/// let sha1 = RELEASE.sha1.as_bytes();
+/// let call = ScriptCall::HASH.after(sha1, b"NOSCRIPT No matching script")?;
+/// assert_eq!(call.head(sha1), Some(["EVAL", RELEASE.text]));
+///
+/// // This user may not send scripts, but the node may have that of an earlier release.
+/// let call = call.after(sha1, b"NOPERM no permissions to run the 'eval' command")?;
+/// assert!(call.is_released());
+/// # Ok::<(), ScriptFailure>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ScriptCall {
+    way: u8,
+    /// A bit for each way, and [`NO_HASHES`].
+    failed: u8,
+}
+
+/// The reason why no other way is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ScriptFailure {
+    /// The node has no version of the script, and the user may not send it. That stays so until an
+    /// operator loads the scripts.
+    Missing,
+    /// The error is about something else.
+    Other,
+}
+
+const HASH: u8 = 0;
+const TEXT: u8 = 1;
+/// The hash of the latest release. Those of earlier ones follow.
+const RELEASED: u8 = 2;
+/// The node does not allow `EVALSHA`.
+const NO_HASHES: u8 = 1 << 7;
+
+impl ScriptCall {
+    /// Begins with the hash, which saves bytes.
+    pub const HASH: Self = Self { way: HASH, failed: 0 };
+    /// Begins with the text, for transports that may not know `EVALSHA`.
+    pub const TEXT: Self = Self { way: TEXT, failed: 0 };
+
+    /// The command and the script, for the one whose hash is `sha1`. `None` if there is no such
+    /// script.
+    #[must_use]
+    pub fn head(self, sha1: &[u8]) -> Option<[&'static str; 2]> {
+        let script = find(sha1)?;
+        Some(match self.way_for(script) {
+            HASH => ["EVALSHA", script.current.sha1],
+            TEXT => ["EVAL", script.current.text],
+            way => ["EVALSHA", script.released.get(usize::from(way - RELEASED))?],
+        })
+    }
+
+    /// The next way to try after the node has answered with this `error`. The node has not run the
+    /// script.
+    ///
+    /// # Errors
+    /// [`ScriptFailure`] if no other way can help.
+    pub fn after(self, sha1: &[u8], error: &[u8]) -> Result<Self, ScriptFailure> {
+        let script = find(sha1).ok_or(ScriptFailure::Other)?;
+        let way = self.way_for(script);
+        let mut failed = self.failed | 1 << way;
+        if is_forbidden(error) {
+            failed |= if way == TEXT { 0 } else { NO_HASHES };
+        } else if !contains(error, b"NOSCRIPT") {
+            return Err(ScriptFailure::Other);
+        }
+        // A node that has had a released script is more likely to have an earlier one than today's.
+        let first = if way >= RELEASED { way } else { HASH };
+        let is_open =
+            |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
+        let way = (first..ways(script)).chain(HASH..first).find(is_open);
+        way.map(|way| Self { way, failed }).ok_or(ScriptFailure::Missing)
+    }
+
+    /// The way to begin with on a node on which this one has worked.
+    #[must_use]
+    pub const fn remembered(self) -> Self {
+        // A node keeps a script that it was sent.
+        let was_missing = self.way == TEXT && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
+        if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
+    }
+
+    /// Whether it calls the script of an earlier release. That one locks as safely, but gives no
+    /// [hints](crate::Hints).
+    #[must_use]
+    pub const fn is_released(self) -> bool {
+        self.way >= RELEASED
+    }
+
+    /// As a number, for an atomic or another language.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn to_bits(self) -> u16 {
+        u16::from_le_bytes([self.way, self.failed])
+    }
+
+    /// The call that [`to_bits`](Self::to_bits) stands for.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_bits(bits: u16) -> Self {
+        let [way, failed] = bits.to_le_bytes();
+        Self { way, failed }
+    }
+
+    /// Not each release has changed each script.
+    fn way_for(self, script: &Versions) -> u8 {
+        self.way.min(ways(script) - 1)
+    }
+}
+
+const fn ways(script: &Versions) -> u8 {
+    RELEASED + script.released.len() as u8
+}
+
+fn find(sha1: &[u8]) -> Option<&'static Versions> {
+    VERSIONS.iter().find(|script| script.current.sha1.as_bytes() == sha1)
+}
+
+/// Whether the user may not run the command, or the server or its proxy does not have it. The right
+/// to a key is another matter.
+fn is_forbidden(error: &[u8]) -> bool {
+    contains(error, b"NOPERM") && contains(error, b"command") || contains(error, b"unknown command")
+}
+
+/// A proxy may put words of its own before the node's.
+fn contains(error: &[u8], part: &[u8]) -> bool {
+    error.windows(part.len()).any(|window| window == part)
+}
