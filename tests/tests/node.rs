@@ -82,6 +82,7 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
         1.. => Dialect::Scripts { restart_guard: guard, fence_retention: Dialect::FENCE_RETENTION },
     };
     let wire = Wire::new(Keys::new(names)?, dialect)?;
+    let wire = if rng.bool() { wire.with_hints() } else { wire };
     let mut buffer = [0; 1024];
     let args = match rng.u8(..40) {
         0 => encode_declare_fresh(b"", form, &mut buffer)?,

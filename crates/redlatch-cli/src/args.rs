@@ -419,7 +419,7 @@ pub(crate) struct NodeFlags {
     /// Hide the name of this host from those who ask who holds the lock
     #[arg(long)]
     pub(crate) anonymous: bool,
-    /// Take locks although other clients of these nodes have a different list of nodes
+    /// Let a majority decide, even if one node has the key of a client with another list of nodes
     #[arg(long)]
     pub(crate) accept_other_nodes: bool,
     /// Lock by SET NX instead of scripts: one resource, no fence, no restart guard

@@ -15,6 +15,10 @@ use crate::args::{AcquireFlags, NodeFlags};
 use crate::exit::Failure;
 use crate::output::Log;
 
+/// How long a lock that has a majority waits for the other nodes. Each process takes one lock, so it
+/// cannot learn which of them it shares with a client that has another list.
+const FIRST_WAIT: Duration = Duration::from_millis(200);
+
 /// The environment variable with the URLs of the nodes.
 pub(crate) const NODES: &str = "REDLATCH_NODES";
 /// The default ttl.
@@ -132,10 +136,14 @@ impl Settings {
         self.builder().build().map_err(Failure::from)
     }
 
-    /// Creates a client that says which parts of the nodes' addresses have no effect.
+    /// Creates a client that says which parts of the nodes' addresses have no effect, and warns of
+    /// clients with other nodes.
     pub(crate) fn connect_to_lock(&self, log: Log) -> Result<Redlatch, Failure> {
         let builder = self.builder().on_diagnostic(move |diagnostic| {
-            if matches!(diagnostic.problem, Problem::UnusedAddressParts { .. }) {
+            if matches!(
+                diagnostic.problem,
+                Problem::UnusedAddressParts { .. } | Problem::OtherNodes { .. }
+            ) {
                 log.warn(diagnostic);
             }
         });
@@ -143,7 +151,7 @@ impl Settings {
     }
 
     fn builder(&self) -> Builder {
-        let mut builder = Redlatch::builder();
+        let mut builder = Redlatch::builder().first_wait(FIRST_WAIT);
         for NodeAddress { name, url } in &self.nodes {
             builder = match name {
                 Some(name) => builder.named_node(name.as_str(), url),

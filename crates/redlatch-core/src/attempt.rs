@@ -21,6 +21,27 @@ pub(crate) struct Attempt {
     /// How long the key of each node that rejected, or the quarantine, still lives; rounded up.
     remaining_ms: [u32; MAX_NODES],
     sealing: Sealing,
+    pub(crate) grant: Grant,
+}
+
+/// What follows when an attempt has its majority (R20).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Grant {
+    AtOnce,
+    /// The session waits for more answers.
+    Deferred,
+    /// A node has the key of a client that may have a majority of other nodes.
+    Vetoed,
+}
+
+/// An attempt that has its majority, and whose grant is deferred.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Majority {
+    pub(crate) sent: Instant,
+    /// No grant from here on.
+    pub(crate) limit: Instant,
+    /// Nodes that may still answer in time.
+    pub(crate) open: NodeSet,
 }
 
 /// How an attempt stands.
@@ -47,6 +68,7 @@ impl Attempt {
             give_up_at,
             remaining_ms: [0; MAX_NODES],
             sealing: Sealing::NONE,
+            grant: Grant::AtOnce,
         };
         attempt.round.deadline = attempt.deadline(config, now);
         attempt
@@ -183,12 +205,26 @@ impl Attempt {
         // R2: at the limit exactly, too little is left.
         let in_time = now < self.limit(config);
         match self.verdict(config.quorum()) {
-            Verdict::Won if in_time => Decision::Won { fence: self.fence() },
+            Verdict::Won if in_time && self.grant == Grant::AtOnce => {
+                Decision::Won { fence: self.fence() }
+            }
+            Verdict::Won if in_time && self.grant == Grant::Deferred => Decision::Pending,
             Verdict::Pending if in_time => Decision::Pending,
             Verdict::Won | Verdict::Pending | Verdict::Failed => {
                 Decision::Failed { cause: self.cause(config, now) }
             }
         }
+    }
+
+    /// Returns its majority if only a deferral keeps it from being granted.
+    pub(crate) fn deferred(&self, config: &Config, silent: NodeSet) -> Option<Majority> {
+        (self.grant == Grant::Deferred && self.verdict(config.quorum()) == Verdict::Won).then(
+            || Majority {
+                sent: self.round.sent,
+                limit: self.limit(config),
+                open: self.round.silent().minus(silent),
+            },
+        )
     }
 
     fn verdict(&self, quorum: Quorum) -> Verdict {
@@ -245,7 +281,8 @@ impl Attempt {
     /// clients asked at the same moment, and none of them got a majority (R8).
     pub(crate) const fn is_split(&self, quorum: Quorum) -> bool {
         let Tally { accepted, rejected, .. } = self.round.tally;
-        !accepted.is_empty() && accepted.len() < quorum.majority() && !rejected.is_empty()
+        let is_short = accepted.len() < quorum.majority() || matches!(self.grant, Grant::Vetoed);
+        !accepted.is_empty() && is_short && !rejected.is_empty()
     }
 
     /// After how long a majority of keys can be free: the q-th smallest of what the nodes told
@@ -257,7 +294,14 @@ impl Attempt {
             sorted[node.index()] = self.remaining_ms[node.index()];
         }
         sort(&mut sorted);
-        let millis = sorted[quorum.majority() - 1];
+        let mut millis = sorted[quorum.majority() - 1];
+        if self.grant == Grant::Vetoed {
+            // A majority is not enough then.
+            millis = tally
+                .rejected
+                .iter()
+                .fold(millis, |all, it| all.max(self.remaining_ms[it.index()]));
+        }
         (millis != u32::MAX).then(|| Duration::from_millis(millis.into()))
     }
 }

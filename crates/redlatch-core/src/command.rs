@@ -160,3 +160,16 @@ pub enum Reply {
         remaining: Duration,
     },
 }
+
+/// The details that a node adds to its [`Reply`] if it is [asked for
+/// them](crate::wire::Wire::with_hints). They are no votes: they can delay or fail an attempt, but
+/// never win one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Hints {
+    /// The first four bytes of the token that has caused a rejection, as a big-endian number.
+    pub holder: Option<u32>,
+    /// The token of this acquire was in the key already, or the answer does not rule that out. The
+    /// node may be the same server as another one.
+    pub may_have_had_token: bool,
+}

@@ -85,14 +85,20 @@
 //! By default, a waiter asks the nodes from time to time. To be notified when the lock is free
 //! (R18):
 //!
-//! 1. Choose 8 random bytes for the client, and begin each nonce with them. The other 8 bytes are
-//!    new for each call.
+//! 1. Choose 8 random bytes for the client, [mark](NodeList::mark) them, and begin each nonce with
+//!    them. The other 8 bytes are new for each call.
 //! 2. Subscribe on each node to `redlatch:notify:` and these 8 bytes in lowercase hexadecimal
 //!    digits.
 //! 3. Pass a [`QueuePosition`] to [`Session::set_queue_position`] before [`Session::acquire`]: the
 //!    time in milliseconds since 1970, corrected by a [`NodeClock`].
 //! 4. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
+//!
+//! # Clients with other nodes
+//!
+//! To notice a holder whose list of nodes is not yours (R20), keep one [`NodeList`] for the client.
+//! Encode commands [with hints](wire::Wire::with_hints), and call [`Session::acquire_on`] and
+//! [`Session::handle_answer`] in place of `acquire` and `handle_reply`. The example does.
 //!
 //! # Test your driver
 //!
@@ -129,6 +135,7 @@
 //! | R17 | `now` never goes backwards inside the machine. |
 //! | R18 | A notification is a hint: it can begin an attempt, never decide one. A key that a node keeps for the next waiter rejects all other clients for at most 500 ms, and does not count as a vote. |
 //! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is below that of every later writer and, while nodes keep the last number, at least that of every earlier grant. A waiting writer keeps new readers out; the first reader after it brings in those that wait. |
+//! | R20 | An attempt fails like a split vote, also with a majority, if a node has the key of a client whose list of nodes is not known to meet ours in every majority. A client that has seen such a list waits for the nodes that showed it; its first acquire waits briefly for all. A lock that was granted is never ended by this. |
 //!
 //! Why they are enough, and what they assume of clocks and nodes, is in `docs/protocol.md`.
 //!
@@ -146,6 +153,7 @@
 
 mod attempt;
 mod backoff;
+mod caution;
 mod cleanup;
 mod clock;
 mod command;
@@ -156,6 +164,7 @@ mod inspection;
 mod lease;
 pub mod lists;
 mod lock;
+mod node_list;
 mod queue;
 mod quorum;
 mod renewal;
@@ -166,12 +175,13 @@ pub mod wire;
 
 pub use backoff::Retry;
 pub use clock::NodeClock;
-pub use command::{Command, CommandId, Op, Question, Reply};
+pub use command::{Command, CommandId, Hints, Op, Question, Reply};
 pub use config::{Config, ConfigError};
 pub use event::{Cause, Event, Loss, Released, WrongPhase};
 pub use inspection::Agreement;
 pub use lease::{Drift, Fence, Lease, Proposal, ProposalError, Token, TokenError, Ttl, TtlError};
 pub use lock::Lock;
+pub use node_list::{NodeList, OtherList};
 pub use queue::QueuePosition;
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use renewal::Renewal;

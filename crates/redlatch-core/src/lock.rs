@@ -3,7 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use crate::attempt::{Attempt, Decision};
+use crate::attempt::{Attempt, Decision, Grant, Majority};
 use crate::cleanup::{Cleanup, Then, release};
 use crate::command::{Command, CommandId, Kind, Reply};
 use crate::config::Config;
@@ -458,6 +458,31 @@ impl Lock {
     #[must_use]
     pub const fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Idle)
+    }
+
+    /// Sets what follows when the attempt of `token` has its majority. Any other phase stays as it
+    /// is: a lock that was granted is never ended by this (R20).
+    pub(crate) fn set_grant(&mut self, token: Token, grant: Grant) {
+        if let Phase::Acquiring(attempt) = &mut self.phase
+            && attempt.token() == token
+        {
+            attempt.grant = grant;
+        }
+    }
+
+    /// The majority of an attempt whose grant is deferred.
+    pub(crate) fn deferred(&self) -> Option<Majority> {
+        let Phase::Acquiring(attempt) = &self.phase else { return None };
+        attempt.deferred(&self.config, self.silent)
+    }
+
+    /// Ends the deferral of a grant.
+    pub(crate) fn allow_grant(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+        if let Phase::Acquiring(attempt) = &mut self.phase {
+            attempt.grant = Grant::AtOnce;
+            self.settle_attempt();
+        }
     }
 
     /// Whether it waits for its next attempt.

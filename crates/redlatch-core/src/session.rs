@@ -2,11 +2,14 @@
 
 use core::time::Duration;
 
-use crate::command::{Command, CommandId, Kind, Question, Reply};
+use crate::attempt::Grant;
+use crate::caution::Caution;
+use crate::command::{Command, CommandId, Hints, Kind, Question, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, Released, WrongPhase};
 use crate::lease::{Lease, Proposal, Token};
 use crate::lock::Lock;
+use crate::node_list::NodeList;
 use crate::queue::QueuePosition;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
@@ -58,6 +61,7 @@ pub struct Session<E = ()> {
     /// Nodes that denied access with their latest answer.
     denied: NodeSet,
     budget: Budget,
+    caution: Caution,
     /// How many commands were handed out and not answered yet.
     unanswered: u32,
     /// When the last answer is due.
@@ -147,6 +151,7 @@ impl<E> Session<E> {
             deletions: Deletions::before(Instant::ZERO),
             denied: NodeSet::EMPTY,
             budget: Budget::UNLIMITED,
+            caution: Caution::NONE,
             unanswered: 0,
             due: Instant::ZERO,
             linger_until: Some(Instant::ZERO),
@@ -184,8 +189,28 @@ impl<E> Session<E> {
         self.is_at_risk = false;
         self.denied = NodeSet::EMPTY;
         self.budget.used = 0;
+        self.caution = Caution::NONE;
         self.last_cause = Cause::Cancelled;
         self.settle(now);
+        Ok(())
+    }
+
+    /// As [`acquire`](Self::acquire), for a client that notices holders with other nodes (R20). It
+    /// [marks](NodeList::mark) the nonce. Pass the replies to [`handle_answer`](Self::handle_answer).
+    ///
+    /// # Errors
+    /// [`WrongPhase::NotIdle`] unless the lock is [idle](Self::is_idle).
+    pub fn acquire_on(
+        &mut self,
+        now: Instant,
+        list: &NodeList,
+        mut nonce: [u8; 16],
+        proposal: Option<Proposal>,
+    ) -> Result<(), WrongPhase> {
+        list.mark(&mut nonce);
+        self.acquire(now, nonce, proposal)?;
+        self.caution.awaited = list.suspect_nodes(now);
+        self.caution.first_wait_nanos = list.first_wait_nanos();
         Ok(())
     }
 
@@ -254,6 +279,36 @@ impl<E> Session<E> {
         self.answer(now, id, reply, Response::of(&id, &reply));
     }
 
+    /// As [`handle_reply`](Self::handle_reply), with the [hints](crate::wire::Dialect::hints) of the
+    /// answer. Ask the `list` for a [warning](NodeList::poll_warning) afterwards.
+    pub fn handle_answer(
+        &mut self,
+        now: Instant,
+        list: &mut NodeList,
+        id: CommandId,
+        reply: Reply,
+        hints: Hints,
+    ) {
+        if id.kind != Kind::Acquire {
+            return self.handle_reply(now, id, reply);
+        }
+        if let Some(suspect) = list.observe(now, id.node, &hints) {
+            // R20: that client may have a majority of nodes that we do not ask.
+            self.lock.set_grant(id.token, Grant::Vetoed);
+            self.caution.suspect = Some(suspect);
+        }
+        self.caution.awaited = list.suspect_nodes(now);
+        self.handle_reply(now, id, reply);
+        if let Some(suspect) = self.caution.suspect {
+            // Until all nodes have answered, the list may turn out to be harmless.
+            let accepted = self.responses().filter(|it| matches!(it, Response::Accepted)).count();
+            let is_pending = self.responses().any(|it| matches!(it, Response::Pending));
+            if accepted >= self.config().quorum().majority() || !is_pending {
+                list.warn_of(suspect);
+            }
+        }
+    }
+
     /// Notes that the command with this `id` will not be answered. `is_denied` says that the node
     /// denied access, which it would do again ([`wire::is_denied`](crate::wire::is_denied)):
     /// without a majority of others, the session gives up.
@@ -297,7 +352,7 @@ impl<E> Session<E> {
         self.settle(now);
     }
 
-    /// As [`Lock::set_silent`].
+    /// As [`Lock::set_silent`]. Nor does a grant wait for them (R20).
     pub const fn set_silent(&mut self, nodes: NodeSet) {
         self.lock.set_silent(nodes);
     }
@@ -319,6 +374,11 @@ impl<E> Session<E> {
         };
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = self.due.max(command.deadline);
+        // With the first command of an attempt, before which no reply can come.
+        if command.id.kind == Kind::Acquire && command.id.node.index() == 0 && self.caution.begin()
+        {
+            self.lock.set_grant(command.id.token, Grant::Deferred);
+        }
         if command.id.kind == Kind::Release {
             self.deletions.ask(command.id.node);
         }
@@ -395,7 +455,9 @@ impl<E> Session<E> {
         let due = if self.stage == Stage::Confirmed { self.poll.due } else { self.due };
         let answers = [Some(due), self.linger_until].into_iter().flatten();
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
-        answers.chain(lock).min()
+        let grant =
+            self.lock.deferred().map(|majority| self.caution.grant_at(&majority).max(self.now));
+        answers.chain(lock).chain(grant).min()
     }
 
     // Questions, which change nothing.
@@ -517,6 +579,12 @@ impl<E> Session<E> {
     /// Every input ends with this.
     fn settle(&mut self, now: Instant) {
         self.now = self.now.max(now);
+        if let Some(majority) = self.lock.deferred() {
+            self.caution.note_majority(self.now);
+            if self.now >= self.caution.grant_at(&majority) {
+                self.lock.allow_grant(self.now);
+            }
+        }
         self.poll.begin();
         let is_clean = self.lock.is_idle() || self.is_quiet() && self.budget.is_used_up();
         if !is_clean {

@@ -34,6 +34,16 @@ pub struct Key {
     pub expires_at: WallMillis,
 }
 
+impl Key {
+    /// Whether an acquire of `token` is rejected while this key has not expired.
+    pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
+        // A reservation ends in time even if the clock was set back since.
+        let is_stale = is_reservation(&self.token) && self.expires_at > now + RESERVATION_MS;
+        // A key that is reserved for this waiter is free to it (R18).
+        self.token != *token && self.token != reservation(&token.nonce()) && !is_stale
+    }
+}
+
 impl<const W: usize> Cell<W> {
     /// The token in the key, unless the key has expired.
     #[must_use]
@@ -161,16 +171,8 @@ fn acquire<const W: usize>(
     ttl: u64,
     proposal: u64,
 ) -> Reply {
-    // A key that is reserved for this waiter is free to it (R18).
-    let own = reservation(&token.nonce());
     let mine = cells.iter().filter(|cell| cell.owner(now) == Some(token)).count();
-    let taken = |cell: &&Cell<W>| {
-        cell.owner(now).is_some_and(|owner| {
-            // A reservation ends in time even if the clock was set back since.
-            let is_reserved = !is_reservation(&owner) || cell.remaining(now) <= RESERVATION_MS;
-            owner != token && owner != own && is_reserved
-        })
-    };
+    let taken = |cell: &&Cell<W>| cell.key.is_some_and(|key| key.keeps_out(now, &token));
     let remaining = cells.iter().filter(taken).map(|cell| cell.remaining(now)).max();
     let is_mine = mine == cells.len();
     if remaining.is_some() || (mine > 0 && !is_mine) {

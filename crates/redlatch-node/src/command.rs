@@ -153,6 +153,16 @@ impl<'a> Command<'a> {
     }
 }
 
+/// Whether the command is an acquire that asks for hints, of a script that gives them.
+pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
+    /// The arguments of an acquire without hints.
+    const ARGS: usize = 6;
+    let [_, script, keys, rest @ ..] = args else { return false };
+    let is_meant = |it: &Script| [it.sha1, it.text].map(str::as_bytes).contains(script);
+    index(keys).is_ok_and(|keys| rest.len() > keys + ARGS)
+        && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(is_meant)
+}
+
 /// Returns today's version of a script. The model does what that one does.
 fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
     let script = all_scripts().find(is_wanted)?;
@@ -179,7 +189,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         Ok(Command::Op { op, names, own_keys, retention_ms, guard })
     };
     match (script, args) {
-        (ACQUIRE | ACQUIRE_SEVERAL, [token, ttl, n, proposal, expiry, max_ttl]) => {
+        (ACQUIRE | ACQUIRE_SEVERAL, [token, ttl, n, proposal, expiry, max_ttl, ..]) => {
             let micros = number(proposal)?;
             let retention_ms = number(expiry)?.checked_sub(micros / 1_000).ok_or(MALFORMED)?;
             let proposal = match micros {
@@ -201,7 +211,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             let position = since.map(QueuePosition::since_millis);
             run(Op::Release { token: parse_token(token)?, position }, n, 0, 0)
         }
-        (SHARED, [name, token, ttl, value, retention, max_ttl]) => {
+        (SHARED, [name, token, ttl, value, retention, max_ttl, ..]) => {
             let (token, value) = (parse_token(token)?, number(value)?);
             let op = match *name {
                 b"acquire" => Op::Acquire {

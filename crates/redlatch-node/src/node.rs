@@ -7,7 +7,7 @@ use redlatch_core::wire::MARKER;
 use redlatch_core::{Fence, Op, Reply, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
-use crate::command::{Command, GuardArgs, Value};
+use crate::command::{Command, GuardArgs, Value, wants_hints};
 use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
@@ -96,12 +96,48 @@ impl Node {
             return key.map_or(Value::Nil, |_| Value::Status("OK"));
         }
         match Command::parse(args) {
+            Ok(command) if wants_hints(args) => self.run_with_hints(now, &command, notify),
             Ok(command) => self.run(now, &command, notify),
             Err(text) => Value::Error(text.to_owned()),
         }
     }
 
-    /// Runs one command, as [`execute`](Self::execute) does.
+    fn run_with_hints(
+        &mut self,
+        now: WallMillis,
+        command: &Command<'_>,
+        notify: Notify<'_>,
+    ) -> Value {
+        let Command::Op { op, names, .. } = command else { return self.run(now, command, notify) };
+        let token = op.token();
+        let mut keys = names.iter().filter_map(|name| self.key(now, name));
+        let is_reader = |name: &&[u8]| {
+            let mut readers =
+                self.readers.get(*name).into_iter().flat_map(|readers| readers.iter(now));
+            !token.is_shared() || readers.any(|reader| reader.token == token)
+        };
+        let had_token =
+            keys.clone().any(|key| key.token == token.in_key()) && names.iter().all(is_reader);
+        // Whatever is in the key of a reader that is kept out.
+        let holder = keys.find(|key| token.is_shared() || key.keeps_out(now, &token));
+        let mut answer = self.run(now, command, notify);
+        if let Value::Array(items) = &mut answer {
+            match items.first() {
+                Some(Value::Int(1)) => {
+                    items.resize(3, Value::Int(0));
+                    items.push(Value::Int(had_token.into()));
+                }
+                Some(Value::Int(0)) => {
+                    let head = holder.and_then(|key| key.token.nonce().first_chunk().copied());
+                    items.push(Value::Int(u32::from_be_bytes(head.unwrap_or_default()).into()));
+                }
+                Some(_) | None => {}
+            }
+        }
+        answer
+    }
+
+    /// Runs one command, as [`execute`](Self::execute) does, but gives no hints.
     pub fn run(&mut self, now: WallMillis, command: &Command<'_>, notify: Notify<'_>) -> Value {
         match command {
             Command::Op { op, names, own_keys, retention_ms, guard } => {

@@ -6,7 +6,7 @@ use core::cell::{Cell, RefCell, RefMut};
 use core::time::Duration;
 
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, KeysError, Value, Wire, WireError};
-use redlatch_core::{Command, Event, Instant, Op, Reply, Response, Session};
+use redlatch_core::{Command, Event, Instant, NodeList, Op, OtherList, Reply, Response, Session};
 
 /// Carries out what a [`Session`] asks for, by means of its host: a program in Rust, or the npm
 /// package.
@@ -26,6 +26,10 @@ pub(crate) trait Host: Sized + 'static {
 
     /// The holder's clock.
     fn now(&self) -> Instant;
+    /// The client's list of nodes.
+    fn list(&self) -> &RefCell<NodeList>;
+    /// Warns the application of a holder with another list.
+    fn warn(&self, other: OtherList);
     /// A node showed its wall clock in the answer to `command`.
     fn observe(&self, command: &Command, node_millis: u64);
     /// Sends a command. What comes back goes to [`Driver::answer`] or [`Driver::fail`].
@@ -82,7 +86,12 @@ impl<H: Host> Driver<H> {
             }
             Answer::Reply(reply) => {
                 let now = self.host.now();
-                self.session().handle_reply(now, command.id, reply);
+                let hints = self.target.dialect.hints(&command.op, value);
+                let mut list = self.host.list().borrow_mut();
+                self.session().handle_answer(now, &mut list, command.id, reply, hints);
+                let warning = list.poll_warning();
+                drop(list);
+                warning.into_iter().for_each(|other| self.host.warn(other));
                 self.run();
                 Response::of(&command.id, &reply)
             }
@@ -145,7 +154,8 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn wire(&self) -> Result<Wire<'_>, WireError> {
         let application = self.names.first().and_then(|name| name.get(..self.key_prefix));
-        Ok(Wire::new(self.keys()?, self.dialect)?.of_application(application.unwrap_or_default()))
+        let wire = Wire::new(self.keys()?, self.dialect)?.with_hints();
+        Ok(wire.of_application(application.unwrap_or_default()))
     }
 
     fn keys(&self) -> Result<Keys<'_>, KeysError> {

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch_core::{NodeClock, Quorum};
+use redlatch_core::{NodeClock, NodeList, Quorum};
 use redlatch_types::{Error, InvalidInput, dialect, settings_key};
 
 use crate::client::{Inner, Redlatch};
@@ -54,6 +54,7 @@ pub struct Builder {
     connect_timeout: Duration,
     is_plain: bool,
     accepts_other_nodes: bool,
+    first_wait: Duration,
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
@@ -73,6 +74,7 @@ impl Builder {
             connect_timeout: Self::CONNECT_TIMEOUT,
             is_plain: false,
             accepts_other_nodes: false,
+            first_wait: NodeList::FIRST_WAIT,
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
@@ -228,10 +230,16 @@ impl Builder {
         Self { client_name: Some(name.into()), ..self }
     }
 
-    /// Takes locks without comparing the list of nodes with those of other clients. This is for
-    /// clients that share a node by chance, and never a lock.
+    /// Lets a majority of this client's nodes decide alone, even if one of them has the key of a
+    /// client with another list of nodes. The client does not register its list either.
     pub fn accept_other_nodes(self) -> Self {
         Self { accepts_other_nodes: true, ..self }
+    }
+
+    /// For the command, whose first lock is its only one: see [`NodeList::with_first_wait`].
+    #[doc(hidden)]
+    pub fn first_wait(self, first_wait: Duration) -> Self {
+        Self { first_wait, ..self }
     }
 
     /// Does not tell others the name of this client.
@@ -297,7 +305,12 @@ impl Builder {
         let metrics = ClientMetrics::new(nodes.iter().map(|node| node.metrics.clone()).collect());
         let nodes: Arc<[Arc<Node>]> = nodes.into();
         let key_prefix: Arc<[u8]> = self.key_prefix.into();
-        let notifications = Notifications::new(nodes.clone(), inbox.clone());
+        let addresses: Vec<_> = nodes.iter().map(|node| node.address()).collect();
+        let list = match self.accepts_other_nodes {
+            true => NodeList::unchecked(quorum),
+            false => NodeList::new(quorum, addresses.iter().map(String::as_bytes)),
+        };
+        let notifications = Notifications::new(nodes.clone(), &list, inbox.clone());
         let engine = match self.runtime {
             Some(runtime) => Engine::start_on(runtime, inbox, messages),
             None => Engine::start(inbox, messages)?,
@@ -305,6 +318,7 @@ impl Builder {
         let settings = SharedSettings {
             nodes: nodes.clone(),
             quorum,
+            list: Mutex::new(list.with_first_wait(self.first_wait)),
             key: settings_key(&key_prefix),
             restart_guard: self.restart_guard.unwrap_or_default(),
             client_name: self.client_name.clone().unwrap_or_default(),

@@ -275,6 +275,7 @@ impl Redlatch {
         let has_fence = self.has_fence(&context, &options)?;
         let (now, nonce) = (clock::now(), self.nonce()?);
         let session = LockSession::new(options.config(self.inner.quorum)?);
+        let node_timeout = session.config().node_timeout();
         self.introduce(now, nonce);
 
         let (caller, granted) = oneshot::channel();
@@ -291,11 +292,21 @@ impl Redlatch {
         };
         let this = self.clone();
         Ok(async move {
+            this.check_servers(node_timeout).await?;
             // The guard is part of this future, so dropping the future releases the lock.
             let guard = this.drive(new)?;
-            let lease = granted.await.unwrap_or(Err(Error::Closed))?;
-            Ok(guard.with_fence(lease.fence))
+            let lease = granted.await.unwrap_or(Err(Error::Closed));
+            this.check_servers(node_timeout).await?;
+            Ok(guard.with_fence(lease?.fence))
         })
+    }
+
+    /// Fails if one server is listed twice. Asks the nodes only if there is a sign of that.
+    async fn check_servers(&self, within: Duration) -> Result<(), Error> {
+        if self.inner.settings.needs_server_check() {
+            self.spawn(self.inner.settings.clone().check_servers(within)).await??;
+        }
+        Ok(())
     }
 
     /// Whether the lock may wait and has queues.

@@ -164,6 +164,11 @@ impl Node {
         &self.name
     }
 
+    /// As [`Endpoint::address`].
+    pub(crate) fn address(&self) -> String {
+        self.endpoint.address()
+    }
+
     /// Reports a problem of the node, once.
     pub(crate) fn report(&self, problem: Problem) {
         self.client.reporter.report(&self.name, problem);

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
 use redlatch_core::wire::names::NOTIFY_CHANNEL;
-use redlatch_core::{Instant, NodeId, NodeSet};
+use redlatch_core::{Instant, NodeId, NodeList, NodeSet};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
@@ -35,6 +35,8 @@ pub(crate) struct Notifications {
     subscriptions: Box<[Subscription]>,
     /// The first half of every nonce of this client.
     client_id: OnceLock<u64>,
+    /// Marks that id.
+    list: NodeList,
     nonces: AtomicU64,
     waiters: Mutex<Waiters>,
     inbox: Inbox,
@@ -96,13 +98,14 @@ impl Subscription {
 }
 
 impl Notifications {
-    pub(crate) fn new(nodes: Arc<[Arc<Node>]>, inbox: Inbox) -> Arc<Self> {
+    pub(crate) fn new(nodes: Arc<[Arc<Node>]>, list: &NodeList, inbox: Inbox) -> Arc<Self> {
         let locks = HashMap::new();
         let waiters = Waiters { locks, unused_since: Instant::ZERO, is_closed: false };
         Arc::new(Self {
             subscriptions: nodes.iter().map(|_| Subscription::default()).collect(),
             nodes,
             client_id: OnceLock::new(),
+            list: *list,
             nonces: AtomicU64::new(0),
             waiters: Mutex::new(waiters),
             inbox,
@@ -124,7 +127,11 @@ impl Notifications {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
             Some(client) => *client,
-            None => random().map(|random| *self.client_id.get_or_init(|| random))?,
+            None => {
+                let mut id = random()?.to_be_bytes();
+                self.list.mark(&mut id);
+                *self.client_id.get_or_init(|| u64::from_be_bytes(id))
+            }
         };
         let counter = self.nonces.fetch_add(1, Ordering::Relaxed) << RANDOM_BITS;
         let own = counter | random()? >> (u64::BITS - RANDOM_BITS);

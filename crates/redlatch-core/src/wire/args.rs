@@ -7,9 +7,9 @@ use super::script::Script;
 use super::{Form, WireError};
 use crate::lease::Token;
 
-/// `EVALSHA`, hash, number of keys; lock keys and fence or queue keys, marker and quarantine; six
+/// `EVALSHA`, hash, number of keys; lock keys and fence or queue keys, marker and quarantine; seven
 /// arguments.
-const MAX_ARGS: usize = 3 + 2 * Keys::MAX + 2 + 6;
+const MAX_ARGS: usize = 3 + 2 * Keys::MAX + 2 + 7;
 
 /// Numbers of one digit need no buffer.
 static DIGITS: [u8; 10] = *b"0123456789";

@@ -18,6 +18,7 @@ macro_rules! parts {
 }
 
 const PARTS: &[(&str, &[u8])] = parts![
+    "accept",
     "hand_over",
     "is_clock_off",
     "is_taken",
@@ -25,6 +26,7 @@ const PARTS: &[(&str, &[u8])] = parts![
     "now",
     "prolong",
     "raise_fence",
+    "reject",
     "restart_guard",
     "run_id",
     "store_fence",

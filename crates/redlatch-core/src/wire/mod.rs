@@ -44,7 +44,7 @@ pub use script::{
     VERSIONS, Versions, all_scripts,
 };
 
-use crate::command::{Op, Reply};
+use crate::command::{Hints, Op, Reply};
 use crate::lease::{Fence, Token, Ttl};
 
 /// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
@@ -93,6 +93,25 @@ impl Dialect {
             }
         };
         Answer::Reply(reply.unwrap_or(Reply::Unknown))
+    }
+
+    /// The hints in `value`, which is the answer to an `op` that was encoded [with
+    /// hints](Wire::with_hints).
+    #[must_use]
+    pub const fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
+        use Value::{Array, Int, Nil};
+        let (holder, may_have_had_token) = match (op, *value) {
+            (Op::Acquire { .. }, Array(&[Int(REJECTED), _, _, _, Int(holder)])) => {
+                (Some(holder as u32), false)
+            }
+            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), _, _, Int(had_token)])) => {
+                (None, had_token != 0)
+            }
+            // The scripts of earlier releases do not say, nor does `SET NX` if the key is there.
+            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
+            (_, _) => (None, false),
+        };
+        Hints { holder, may_have_had_token }
     }
 
     /// Whether `op` is carried out by a script.
@@ -209,6 +228,7 @@ pub struct Wire<'a> {
     keys: Keys<'a>,
     dialect: Dialect,
     application: &'a [u8],
+    wants_hints: bool,
 }
 
 impl<'a> Wire<'a> {
@@ -220,7 +240,7 @@ impl<'a> Wire<'a> {
         if matches!(dialect, Dialect::Plain { .. }) && keys.names().len() > 1 {
             return Err(WireError::PlainKeys);
         }
-        Ok(Self { keys, dialect, application: b"" })
+        Ok(Self { keys, dialect, application: b"", wants_hints: false })
     }
 
     /// The same, for an application that shares the nodes with others. Each has its own restart
@@ -229,6 +249,13 @@ impl<'a> Wire<'a> {
     #[must_use]
     pub const fn of_application(self, application: &'a [u8]) -> Self {
         Self { application, ..self }
+    }
+
+    /// The same, with longer answers to an acquire, from which [`Dialect::hints`] reads: arrays of up
+    /// to five integers.
+    #[must_use]
+    pub const fn with_hints(self) -> Self {
+        Self { wants_hints: true, ..self }
     }
 
     /// Whether waiters of this lock can wait in the queues of the nodes (R18). Only then is there
@@ -340,6 +367,9 @@ impl<'a> Wire<'a> {
                     number / 1_000 + retention_ms,
                     restart_guard.map_or(0, Ttl::millis),
                 ]);
+                if self.wants_hints {
+                    w.number(1);
+                }
             }
             Op::Seal { token, fence } => {
                 w.script(pick(&SEAL, &SEAL_SEVERAL), form, names, (FENCE, names), 0);
@@ -392,6 +422,9 @@ impl<'a> Wire<'a> {
         w.all(&[name.as_bytes()]);
         w.token(&op.token());
         w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
+        if self.wants_hints && matches!(op, Op::Acquire { .. }) {
+            w.number(1);
+        }
     }
 
     fn encode_plain<'b>(&self, op: &Op, form: Form, compare: Compare, w: &mut Writer<'_, 'b>)
@@ -552,7 +585,7 @@ const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
 
 /// Scripts answer an array that begins with 1 (accepted), 0 (rejected) or 2 (quarantined).
 fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
-    let mut ints = [0; 4];
+    let mut ints = [0; 5];
     let ints = ints.get_mut(..items.len())?;
     for (place, item) in ints.iter_mut().zip(items) {
         let Value::Int(int) = *item else { return None };
@@ -560,15 +593,15 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
     }
     match (op, &*ints) {
         // Without a proposal the number means nothing; with one, it must be a fence.
-        (Op::Acquire { proposal: None, .. }, [ACCEPTED, _]) => {
+        (Op::Acquire { proposal: None, .. }, [ACCEPTED, _] | [ACCEPTED, _, _, _]) => {
             Some(Reply::Accepted { fence: None })
         }
         // The node may add its time to its answer to an acquire: see `node_time`.
         (Op::Acquire { .. } | Op::Seal { .. }, &[ACCEPTED, fence])
-        | (Op::Acquire { .. }, &[ACCEPTED, fence, _]) => {
+        | (Op::Acquire { .. }, &[ACCEPTED, fence, _] | &[ACCEPTED, fence, _, _]) => {
             Some(Reply::Accepted { fence: Some(number(fence)?) })
         }
-        (Op::Acquire { .. }, &[REJECTED, left, fence, _]) => {
+        (Op::Acquire { .. }, &[REJECTED, left, fence, _, ..]) => {
             Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
         }
         (Op::Acquire { .. }, &[QUARANTINED, left]) => {
@@ -591,8 +624,9 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 pub fn node_time(answer: &Value<'_>) -> Option<u64> {
     match *answer {
         Value::Array(
-            &[Value::Int(1), _, Value::Int(time)] | &[Value::Int(0), _, _, Value::Int(time)],
-        ) => u64::try_from(time).ok(),
+            &[Value::Int(ACCEPTED), _, Value::Int(time), ..]
+            | &[Value::Int(REJECTED), _, _, Value::Int(time), ..],
+        ) => u64::try_from(time).ok().filter(|time| *time > 0),
         Value::Array(_) | Value::Nil | Value::Int(_) | Value::Bytes(_) | Value::Error(_) => None,
     }
 }

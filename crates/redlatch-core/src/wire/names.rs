@@ -62,6 +62,8 @@ pub(super) const CONSTANTS: &[(&str, Constant)] = {
         ("TOKEN_DIGITS", Number(Token::HEX_LEN as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
         ("CLIENT_DIGITS", Number(NONCE_DIGITS / 2)),
+        // The client begins with a digest of its list of nodes.
+        ("DIGEST_DIGITS", Number(8)),
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
         // In place of the attempt: the key is reserved for the waiter with this nonce.
         ("RESERVED", Text(b"00000000")),

@@ -39,7 +39,7 @@ macro_rules! released {
 }
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "a46ecb30bf3baf56c3add2e70df29c480a7d3377");
+pub const ACQUIRE: Script = script!("acquire.lua", "cf791fc75768c14c4ac5f3545a9394d5ace5766d");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "4a183e3f61f541ede3754482fcf5740f4673967a");
 /// Lets a key that holds a token live longer.
@@ -54,7 +54,7 @@ pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "c0748dd57556769b14c0703aa6b2362b293050c6");
+    script!("acquire_several.lua", "b523d3942f53ff271b3e491cba41aff50c3bdae2");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "24df8c8294099f164a560432d1d42c94f43d5c83");
@@ -69,14 +69,14 @@ pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "c3989cc51f146561c0a6bff667d09a2da748e35c");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "0c51a26d6b99a77b2312ef741aaff7971506ddf4");
+pub const SHARED: Script = script!("shared.lua", "3c821b984f08903d71a737ccc4c759810d22620c");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "a8a347a3cc9a5a52b12d43c9b45567f819ff1878");
+pub const LISTS: Script = script!("lists.lua", "2fd998ed5134dba31e016c5b1e83e0ae2f485751");
 
 /// [`RELEASE`] as commit 45a02a2 has it.
 pub const RELEASE_45A02A2: Script =

@@ -1,4 +1,4 @@
-//! Every rule of the protocol, by name: the tests of R1 to R19, by life cycle, through the public
+//! Every rule of the protocol, by name: the tests of R1 to R20, by life cycle, through the public
 //! API.
 
 mod acquire;

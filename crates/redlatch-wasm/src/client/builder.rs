@@ -1,12 +1,12 @@
 //! Creates clients.
 
 use std::boxed::Box;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use std::vec::Vec;
 
-use redlatch_core::Quorum;
+use redlatch_core::{NodeList, Quorum};
 use redlatch_types::{Error, InvalidInput, dialect};
 
 use super::javascript::JavaScript;
@@ -101,8 +101,8 @@ impl Builder {
         Self { runtime: Box::new(runtime), ..self }
     }
 
-    /// Takes locks without comparing the list of nodes with those of other clients. This is for
-    /// clients that share a node by chance, and never a lock.
+    /// Lets a majority of this client's nodes decide alone, even if one of them has the key of a
+    /// client with another list of nodes.
     pub fn accept_other_nodes(self) -> Self {
         Self { accepts_other_nodes: true, ..self }
     }
@@ -120,6 +120,13 @@ impl Builder {
             }
         }
         let dialect = dialect(self.is_plain, self.restart_guard, self.fence_retention)?;
+        let list = NodeList::new(quorum, self.nodes.iter().map(|node| node.address.as_bytes()));
+        let list = match (self.accepts_other_nodes, self.is_http) {
+            (true, _) => NodeList::unchecked(quorum),
+            // Each request has a new client, so each would wait for the slowest node.
+            (false, true) => list.with_first_wait(Duration::ZERO),
+            (false, false) => list,
+        };
         Ok(Redlatch {
             inner: Rc::new(Inner {
                 nodes: self.nodes,
@@ -131,6 +138,7 @@ impl Builder {
                 wait_until: self.wait_until,
                 clock: Clock::new(quorum),
                 id: Cell::new(None),
+                list: RefCell::new(list),
                 // Over HTTP, it would cost each new client two requests for each node.
                 schedule: (!self.accepts_other_nodes && !self.is_http).then(Default::default),
             }),

@@ -9,7 +9,7 @@ use std::vec::Vec;
 
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, abortable};
-use redlatch_core::{Command, Event, Fence, Instant, Loss, Op, Released};
+use redlatch_core::{Command, Event, Fence, Instant, Loss, NodeList, Op, OtherList, Released};
 use redlatch_types::{Error, Resources, Vote, Votes};
 
 use super::Inner;
@@ -131,6 +131,14 @@ impl driver::Host for Host {
         self.client.now()
     }
 
+    fn list(&self) -> &RefCell<NodeList> {
+        &self.client.list
+    }
+
+    fn warn(&self, other: OtherList) {
+        self.client.warn_of(other);
+    }
+
     fn observe(&self, command: &Command, node_millis: u64) {
         let Inner { clock, runtime, .. } = &*self.client;
         clock.observe(self.now(), runtime.wall(), &command.id, node_millis);
@@ -168,7 +176,7 @@ impl driver::Host for Host {
     fn report(driver: &Rc<Driver<Self>>, event: Event) {
         let host = &driver.host;
         let resources = || host.resources.clone();
-        if let Event::Granted(_) | Event::Extended(_) = event {
+        if let Event::Granted(_) | Event::Extended(_) | Event::Retrying { .. } = event {
             host.client.renew_list(driver.session().config().ttl().as_duration());
         }
         let left = |until: Instant| until.saturating_duration_since(host.now());

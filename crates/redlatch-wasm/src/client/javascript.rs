@@ -18,6 +18,8 @@ extern "C" {
     fn clear_timeout(timer: &JsValue);
     #[wasm_bindgen(js_namespace = performance, js_name = now)]
     fn performance_now() -> f64;
+    #[wasm_bindgen(js_namespace = console, js_name = warn)]
+    fn console_warn(message: &str);
     #[wasm_bindgen(catch, js_namespace = crypto, js_name = getRandomValues)]
     fn random_values(bytes: &mut [u8]) -> Result<JsValue, JsValue>;
 }
@@ -60,6 +62,10 @@ impl Runtime for JavaScript {
 
     fn spawn(&self, task: Task) {
         spawn_local(task);
+    }
+
+    fn warn(&self, message: &str) {
+        console_warn(message);
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {

@@ -1,6 +1,8 @@
-//! Registers the client's list of nodes, as [`redlatch_core::lists`] says.
+//! Registers the client's list of nodes, as [`redlatch_core::lists`] says. Finds a server that is
+//! listed twice.
 
 use std::boxed::Box;
+use std::format;
 use std::rc::Rc;
 use std::time::Duration;
 use std::vec::Vec;
@@ -9,14 +11,39 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redlatch_core::lists::{self, Comparison, Registration};
-use redlatch_core::wire::Dialect;
-use redlatch_core::{NodeId, NodeSet};
-use redlatch_types::{Error, settings_key};
+use redlatch_core::wire::{Dialect, LISTS};
+use redlatch_core::{NodeId, OtherList};
+use redlatch_types::{Error, InvalidInput, settings_key};
 
 use super::Inner;
+use super::peer::Peer;
 use crate::nodes::Value;
 
 impl Inner {
+    pub(super) fn warn_of(&self, other: OtherList) {
+        let common: Vec<_> =
+            other.common.iter().map(|node| &*self.nodes[node.index()].name).collect();
+        self.runtime.warn(&format!(
+            "redlatch: a client with another list of nodes ({} in all) has a lock of this client on {}, so both \
+             could hold it. Give all clients of a lock the same nodes under the same addresses",
+            other.nodes,
+            common.join(", ")
+        ));
+    }
+
+    /// Fails if one server is listed twice. Asks the nodes only if there is a sign of that.
+    pub(super) async fn check_servers(&self, within: Duration) -> Result<(), Error> {
+        if !self.list.borrow().needs_server_check() {
+            return Ok(());
+        }
+        let same = lists::same_server(&self.ask_lists(&self.comparison()?, None, within).await);
+        self.list.borrow_mut().set_same_server(same.is_some());
+        let name = |node: NodeId| self.nodes[node.index()].name.clone();
+        same.map_or(Ok(()), |(one, other)| {
+            Err(InvalidInput::SameServer(name(one), name(other)).into())
+        })
+    }
+
     /// Keeps the list registered for a lock with this ttl, in the background.
     pub(super) fn renew_list(self: &Rc<Self>, ttl: Duration) {
         let Some(schedule) = &self.schedule else { return };
@@ -31,51 +58,57 @@ impl Inner {
             Dialect::Scripts { restart_guard: Some(max_ttl), .. } => max_ttl.millis(),
             Dialect::Scripts { .. } | Dialect::Plain { .. } => 0,
         };
-        let own = Registration { restart_guard_ms, client: b"", keep };
-        // `node 1` is no address.
-        let names = self.nodes.iter().map(|node| node.address.as_bytes());
-        let client = (u128::from_be_bytes(self.nonce()?) >> 64) as u64;
-        let mut comparison = Comparison::new(self.quorum, names, client);
-        let mut nodes = self.quorum.nodes();
-        let texts = self.ask_lists(&mut nodes, &comparison, None).await;
+        let mut comparison = self.comparison()?;
+        let texts = self.ask_lists(&comparison, None, lists::TIMEOUT).await;
         comparison.note_ids(&texts);
-        if texts.iter().filter(|it| !it.is_empty()).count() >= self.quorum.majority() {
-            self.ask_lists(&mut nodes, &comparison, Some(&own)).await;
-        }
-        if let Some(schedule) = &self.schedule {
-            schedule.borrow_mut().finish(nodes.len() >= self.quorum.majority());
+        if lists::same_server(&texts).is_some() {
+            self.list.borrow_mut().set_same_server(true);
+        } else if texts.iter().filter(|text| !text.is_empty()).count() >= self.quorum.majority() {
+            let own = Registration { restart_guard_ms, client: b"", keep };
+            self.ask_lists(&comparison, Some(&own), lists::TIMEOUT).await;
         }
         Ok(())
     }
 
-    /// Asks these nodes, and leaves those that answered.
+    fn comparison(&self) -> Result<Comparison, Error> {
+        let client = (u128::from_be_bytes(self.nonce()?) >> 64) as u64;
+        Ok(Comparison::new(self.quorum, self.nodes.iter().map(|it| it.address.as_bytes()), client))
+    }
+
+    /// Returns the answer of each node; empty where there is none.
     async fn ask_lists(
         &self,
-        nodes: &mut NodeSet,
         comparison: &Comparison,
         registration: Option<&Registration<'_>>,
+        within: Duration,
     ) -> Vec<Vec<u8>> {
         let key = settings_key(&self.key_prefix);
         let ask = |id: NodeId| {
             let mut args = Vec::new();
             comparison.encode(&key, id, registration, &mut |arg| args.push(arg.to_vec()));
-            self.nodes[id.index()].send(args, lists::TIMEOUT).map(move |answer| (id, answer))
+            args.splice(..2, ["EVALSHA", LISTS.sha1].map(Vec::from));
+            ask(&self.nodes[id.index()], args, within).map(move |text| (id, text))
         };
-        let mut answers: FuturesUnordered<_> = std::mem::take(nodes).iter().map(ask).collect();
+        let mut answers: FuturesUnordered<_> = self.quorum.nodes().iter().map(ask).collect();
         let (mut texts, mut timer) =
-            (std::vec![Vec::new(); self.nodes.len()], self.runtime.sleep(lists::TIMEOUT));
-        while let Either::Left((Some((id, answer)), _)) = select(answers.next(), &mut timer).await {
-            // A user without the right to the settings need not ask before each lock.
-            if answer.as_ref().err().is_none_or(|error| error.is_denied()) {
-                nodes.insert(id);
-            }
-            if let Ok(Value::Text(text)) = answer {
-                texts[id.index()] = text;
-            }
+            (std::vec![Vec::new(); self.nodes.len()], self.runtime.sleep(within));
+        while let Either::Left((Some((id, text)), _)) = select(answers.next(), &mut timer).await {
+            texts[id.index()] = text;
             if answers.len() == self.nodes.len() - self.quorum.majority() {
-                timer = self.runtime.sleep(lists::GRACE);
+                timer = self.runtime.sleep(lists::GRACE.min(within));
             }
         }
         texts
     }
+}
+
+async fn ask(node: &Peer, args: Vec<Vec<u8>>, within: Duration) -> Vec<u8> {
+    let answer = match node.send(args, within).await {
+        // A user without this script or its key may still ask which server it is.
+        Err(error) if error.is_denied() => {
+            node.send(["INFO", "server"].map(Vec::from).into(), within).await
+        }
+        answer => answer,
+    };
+    if let Ok(Value::Text(text)) = answer { text } else { Vec::new() }
 }

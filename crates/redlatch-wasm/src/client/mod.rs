@@ -18,7 +18,7 @@ use std::vec::Vec;
 use futures_channel::oneshot;
 use redlatch_core::lists::Schedule;
 use redlatch_core::wire::Dialect;
-use redlatch_core::{Instant, Proposal, Quorum, Session};
+use redlatch_core::{Instant, NodeList, Proposal, Quorum, Session};
 use redlatch_types::{Error, InvalidInput, Options, Resources};
 
 pub use self::builder::Builder;
@@ -49,6 +49,7 @@ struct Inner {
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
     clock: Clock,
+    list: RefCell<NodeList>,
     /// `None` if the client does not register its list of nodes.
     schedule: Option<RefCell<Schedule>>,
     /// The first half of all nonces.
@@ -129,14 +130,18 @@ impl Redlatch {
         let mut session = Session::new(config);
         session.set_max_commands(max_commands);
         let nonce = inner.nonce()?;
+        inner.check_servers(config.node_timeout()).await?;
         let now = inner.now();
-        session.acquire(now, nonce, proposal).map_err(|_| Error::Closed)?;
+        session
+            .acquire_on(now, &inner.list.borrow(), nonce, proposal)
+            .map_err(|_| Error::Closed)?;
 
         let (granted, grant) = oneshot::channel();
         let host = Host::new(inner.clone(), resources, Some(granted));
         let guard = Guard::new(Driver::new(host, target, session));
-        grant.await.unwrap_or(Err(Error::Closed))?;
-        Ok(guard)
+        let granted = grant.await.unwrap_or(Err(Error::Closed));
+        inner.check_servers(config.node_timeout()).await?;
+        granted.map(|()| guard)
     }
 }
 
@@ -157,6 +162,7 @@ impl Inner {
     fn nonce(&self) -> Result<[u8; 16], Error> {
         let mut nonce = [0; 16];
         self.runtime.random(&mut nonce).map_err(Error::System)?;
+        self.list.borrow().mark(&mut nonce);
         let (id, _) = nonce.split_at_mut(8);
         match self.id.get() {
             Some(known) => id.copy_from_slice(&known),

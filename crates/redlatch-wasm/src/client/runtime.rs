@@ -25,4 +25,8 @@ pub trait Runtime: 'static {
     /// # Errors
     /// The reason why there are none.
     fn random(&self, bytes: &mut [u8]) -> Result<(), String>;
+    /// Shows a warning about the configuration to the operator. Default: nothing.
+    fn warn(&self, message: &str) {
+        let _ = message;
+    }
 }

@@ -13,11 +13,11 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
-use redlatch_core::lists::{Comparison, Registration, Schedule};
-use redlatch_core::wire::{Dialect, KeyState, ScriptCall, ScriptFailure, Value};
+use redlatch_core::lists::{self, Comparison, Registration, Schedule};
+use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
-    Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeSet,
-    Proposal, QueuePosition, Quorum, Released, Response, Session, Token,
+    Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,
+    NodeSet, OtherList, Proposal, QueuePosition, Quorum, Released, Response, Session, Token,
 };
 use wasm_bindgen::prelude::*;
 
@@ -63,6 +63,9 @@ extern "C" {
     fn granted(this: &Loop, fence: f64, token: &str);
     #[wasm_bindgen(method)]
     fn event(this: &Loop, event: u32, time: f64);
+    /// A client with so many nodes has this lock on the `common` ones, which are bits.
+    #[wasm_bindgen(method, js_name = otherList)]
+    fn other_list(this: &Loop, nodes: usize, common: u32);
     #[wasm_bindgen(method, js_name = wakeAfter)]
     fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method)]
@@ -78,7 +81,8 @@ struct Client {
     source: TimeSource,
     quorum: Quorum,
     clock: Clock,
-    lists: RefCell<Schedule>,
+    list: RefCell<NodeList>,
+    schedule: RefCell<Schedule>,
     /// Nodes that have not answered since they were overdue.
     silent: Cell<NodeSet>,
     /// The names for the next lock.
@@ -121,7 +125,8 @@ impl Core {
             clock: Clock::new(quorum),
             silent: Cell::new(NodeSet::EMPTY),
             names: RefCell::default(),
-            lists: RefCell::default(),
+            list: RefCell::new(NodeList::unchecked(quorum)),
+            schedule: RefCell::default(),
             locks: RefCell::default(),
             free: RefCell::default(),
         }))
@@ -130,6 +135,35 @@ impl Core {
     /// Adds a name to those of the next lock, or of the next look at one.
     pub fn name(&self, name: &[u8]) {
         self.0.names.borrow_mut().push(name.to_vec());
+    }
+
+    /// Judges holders by their lists, and checks the servers. The addresses of the nodes were named.
+    /// The first lock waits for all nodes unless it `is_in_a_hurry`.
+    pub fn judge(&self, is_in_a_hurry: bool) {
+        let list = NodeList::new(self.0.quorum, self.0.names.take().iter().map(|it| &**it));
+        self.0.list.replace(if is_in_a_hurry {
+            list.with_first_wait(Duration::ZERO)
+        } else {
+            list
+        });
+    }
+
+    /// As [`NodeList::mark`].
+    pub fn mark(&self, id: &mut [u8]) {
+        self.0.list.borrow().mark(id);
+    }
+
+    /// As [`NodeList::needs_server_check`].
+    pub fn needs_server_check(&self) -> bool {
+        self.0.list.borrow().needs_server_check()
+    }
+
+    /// Returns two nodes that are one server, as bits, or 0. The answers of the nodes to a
+    /// [`Comparison`] or to `INFO server` were named.
+    pub fn same_server(&self) -> u32 {
+        let same = lists::same_server(&self.0.names.take());
+        self.0.list.borrow_mut().set_same_server(same.is_some());
+        same.map_or(0, |(one, other)| bit(one) | bit(other))
     }
 
     /// Creates a lock. Returns its number, or a [`Problem`] below zero.
@@ -277,12 +311,12 @@ impl Core {
 
     /// As [`Schedule::poll`]; negative if nothing is due.
     pub fn poll_lists(&self, ttl: f64) -> f64 {
-        or_negative(self.0.lists.borrow_mut().poll(self.0.now(), duration(ttl)))
+        or_negative(self.0.schedule.borrow_mut().poll(self.0.now(), duration(ttl)))
     }
 
     /// As [`Schedule::finish`].
     pub fn compared(&self, is_registered: bool) {
-        self.0.lists.borrow_mut().finish(is_registered);
+        self.0.schedule.borrow_mut().finish(is_registered);
     }
 
     /// Passes on the command of each node for a round of a [`Comparison`]. The key, the client's
@@ -298,9 +332,10 @@ impl Core {
         comparison.note_ids(answers);
         for node in nodes {
             let registration = (!answers.is_empty()).then_some(&own);
-            let mut is_first = true;
+            let mut head = ["EVALSHA", LISTS.sha1].into_iter();
             comparison.encode(key, node, registration, &mut |arg| {
-                this.arg(text(arg), core::mem::take(&mut is_first))
+                let is_first = head.len() == 2;
+                this.arg(head.next().unwrap_or(text(arg)), is_first);
             });
         }
     }
@@ -327,7 +362,7 @@ impl Core {
 }
 
 /// The longest array that a node answers to our commands, and one more.
-const MAX_ITEMS: usize = 5;
+const MAX_ITEMS: usize = 6;
 
 /// The answer in the protocol's form. Its first number is a [`Shape`]; without any, it is no answer
 /// to any of our commands.
@@ -433,7 +468,7 @@ impl Client {
             None
         };
         let now = self.now();
-        driver.session().acquire(now, nonce, proposal)?;
+        driver.session().acquire_on(now, &self.list.borrow(), nonce, proposal)?;
         driver.run();
         Ok(())
     }
@@ -444,6 +479,14 @@ impl Host for Js {
 
     fn now(&self) -> Instant {
         self.client.now()
+    }
+
+    fn list(&self) -> &RefCell<NodeList> {
+        &self.client.list
+    }
+
+    fn warn(&self, other: OtherList) {
+        self.this.other_list(other.nodes, other.common.iter().map(bit).sum());
     }
 
     fn observe(&self, command: &Command, node_millis: u64) {
@@ -534,6 +577,10 @@ impl Host for Js {
         }
         this.rest(is_quiet, is_over);
     }
+}
+
+const fn bit(node: NodeId) -> u32 {
+    1 << node.index()
 }
 
 fn or_negative(duration: Option<Duration>) -> f64 {

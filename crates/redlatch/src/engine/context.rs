@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use redlatch_core::wire::{
     Answer, Args, Compare, Dialect, Form, Value, Wire, WireError, node_time,
 };
-use redlatch_core::{CommandId, Instant, NodeClock, Op, QueuePosition};
+use redlatch_core::{CommandId, Hints, Instant, NodeClock, Op, QueuePosition};
 use redlatch_types::Resources;
 
 use crate::clock;
@@ -26,7 +26,9 @@ pub(crate) struct LockContext {
 
 impl LockContext {
     pub(crate) fn wire(&self, dialect: Dialect) -> Result<Wire<'_>, WireError> {
-        Ok(Wire::new(self.resources.keys()?, dialect)?.of_application(&self.key_prefix))
+        Ok(Wire::new(self.resources.keys()?, dialect)?
+            .of_application(&self.key_prefix)
+            .with_hints())
     }
 
     /// Encodes a command. It names a script by its hash.
@@ -54,10 +56,10 @@ impl LockContext {
         id: &CommandId,
         op: &Op,
         answer: &redis::Value,
-    ) -> Answer {
+    ) -> (Answer, Hints) {
         value::with_value(answer, |value| {
             self.observe_clock(id, value);
-            dialect.decode(op, value)
+            (dialect.decode(op, value), dialect.hints(op, value))
         })
     }
 

@@ -15,11 +15,11 @@ use super::context::LockContext;
 use super::renewal;
 use super::request::{Outbox, Requests};
 use crate::clock;
-use crate::node::NodeError;
 use crate::node::inbox::{LockId, Progress};
+use crate::node::{NodeError, NodeErrorKind};
 use crate::notify::Waiter;
 use crate::recorder::{End, LockMetrics};
-use crate::trace;
+use crate::{sync, trace};
 
 /// A guard's view of its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,7 +246,8 @@ impl ManagedLock {
         let position = self.waiter.is_some().then(|| self.context.queue_position(since));
         self.session = Session::new(options.config(self.session.config().quorum())?);
         self.session.set_queue_position(position);
-        self.session.acquire(now, nonce, proposal.transpose()?).map_err(|_| Error::Closed)
+        let list = sync::lock(&self.context.settings.list);
+        self.session.acquire_on(now, &list, nonce, proposal.transpose()?).map_err(|_| Error::Closed)
     }
 
     /// Returns `false` if there is nothing to release.
@@ -299,15 +300,25 @@ impl ManagedLock {
         if let Some(due) = self.answer_due.get_mut(id.node().index()) {
             *due = None;
         }
-        self.metrics.answered(now, id, &op, result.as_ref().unwrap_or(&Reply::Unknown));
-        if self.waiter.is_some() {
+        self.metrics.answered(now, id, &op, result.as_ref().map_or(&Reply::Unknown, |it| &it.0));
+        if self.is_acquiring() {
             let nodes = (0..).map_while(NodeId::new).zip(&*self.context.nodes);
             let silent = nodes.filter(|(_, node)| node.is_silent()).map(|(id, _)| id);
             self.session.set_silent(silent.collect());
         }
+        let settings = &self.context.settings;
         match result {
-            Ok(reply) => self.session.handle_reply(now, *id, reply),
-            Err(NodeError { text, is_denied, .. }) => {
+            Ok((reply, hints)) => {
+                let mut list = sync::lock(&settings.list);
+                self.session.handle_answer(now, &mut list, *id, reply, hints);
+                if let Some(other) = list.poll_warning() {
+                    settings.warn_of(other);
+                }
+            }
+            Err(NodeError { text, is_denied, kind }) => {
+                if let NodeErrorKind::SameServer(_) = kind {
+                    settings.note_same_server();
+                }
                 self.session.handle_failure(now, *id, text, is_denied);
             }
         }

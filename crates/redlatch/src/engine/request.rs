@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use redlatch_core::wire::{Answer, Dialect};
-use redlatch_core::{Command, CommandId, Op, Reply};
+use redlatch_core::{Command, CommandId, Hints, Op, Reply};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -20,6 +20,9 @@ use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
 use crate::node::script::Call;
 use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket};
+
+/// How a command has ended.
+pub(crate) type Outcome = Result<(Reply, Hints), NodeError>;
 
 /// Sends the commands of all locks.
 pub(crate) struct Outbox {
@@ -76,7 +79,7 @@ impl Requests {
         id: &CommandId,
         progress: Progress,
         outbox: &mut Outbox,
-    ) -> Option<(Op, Result<Reply, NodeError>)> {
+    ) -> Option<(Op, Outcome)> {
         let index = self.pending.iter().position(|request| request.command.id == *id)?;
         let mut request = self.pending.swap_remove(index);
         let result = match progress {
@@ -146,7 +149,7 @@ impl Requests {
 
 /// Each step returns the result of the command, or `None` if it has to be sent.
 impl Request {
-    fn connected(&mut self, connection: Connection) -> Option<Result<Reply, NodeError>> {
+    fn connected(&mut self, connection: Connection) -> Option<Outcome> {
         self.connection = Some(connection);
         let is_useless =
             clock::now() >= self.command.deadline && !matches!(self.command.op, Op::Release { .. });
@@ -157,7 +160,7 @@ impl Request {
         &mut self,
         context: &LockContext,
         answer: redis::RedisResult<redis::Value>,
-    ) -> Option<Result<Reply, NodeError>> {
+    ) -> Option<Outcome> {
         let Command { id, op, .. } = self.command;
         let (Some(node), Some(connection), Some(call)) =
             (context.nodes.get(id.node().index()), &self.connection, &mut self.call)
@@ -170,8 +173,10 @@ impl Request {
             Ok(answer) => {
                 call.worked(node, encode);
                 Some(match context.decode(dialect, &id, &op, &answer) {
-                    Answer::ScriptMissing | Answer::Reply(Reply::Unknown) => Err(unexpected()),
-                    Answer::Reply(reply) => self.interpret(context.dialect, reply),
+                    (Answer::ScriptMissing | Answer::Reply(Reply::Unknown), _) => Err(unexpected()),
+                    (Answer::Reply(reply), hints) => {
+                        self.interpret(context.dialect, reply).map(|reply| (reply, hints))
+                    }
                 })
             }
             Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {

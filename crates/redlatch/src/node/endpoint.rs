@@ -24,6 +24,32 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
+    /// Where the locks are, as [`NodeList`](redlatch_core::NodeList) wants it. Empty if only the
+    /// application knows.
+    pub(crate) fn address(&self) -> String {
+        let hosts = |infos: &mut dyn Iterator<Item = &ConnectionInfo>| {
+            let mut hosts: Vec<_> = infos.map(|info| display(info.addr())).collect();
+            hosts.sort();
+            hosts.join(",")
+        };
+        let (place, server) = match self {
+            Self::Client(client) => {
+                (display(client.get_connection_info().addr()), Some(client.get_connection_info()))
+            }
+            Self::Sentinels(it) => {
+                let hosts = hosts(&mut it.sentinels.iter().map(Client::get_connection_info));
+                (format!("{hosts}/{}", it.primary), Some(&it.server))
+            }
+            #[cfg(feature = "cluster")]
+            Self::Cluster(servers) => (hosts(&mut servers.iter()), servers.first()),
+            Self::Function(_) | Self::Connection(_) => return String::new(),
+        };
+        match server.map_or(0, |server| server.redis_settings().db()) {
+            0 => place,
+            database => format!("{place}/{database}"),
+        }
+    }
+
     pub(crate) const fn is_cluster(&self) -> bool {
         #[cfg(feature = "cluster")]
         return matches!(self, Self::Cluster(_));

@@ -42,7 +42,7 @@ impl NodeError {
 
     pub(crate) fn same_server(other: Arc<str>) -> Self {
         let text = format!("is the same server as {other}; nodes must be independent servers");
-        Self::of_kind(NodeErrorKind::SameServer(other), &text)
+        Self { is_denied: true, ..Self::of_kind(NodeErrorKind::SameServer(other), &text) }
     }
 
     fn of_kind(kind: NodeErrorKind, text: &str) -> Self {

@@ -1,5 +1,5 @@
 //! Registers the client's nodes and restart guard, and compares them with those of other clients,
-//! as [`redlatch_core::lists`] says.
+//! as [`redlatch_core::lists`] says. Finds a server that is listed twice.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redlatch_core::lists::{self, Comparison, Conflict, Registration, Schedule};
 use redlatch_core::wire::{Compare, LISTS};
-use redlatch_core::{NodeId, NodeSet, Quorum};
+use redlatch_core::{NodeId, NodeList, NodeSet, OtherList, Quorum};
+use redlatch_types::InvalidInput;
 use tokio::runtime::Handle;
 
 use super::{Connection, Node, NodeError, NodeErrorKind, run_script};
@@ -22,6 +23,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(25);
 pub(crate) struct SharedSettings {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     pub(crate) quorum: Quorum,
+    pub(crate) list: Mutex<NodeList>,
     pub(crate) key: Vec<u8>,
     /// Zero if there is none.
     pub(crate) restart_guard: Duration,
@@ -41,6 +43,8 @@ struct Round {
     texts: Vec<Vec<u8>>,
     /// The nodes that answered, if only with an error.
     reached: NodeSet,
+    /// Two nodes that are one server.
+    same_server: Option<(Arc<str>, Arc<str>)>,
 }
 
 impl SharedSettings {
@@ -76,20 +80,60 @@ impl SharedSettings {
         }
     }
 
+    pub(crate) fn needs_server_check(&self) -> bool {
+        lock(&self.list).needs_server_check()
+    }
+
+    /// Fails if two nodes that answer `within` this time are one server.
+    pub(crate) async fn check_servers(
+        self: Arc<Self>,
+        within: Duration,
+    ) -> Result<(), InvalidInput> {
+        let comparison = self.comparison();
+        let encode =
+            |node, arg: &mut dyn FnMut(&[u8])| comparison.encode(&self.key, node, None, arg);
+        let same = self.ask(self.quorum.nodes(), within, encode).await.same_server;
+        lock(&self.list).set_same_server(same.is_some());
+        same.map_or(Ok(()), |(one, other)| Err(InvalidInput::SameServer(one, other)))
+    }
+
+    /// Lets the next lock check the servers, after something has shown that two are one.
+    pub(crate) fn note_same_server(&self) {
+        if !self.accepts_other_nodes {
+            lock(&self.list).set_same_server(true);
+        }
+    }
+
+    /// Warns of a holder with another list, once.
+    pub(crate) fn warn_of(&self, other: OtherList) {
+        let (node, problem) = self.other_nodes(other.nodes, other.common);
+        self.nodes[node].report(problem);
+    }
+
+    fn other_nodes(&self, theirs: usize, common: NodeSet) -> (usize, Problem) {
+        let problem = Problem::OtherNodes { ours: self.nodes.len(), theirs, common: common.len() };
+        (common.iter().next().map_or(0, NodeId::index), problem)
+    }
+
     /// Returns whether most nodes took part.
     async fn compare_and_register(&self, keep: Duration) -> bool {
         let mut comparison = self.comparison();
         let round = self
-            .ask(self.quorum.nodes(), |node, arg| comparison.encode(&self.key, node, None, arg))
+            .ask(self.quorum.nodes(), lists::TIMEOUT, |node, arg| {
+                comparison.encode(&self.key, node, None, arg)
+            })
             .await;
         for (node, problem) in self.problems(comparison.judge(&round.texts), &round) {
             self.nodes[node].report(problem);
+        }
+        if round.same_server.is_some() {
+            self.note_same_server();
         }
         let has_majority = round.reached.len() >= self.quorum.majority();
         if has_majority && !round.texts.iter().all(Vec::is_empty) {
             let restart_guard_ms = clock::micros(self.restart_guard) / 1_000;
             let own = Registration { restart_guard_ms, client: self.client_name.as_bytes(), keep };
-            self.ask(round.reached, |node, arg| {
+            self.ask(round.reached, lists::TIMEOUT, |node, arg| {
                 comparison.encode(&self.key, node, Some(&own), arg)
             })
             .await;
@@ -101,22 +145,27 @@ impl SharedSettings {
     pub(crate) async fn compare(&self) -> Vec<(usize, Problem)> {
         let mut comparison = self.comparison();
         let round = self
-            .ask(self.quorum.nodes(), |node, arg| comparison.encode_read(&self.key, node, arg))
+            .ask(self.quorum.nodes(), lists::TIMEOUT, |node, arg| {
+                comparison.encode_read(&self.key, node, arg)
+            })
             .await;
         self.problems(comparison.judge(&round.texts), &round)
     }
 
     fn comparison(&self) -> Comparison {
         let random = environment::with(|it| it.random()).unwrap_or_default();
-        Comparison::new(self.quorum, self.nodes.iter().map(|it| it.name().as_bytes()), random)
+        let address = |node: &Arc<Node>| match node.address() {
+            address if address.is_empty() => node.name().to_string(),
+            address => address,
+        };
+        let addresses: Vec<_> = self.nodes.iter().map(address).collect();
+        Comparison::new(self.quorum, addresses.iter().map(String::as_bytes), random)
     }
 
     fn problems(&self, conflict: Option<Conflict<'_>>, round: &Round) -> Vec<(usize, Problem)> {
         let mut problems = Vec::new();
-        if let Some(Conflict::OtherList { nodes: theirs, common, .. }) = conflict {
-            let problem =
-                Problem::OtherNodes { ours: self.nodes.len(), theirs, common: common.len() };
-            problems.push((common.iter().next().map_or(0, NodeId::index), problem));
+        if let Some(Conflict::OtherList { nodes, common, .. }) = conflict {
+            problems.push(self.other_nodes(nodes, common));
         }
         let ours = self.restart_guard;
         problems.extend(round.texts.iter().enumerate().find_map(|(node, text)| {
@@ -126,28 +175,41 @@ impl SharedSettings {
         problems
     }
 
-    async fn ask(&self, nodes: NodeSet, encode: impl Fn(NodeId, &mut dyn FnMut(&[u8]))) -> Round {
+    async fn ask(
+        &self,
+        nodes: NodeSet,
+        within: Duration,
+        encode: impl Fn(NodeId, &mut dyn FnMut(&[u8])),
+    ) -> Round {
         let ask = |id: NodeId| {
             let mut args = Vec::new();
             encode(id, &mut |arg| args.push(arg.to_vec()));
             ask(&self.nodes[id.index()], self.is_plain, args).map(move |answer| (id, answer))
         };
+        let name = |id: NodeId| self.nodes[id.index()].name().clone();
         let mut answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
         let texts = vec![Vec::new(); self.nodes.len()];
-        let mut round = Round { texts, reached: NodeSet::EMPTY };
-        let mut deadline = clock::now().saturating_add(lists::TIMEOUT);
+        let mut round = Round { texts, reached: NodeSet::EMPTY, same_server: None };
+        let mut deadline = clock::now().saturating_add(within);
         while let Ok(Some((id, answer))) =
             clock::timeout(clock::until(deadline), answers.next()).await
         {
-            if let Ok(text) = answer {
-                round.texts[id.index()] = text;
-                round.reached.insert(id);
+            match answer {
+                Ok(text) => {
+                    round.texts[id.index()] = text;
+                    round.reached.insert(id);
+                }
+                Err(NodeError { kind: NodeErrorKind::SameServer(other), .. }) => {
+                    round.same_server = Some((other, name(id)));
+                }
+                Err(_) => {}
             }
             if 2 * answers.len() < self.nodes.len() {
                 deadline = deadline.min(clock::now().saturating_add(lists::GRACE));
             }
         }
-        round
+        let marked = lists::same_server(&round.texts).map(|(one, other)| (name(one), name(other)));
+        Round { same_server: round.same_server.or(marked), ..round }
     }
 }
 

@@ -3,7 +3,7 @@
 use redlatch_core::wire::Value;
 
 /// The longest array in an answer to our commands.
-const MAX_ITEMS: usize = 4;
+const MAX_ITEMS: usize = 5;
 
 /// Turns an error anywhere in `value` into the result. redis-rs builds each array anew for that.
 pub(crate) fn without_errors(value: redis::Value) -> redis::RedisResult<redis::Value> {

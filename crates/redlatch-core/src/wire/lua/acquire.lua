@@ -10,9 +10,11 @@
 --@ PROPOSAL      ARGV[4]  the fence that the client proposes, in µs; 0 if it wants none
 --@ FENCE_EXPIRY  ARGV[5]  when to forget that number, in ms
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
+--@ HINTS         ARGV[7]  if the client reads longer answers
 --
 -- Returns {ACCEPTED, fence}, and this node's time if that counts instead of the proposal;
--- {REJECTED, ms until the key is free (-1: never), fence, time}; or {QUARANTINED, ms}.
+-- {REJECTED, ms until the key is free (-1: never), fence, time}; or {QUARANTINED, ms}. With hints,
+-- the first has the time or 0, and whether it had the token; the second adds the holder's digest.
 
 --@include restart_guard
 local held, proposal = redis.call('GET', LOCK), tonumber(PROPOSAL)
@@ -22,7 +24,9 @@ local fence = (proposal > 0 and redis.call('GET', FENCE) or 0) + 0
 if held and held ~= TOKEN then
   local left = redis.call('PTTL', LOCK)
   --@include is_taken
-  if is_taken then return {REJECTED, left, fence, now} end
+  if is_taken then
+    --@include reject
+  end
 end
 --@include is_clock_off
 -- A repeated command changes nothing, unless the number was evicted in between.
@@ -32,4 +36,5 @@ if proposal > 0 and (held ~= TOKEN or fence == 0) then
   redis.call('SET', FENCE, digits, 'PXAT', expiry)
 end
 if held ~= TOKEN then redis.call('SET', LOCK, TOKEN, 'PX', TTL) end
-return {ACCEPTED, fence, is_clock_off and now or nil}
+local had_token = held == TOKEN
+--@include accept

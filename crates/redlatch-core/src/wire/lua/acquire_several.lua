@@ -10,6 +10,7 @@
 --@ PROPOSAL      ARGV[4]  the fence that the client proposes, in µs; 0 if it wants none
 --@ FENCE_EXPIRY  ARGV[5]  when to forget that number, in ms
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
+--@ HINTS         ARGV[7]  if the client reads longer answers
 
 --@include restart_guard
 local count, proposal = tonumber(COUNT), tonumber(PROPOSAL)
@@ -32,7 +33,10 @@ for i = 1, count do
 end
 --@include now
 -- If only some keys have the token, the others were lost, and another client may have had them.
-if holder or (own > 0 and own < count) then return {REJECTED, longest, fence, now} end
+if holder or (own > 0 and own < count) then
+  local held, left = holder, longest
+  --@include reject
+end
 --@include is_clock_off
 if proposal > 0 and (own == 0 or fence == 0) then
   --@include raise_fence
@@ -41,4 +45,5 @@ end
 if own == 0 then
   for i = 1, count do redis.call('SET', LOCK, TOKEN, 'PX', TTL) end
 end
-return {ACCEPTED, fence, is_clock_off and now or nil}
+local had_token = own > 0
+--@include accept

@@ -36,6 +36,8 @@ for list, ends in string.gmatch(all, '( list=%S+/(%d+)/%S*)') do
   if ends - now > 0 and ends - now < MAX_KEEP_MS then lists[#lists + 1] = list end
 end
 local server = string.match(tostring(redis.pcall('INFO', 'server')), 'run_id:(%x+)')
+-- Some services report `run_id:0` for all their servers.
+if server and not string.find(server, '[^0]') then server = nil end
 local head = string.format('id=%s born=%d', field('id') or NEW_ID, field('born') or now)
 local new = not field('id') and head or old
 if not server then

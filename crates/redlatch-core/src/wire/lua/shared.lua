@@ -12,6 +12,7 @@
 --@ NUMBER      ARGV[4]  the proposal, the fence to seal, or since when it waits; 0 for none
 --@ RETENTION   ARGV[5]  how long fence numbers are kept, in ms
 --@ MAX_TTL     ARGV[6]  the restart guard, in ms; 0 without one
+--@ HINTS       ARGV[7]  if the client reads longer answers
 --
 --@ ARE_READERS_KEPT_OUT  is_wanted
 --
@@ -83,10 +84,13 @@ end
 -- A reader for which the key or a place among the readers is reserved comes in, whoever waits.
 if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation) == 0 then
   local left = held and redis.call('PTTL', LOCK) or wanted
-  if is_wanted then return {REJECTED, left, fence, now} end
+  local is_kept_out = is_wanted
   if held and held ~= READERS_TOKEN then
     --@include is_taken
-    if is_taken then return {REJECTED, left, fence, now} end
+    is_kept_out = is_kept_out or is_taken
+  end
+  if is_kept_out then
+    --@include reject
   end
 end
 local proposal = number
@@ -111,4 +115,5 @@ for i = 1, #queue, 2 do
   end
 end
 update_key()
-return {ACCEPTED, fence, is_clock_off and now or nil}
+local had_token = is_in
+--@include accept

@@ -1,0 +1,50 @@
+//! Holds back a grant until the nodes have answered that may know of another holder (R20).
+
+use crate::attempt::Majority;
+use crate::node_list::Digest;
+use crate::quorum::NodeSet;
+use crate::time::Instant;
+
+/// What the attempts of one acquire wait for beyond a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Caution {
+    /// Nodes that have shown a list to beware of. They get their full time.
+    pub(crate) awaited: NodeSet,
+    /// The least wait for all other nodes; 0 unless this is the client's first acquire.
+    pub(crate) first_wait_nanos: u64,
+    /// The list that has rejected the latest attempt.
+    pub(crate) suspect: Option<Digest>,
+    /// When the latest attempt got its majority.
+    won_at: Option<Instant>,
+}
+
+impl Caution {
+    pub(crate) const NONE: Self =
+        Self { awaited: NodeSet::EMPTY, first_wait_nanos: 0, suspect: None, won_at: None };
+
+    /// An attempt begins. Returns whether its grant has to be held back.
+    pub(crate) const fn begin(&mut self) -> bool {
+        (self.suspect, self.won_at) = (None, None);
+        self.first_wait_nanos > 0 || !self.awaited.is_empty()
+    }
+
+    pub(crate) fn note_majority(&mut self, now: Instant) {
+        self.won_at.get_or_insert(now);
+    }
+
+    /// When the lock is granted, unless a node objects before.
+    pub(crate) fn grant_at(&self, majority: &Majority) -> Instant {
+        let Some(won_at) = self.won_at else { return Instant::ZERO };
+        let since =
+            |later: Instant, earlier: Instant| later.as_nanos().saturating_sub(earlier.as_nanos());
+        let wait = if !majority.open.intersection(self.awaited).is_empty() {
+            u64::MAX
+        } else if self.first_wait_nanos > 0 && !majority.open.is_empty() {
+            self.first_wait_nanos.max(since(won_at, majority.sent))
+        } else {
+            0
+        };
+        // A node that hangs must not cost a lock with a short ttl, or one whose wait is ending.
+        won_at.plus_nanos(wait.min(since(majority.limit, won_at) / 4))
+    }
+}
