@@ -33,7 +33,7 @@ fn only_whole_names_of_rules_are_citations() {
     assert_eq!(cited("R1"), BTreeSet::from([1]));
     assert_eq!(cited("(R12), R3: R4."), BTreeSet::from([3, 4, 12]));
     assert_eq!(cited("`R6` R7\nR8"), BTreeSet::from([6, 7, 8]));
-    assert_eq!(cited("OR1 R R20 R0 R123 xR5 R2_a R9b"), BTreeSet::new());
+    assert_eq!(cited("OR1 R R99 R0 R123 xR5 R2_a R9b"), BTreeSet::new());
 }
 
 fn root() -> &'static Path {
