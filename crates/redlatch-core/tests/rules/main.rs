@@ -6,6 +6,7 @@ mod config;
 mod fence;
 mod hold;
 mod late;
+mod lists;
 mod queue;
 mod release;
 mod retry;

@@ -2,6 +2,8 @@
 
 mod answers;
 mod arguments;
+mod calls;
+mod hints;
 mod names;
 
 use std::time::Duration;

@@ -1,0 +1,87 @@
+//! The ways to call a script on a node that lacks it, or whose user may not send it.
+
+use redlatch_core::wire::{
+    ACQUIRE, RELEASE, RELEASE_45A02A2, Script, ScriptCall, ScriptFailure, all_scripts,
+};
+
+const NO_SCRIPT: &[u8] = b"NOSCRIPT No matching script. Please use EVAL.";
+const FORBIDDEN: &[u8] = b"NOPERM this user has no permissions to run the command";
+const RELEASE_7A7DF3D: &str = "e11b0eb45f741b18c08949e094c43445cf590c5c";
+const BOTH: &[&str] = &["EVAL", "EVALSHA"];
+
+/// Calls `script` on a node that allows these commands and has these hashes. Returns the way that
+/// has worked, and the number of tries.
+fn run(
+    mut call: ScriptCall,
+    script: Script,
+    allowed: &[&str],
+    loaded: &[&str],
+) -> Result<(ScriptCall, usize), ScriptFailure> {
+    let sha1 = script.sha1.as_bytes();
+    for tries in 1..10 {
+        let error = match call.head(sha1).expect("a script of ours") {
+            [command, _] if !allowed.contains(&command) => FORBIDDEN,
+            ["EVALSHA", hash] if !loaded.contains(&hash) => NO_SCRIPT,
+            [_, _] => return Ok((call, tries)),
+        };
+        call = call.after(sha1, error)?;
+    }
+    panic!("the ways never end");
+}
+
+#[test]
+fn a_call_finds_the_way_that_a_node_allows_and_remembers_it() {
+    let (hash, text) = (["EVALSHA", RELEASE.sha1], ["EVAL", RELEASE.text]);
+    let (later, earlier) = (RELEASE_7A7DF3D, RELEASE_45A02A2.sha1);
+    for (first, allowed, loaded, tries, next) in [
+        (ScriptCall::HASH, BOTH, &[RELEASE.sha1][..], 1, hash),
+        // The node keeps the script that it was sent.
+        (ScriptCall::HASH, BOTH, &[], 2, hash),
+        (ScriptCall::HASH, &["EVAL"], &[], 2, text),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 3, ["EVALSHA", later]),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 4, ["EVALSHA", earlier]),
+        (ScriptCall::TEXT, BOTH, &[], 1, text),
+        (ScriptCall::TEXT, &["EVALSHA"], &[RELEASE.sha1], 2, hash),
+    ] {
+        let (call, needed) = run(first, RELEASE, allowed, loaded).expect("a way");
+        let head = call.remembered().head(RELEASE.sha1.as_bytes());
+        assert_eq!((needed, head), (tries, Some(next)), "{allowed:?}, {loaded:?}");
+        assert_eq!(call.is_released(), next != hash && next != text, "{allowed:?}, {loaded:?}");
+    }
+}
+
+#[test]
+fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
+    let (call, _) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_45A02A2.sha1]).unwrap();
+    let released: Vec<_> =
+        all_scripts().map(|it| it.sha1).filter(|it| *it != ACQUIRE.sha1).collect();
+    for (loaded, is_released) in [(&released[..], true), (&[ACQUIRE.sha1], false)] {
+        let (call, _) = run(call.remembered(), ACQUIRE, &["EVALSHA"], loaded).expect("a way");
+        assert_eq!(call.is_released(), is_released);
+    }
+}
+
+#[test]
+fn a_script_is_missing_when_no_way_is_left() {
+    for first in [ScriptCall::HASH, ScriptCall::TEXT] {
+        for allowed in [&["EVALSHA"][..], &[]] {
+            assert_eq!(run(first, RELEASE, allowed, &[]), Err(ScriptFailure::Missing));
+        }
+    }
+}
+
+#[test]
+fn only_errors_about_the_script_or_the_command_lead_to_another_way() {
+    for (error, failure) in [
+        ("ERR upstream: NOSCRIPT No matching script", None),
+        ("ERR unknown command 'EVALSHA'", None),
+        ("NOPERM No permissions to access a key", Some(ScriptFailure::Other)),
+        ("LOADING Redis is loading the dataset in memory", Some(ScriptFailure::Other)),
+        ("", Some(ScriptFailure::Other)),
+    ] {
+        let next = ScriptCall::HASH.after(RELEASE.sha1.as_bytes(), error.as_bytes());
+        assert_eq!(next.err(), failure, "{error}");
+    }
+    assert_eq!(ScriptCall::HASH.head(b"not ours"), None);
+    assert_eq!(ScriptCall::HASH.after(b"not ours", NO_SCRIPT), Err(ScriptFailure::Other));
+}
