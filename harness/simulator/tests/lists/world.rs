@@ -1,0 +1,492 @@
+//! A driver for many clients of one lock, and the nodes that they ask.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use redlatch_core::{
+    Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet, Op,
+    QueuePosition, Quorum, Reply, Retry, Session, Ttl, lists::same_server,
+};
+use redlatch_node::{Cell, Nonce, Notified};
+use redlatch_simulator::sim::{Schedule, dice::Dice};
+
+const MS: u64 = 1_000_000;
+/// Five servers, and database 1 of the first two.
+const NODES: &str = "ABCDEab";
+
+#[derive(Clone, Copy)]
+pub(crate) struct Scenario {
+    pub(crate) groups: &'static [Group],
+    /// In each group.
+    pub(crate) clients: usize,
+    /// Replaces the kind of each group.
+    pub(crate) kind: Option<Kind>,
+    pub(crate) seconds: u64,
+    pub(crate) ttl_ms: u64,
+    pub(crate) wait_ms: u64,
+    /// On average, as is the pause before a client's next acquire.
+    pub(crate) hold_ms: u64,
+    pub(crate) pause_ms: u64,
+    /// All clients begin within 20 ms after each multiple of the pause. Such a round counts as one
+    /// contended acquire, which fails if no client gets the lock.
+    pub(crate) is_cron: bool,
+    /// One of these happens in each period, at a random time.
+    pub(crate) faults: &'static [Fault],
+    pub(crate) faults_every_ms: u64,
+}
+
+/// Clients with the same list, at the same place.
+#[derive(Clone, Copy)]
+pub(crate) struct Group {
+    /// Letters of [`NODES`].
+    pub(crate) nodes: &'static str,
+    /// The end of each host name.
+    pub(crate) domain: &'static str,
+    pub(crate) round_trips_ms: [u64; 4],
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    /// One client for all locks.
+    Service,
+    /// A process for each lock, as with the command.
+    Process,
+    /// A client for each request, as over HTTP: it has no first wait, and does not queue.
+    Request,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    /// A node comes back empty.
+    Restart,
+    /// A node comes back with the data that it had at the fault before.
+    Restore,
+    /// A node runs its commands up to a second late.
+    Hang,
+    /// The next holder dies while it releases, and leaves its key on one node.
+    StaleKey,
+    /// A proxy sends a node's next acquire twice.
+    Repeat,
+}
+
+/// A part of the rule that the driver takes away.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Bug {
+    RuleOff,
+    NoVeto,
+    VetoNotRepeated,
+    NoFirstWait,
+    SuspectsNotAwaited,
+    NeverHarmless,
+    EndsGrantedLock,
+    DigestOfLabels,
+    DigestWithoutDatabase,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Figures {
+    pub(crate) acquires: u64,
+    pub(crate) grants: u64,
+    pub(crate) failed: u64,
+    /// Acquires during which a client of another group held the lock.
+    pub(crate) contended: u64,
+    /// Grants while a client of another group held the lock.
+    pub(crate) two_holders: u64,
+    /// Attempts that failed as contended although they had a majority.
+    pub(crate) vetoes: u64,
+    pub(crate) warnings: u64,
+    pub(crate) server_checks: u64,
+    /// Locks that were refused because two nodes are one server.
+    pub(crate) refusals: u64,
+    /// The work is shorter than the ttl, so only the rule could end a lock.
+    pub(crate) lost: u64,
+}
+
+impl Scenario {
+    /// Adds the outcome of this seed to `figures`.
+    pub(crate) fn run(&self, seed: u64, bug: Option<Bug>, figures: &mut Figures) {
+        let mut world = World {
+            scenario: self,
+            figures,
+            bug,
+            dice: Dice::new(seed),
+            schedule: Schedule::default(),
+            nodes: Default::default(),
+            clients: Vec::new(),
+            calls: Vec::new(),
+            open: Vec::new(),
+            next_holder_dies: false,
+        };
+        for group in (0..self.groups.len()).flat_map(|group| [group].repeat(self.clients)) {
+            let client = world.add_client(group);
+            world.pause(client);
+        }
+        let every = self.faults_every_ms * MS;
+        for period in (0..self.seconds * 1_000 * MS / every).filter(|_| !self.faults.is_empty()) {
+            let at = period * every + world.dice.between(0, every);
+            world.schedule.add(at, (0, Due::Fault(world.dice.pick(self.faults))));
+        }
+        while let Some((number, due)) = world.schedule.advance() {
+            world.handle(number, due);
+        }
+        assert!(world.open.is_empty(), "seed {seed}: acquires never ended");
+        let (acquires, failed, contended) = world.count();
+        figures.acquires += acquires;
+        figures.failed += failed;
+        figures.contended += contended;
+    }
+}
+
+enum Due {
+    /// A client, whose number comes in place of a call's, acquires.
+    Begin,
+    Fault(Fault),
+    Command(Command),
+    Answer(CommandId, Reply, Hints),
+    /// The node has missed a deadline.
+    Silence(NodeId),
+    Notification(NodeId),
+    Timer,
+    Done,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Node {
+    cell: Cell<16>,
+    backup: Cell<16>,
+    down_until: u64,
+    hangs_until: u64,
+    repeats: bool,
+}
+
+struct Client {
+    group: usize,
+    list: NodeList,
+    /// The first half of its nonces.
+    id: [u8; 8],
+    silent: NodeSet,
+    /// Nodes that have shown another digest. Only a planted bug looks at them.
+    suspects: NodeSet,
+    /// When the latest message to and from each node arrives: connections keep their order.
+    arrivals: [[u64; 2]; 4],
+}
+
+/// One acquire, the work under the lock, and the release.
+struct Call {
+    client: usize,
+    nonce: Nonce,
+    session: Session,
+    began: u64,
+    timer: u64,
+    is_contended: bool,
+    was_granted: bool,
+    /// Its process has died before it could release on this node.
+    died_before: Option<usize>,
+}
+
+struct World<'a> {
+    scenario: &'a Scenario,
+    figures: &'a mut Figures,
+    bug: Option<Bug>,
+    dice: Dice,
+    /// Each event with the number of its call.
+    schedule: Schedule<(usize, Due)>,
+    nodes: [Node; NODES.len()],
+    clients: Vec<Client>,
+    calls: Vec<Call>,
+    /// The calls that acquire or hold.
+    open: Vec<usize>,
+    next_holder_dies: bool,
+}
+
+impl World<'_> {
+    /// Returns how many acquires there were, how many failed, and how many were contended.
+    fn count(&self) -> (u64, u64, u64) {
+        let Scenario { is_cron, pause_ms, .. } = *self.scenario;
+        let count = |counts: &dyn Fn(&Call) -> bool| {
+            let calls = self.calls.iter().filter(|call| counts(call));
+            let rounds = calls.clone().map(|call| call.began / (pause_ms * MS));
+            (if is_cron { rounds.collect::<BTreeSet<_>>().len() } else { calls.count() }) as u64
+        };
+        let all = count(&|_| true);
+        (all, all - count(&|it| it.was_granted), count(&|it| is_cron || it.is_contended))
+    }
+
+    fn handle(&mut self, number: usize, due: Due) {
+        match due {
+            Due::Begin => self.acquire(number),
+            Due::Fault(fault) => self.inject(fault),
+            Due::Command(command) => self.run_command(number, command),
+            Due::Answer(id, reply, hints) => self.answer(number, id, reply, hints),
+            Due::Silence(node) => self.clients[self.calls[number].client].silent.insert(node),
+            Due::Notification(node) => {
+                self.input(number, |session, _, now| session.handle_notification(now, node));
+            }
+            Due::Timer if self.calls[number].timer == self.schedule.now() => {
+                self.calls[number].timer = u64::MAX;
+                self.input(number, |session, _, now| session.handle_timeout(now));
+            }
+            // An earlier timer has replaced it.
+            Due::Timer => {}
+            Due::Done => self.finish(number),
+        }
+    }
+
+    // The clients.
+
+    fn kind(&self, group: usize) -> Kind {
+        self.scenario.kind.unwrap_or(self.scenario.groups[group].kind)
+    }
+
+    fn add_client(&mut self, group: usize) -> usize {
+        let Group { nodes, domain, .. } = self.scenario.groups[group];
+        let address = |(index, node): (usize, char)| {
+            let has_database = node.is_lowercase() && self.bug != Some(Bug::DigestWithoutDatabase);
+            let database = if has_database { "/1" } else { "" };
+            match self.bug == Some(Bug::DigestOfLabels) {
+                true => format!("node-{index}"),
+                false => format!("{}{domain}:6379{database}", node.to_ascii_lowercase()),
+            }
+        };
+        let addresses: Vec<_> = nodes.char_indices().map(address).collect();
+        let quorum = Quorum::of(nodes.len()).expect("1 to 4 nodes");
+        let list = NodeList::new(quorum, addresses.iter().map(String::as_bytes));
+        let list = match (self.bug, self.kind(group)) {
+            (Some(Bug::RuleOff), _) => NodeList::unchecked(quorum),
+            (Some(Bug::NoFirstWait), _) | (_, Kind::Request) => {
+                list.with_first_wait(Duration::ZERO)
+            }
+            (_, Kind::Process) => list.with_first_wait(Duration::from_millis(200)),
+            (_, Kind::Service) => list,
+        };
+        let mut id = self.dice.next().to_be_bytes();
+        list.mark(&mut id);
+        let (silent, suspects) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        self.clients.push(Client { group, list, id, silent, suspects, arrivals: [[0; 2]; 4] });
+        self.clients.len() - 1
+    }
+
+    fn pause(&mut self, client: usize) {
+        let (now, pause) = (self.schedule.now(), self.scenario.pause_ms * MS);
+        let at = match self.scenario.is_cron {
+            true => (now + 1).next_multiple_of(pause) + self.dice.between(0, 20 * MS),
+            false => now + self.dice.between(0, 2 * pause),
+        };
+        if at < self.scenario.seconds * 1_000 * MS {
+            self.schedule.add(at, (client, Due::Begin));
+        }
+    }
+
+    fn acquire(&mut self, client: usize) {
+        let Scenario { groups, ttl_ms, wait_ms, .. } = *self.scenario;
+        let (began, group) = (self.schedule.now(), self.clients[client].group);
+        let kind = self.kind(group);
+        let client = if kind == Kind::Service { client } else { self.add_client(group) };
+        let quorum = Quorum::of(groups[group].nodes.len()).expect("1 to 4 nodes");
+        let config = Config::new(quorum, Ttl::from_millis(ttl_ms).expect("a ttl"));
+        let wait = Duration::from_millis(wait_ms);
+        let retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
+        let mut session = Session::new(config.expect("a long ttl").with_retry(retry));
+        let queues = kind != Kind::Request && !wait.is_zero();
+        session.set_queue_position(queues.then(|| QueuePosition::since_millis(began / MS + 1)));
+        let mut nonce = u128::from(self.dice.next()).to_be_bytes();
+        nonce[..8].copy_from_slice(&self.clients[client].id);
+        let number = self.calls.len();
+        self.calls.push(Call {
+            client,
+            nonce,
+            session,
+            began,
+            timer: u64::MAX,
+            is_contended: false,
+            was_granted: false,
+            died_before: None,
+        });
+        let is_contended = self.rivals(number).any(|it| self.holds(it));
+        self.calls[number].is_contended = is_contended;
+        self.open.push(number);
+        self.input(number, |session, list, now| {
+            session.acquire_on(now, list, nonce, None).expect("a new session is idle");
+        });
+    }
+
+    fn answer(&mut self, number: usize, id: CommandId, reply: Reply, mut hints: Hints) {
+        let client = &mut self.clients[self.calls[number].client];
+        client.silent.remove(id.node());
+        let other = hints.holder.filter(|holder| holder.to_be_bytes() != client.id[..4]);
+        if let Some(other) = other {
+            client.suspects.insert(id.node());
+            if self.bug == Some(Bug::NoVeto) {
+                hints.holder = None;
+            } else if self.bug == Some(Bug::NeverHarmless) {
+                // Our few nodes never meet all majorities of a list of sixteen.
+                hints.holder = Some(other | 0xF << 16);
+            }
+        }
+        let loses = self.bug == Some(Bug::EndsGrantedLock) && other.is_some();
+        self.input(number, |session, list, now| {
+            if loses && session.lease().is_some() {
+                session.lose(now, Loss::Rejected);
+            }
+            session.handle_answer(now, list, id, reply, hints);
+        });
+    }
+
+    fn input(&mut self, number: usize, input: impl FnOnce(&mut Session, &mut NodeList, Instant)) {
+        let call = &mut self.calls[number];
+        let client = &mut self.clients[call.client];
+        let ignores_suspects = self.bug == Some(Bug::SuspectsNotAwaited);
+        let ignored = if ignores_suspects { client.suspects } else { NodeSet::EMPTY };
+        call.session.set_silent(client.silent.union(ignored));
+        input(&mut call.session, &mut client.list, Instant::from_nanos(self.schedule.now()));
+        self.figures.warnings += u64::from(client.list.poll_warning().is_some());
+        while let Some(command) = self.calls[number].session.poll_command() {
+            if self.calls[number].died_before != Some(command.id.node().index()) {
+                self.send(number, command.id.node(), Due::Command(command));
+            }
+        }
+        while let Some(event) = self.calls[number].session.poll_event() {
+            self.report(number, event);
+        }
+        let call = &mut self.calls[number];
+        let timeout = call.session.poll_timeout().map(Instant::as_nanos);
+        if let Some(at) = timeout.filter(|at| *at < call.timer) {
+            call.timer = at.max(self.schedule.now());
+            self.schedule.add(at, (number, Due::Timer));
+        }
+    }
+
+    fn report(&mut self, number: usize, event: Event) {
+        match event {
+            Event::Granted(_) if self.is_refused(number) => self.finish(number),
+            Event::Granted(_) => {
+                let rivals: Vec<_> = self.rivals(number).collect();
+                self.figures.grants += 1;
+                self.figures.two_holders += u64::from(rivals.iter().any(|it| self.holds(*it)));
+                for rival in rivals {
+                    self.calls[rival].is_contended |= !self.holds(rival);
+                }
+                self.calls[number].was_granted = true;
+                let hold = self.scenario.hold_ms * MS;
+                let end = self.schedule.now() + self.dice.between(hold / 2, hold * 3 / 2);
+                self.schedule.add(end, (number, Due::Done));
+            }
+            Event::Retrying { cause, tally, .. } | Event::Failed { cause, tally } => {
+                let majority = self.calls[number].session.config().quorum().majority();
+                let is_veto =
+                    matches!(cause, Cause::Contended { .. }) && tally.accepted.len() >= majority;
+                self.figures.vetoes += u64::from(is_veto);
+                // `with_free_attempts(0)` would take the repeats of split votes away as well.
+                let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
+                if gives_up || matches!(event, Event::Failed { .. }) {
+                    self.finish(number);
+                }
+            }
+            Event::Lost { .. } => self.figures.lost += 1,
+            Event::Released(_) | Event::Extended(_) | Event::AtRisk { .. } => {}
+        }
+    }
+
+    /// Asks the nodes who they are if the list wants to know, which takes no time here.
+    fn is_refused(&mut self, number: usize) -> bool {
+        let client = &mut self.clients[self.calls[number].client];
+        if !client.list.needs_server_check() {
+            return false;
+        }
+        let nodes = self.scenario.groups[client.group].nodes.to_uppercase();
+        let infos: Vec<_> = nodes.bytes().map(|node| format!("run_id:{node:040x}")).collect();
+        let is_same = same_server(&infos).is_some();
+        client.list.set_same_server(is_same);
+        self.figures.server_checks += 1;
+        self.figures.refusals += u64::from(is_same);
+        is_same
+    }
+
+    fn finish(&mut self, number: usize) {
+        let Some(place) = self.open.iter().position(|it| *it == number) else { return };
+        self.open.swap_remove(place);
+        if self.calls[number].was_granted && std::mem::take(&mut self.next_holder_dies) {
+            self.calls[number].died_before = Some(self.dice.between(0, 2) as usize);
+        }
+        // There is nothing to release after a failure or a loss.
+        self.input(number, |session, _, now| session.release(now).unwrap_or(()));
+        self.pause(self.calls[number].client);
+    }
+
+    fn group(&self, number: usize) -> usize {
+        self.clients[self.calls[number].client].group
+    }
+
+    /// The open calls of other groups.
+    fn rivals(&self, number: usize) -> impl Iterator<Item = usize> {
+        self.open.iter().copied().filter(move |it| self.group(*it) != self.group(number))
+    }
+
+    fn holds(&self, number: usize) -> bool {
+        self.calls[number].session.lease().is_some()
+    }
+
+    // The network and the nodes.
+
+    /// Sends a message, which takes half a round trip, give or take 40 %. A few are late.
+    fn send(&mut self, number: usize, node: NodeId, due: Due) {
+        let client = &mut self.clients[self.calls[number].client];
+        let round_trip = self.scenario.groups[client.group].round_trips_ms[node.index()] * MS;
+        let delay = self.dice.between(round_trip * 3 / 10, round_trip * 7 / 10);
+        let delay = delay + if self.dice.chance(1) { 50 * MS } else { 0 };
+        let at = &mut client.arrivals[node.index()][usize::from(matches!(due, Due::Command(_)))];
+        *at = (*at).max(self.schedule.now() + delay);
+        self.schedule.add(*at, (number, due));
+    }
+
+    fn run_command(&mut self, number: usize, command: Command) {
+        let (now, Command { id, op, deadline }) = (self.schedule.now(), command);
+        let letter = self.scenario.groups[self.group(number)].nodes.as_bytes()[id.node().index()];
+        let node = &mut self.nodes[NODES.find(char::from(letter)).expect("a node")];
+        if now < node.hangs_until {
+            if deadline.as_nanos() < node.hangs_until {
+                self.schedule.add(deadline.as_nanos(), (number, Due::Silence(id.node())));
+            }
+            return self.schedule.add(node.hangs_until, (number, Due::Command(command)));
+        }
+        let mut hints = Hints::default();
+        if now < node.down_until {
+            return self.send(number, id.node(), Due::Answer(id, Reply::Unknown, hints));
+        }
+        let (wall, is_acquire) = (now / MS + 1, matches!(op, Op::Acquire { .. }));
+        if is_acquire && std::mem::take(&mut node.repeats) {
+            node.cell.apply(wall, &op, &mut redlatch_node::no_listener);
+        }
+        let (owner, mut waiter) = (node.cell.owner(wall), None);
+        let reply = node.cell.apply(wall, &op, &mut |nonce| {
+            waiter = self.calls.iter().rposition(|call| call.nonce == *nonce);
+            Notified::Delivered
+        });
+        if let Some(owner) = owner.filter(|_| is_acquire) {
+            let head = owner.nonce().first_chunk().copied().map(u32::from_be_bytes);
+            hints.holder = head.filter(|_| matches!(reply, Reply::Rejected { .. }));
+            hints.may_have_had_token = owner == op.token();
+        }
+        if let Some(waiter) = waiter {
+            // The waiter may have the node at another place of its list.
+            let place = self.scenario.groups[self.group(waiter)].nodes.find(char::from(letter));
+            let node = place.and_then(NodeId::new).expect("it has joined this node's queue");
+            self.send(waiter, node, Due::Notification(node));
+        }
+        self.send(number, id.node(), Due::Answer(id, reply, hints));
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        let until = self.schedule.now() + self.dice.between(0, 1_000 * MS);
+        let node = &mut self.nodes[self.dice.between(0, 2) as usize];
+        match fault {
+            Fault::Restart => (node.cell, node.down_until) = (Cell::default(), until),
+            Fault::Restore => (node.cell, node.down_until) = (node.backup, until),
+            Fault::Hang => node.hangs_until = node.hangs_until.max(until),
+            Fault::StaleKey => self.next_holder_dies = true,
+            Fault::Repeat => node.repeats = true,
+        }
+        self.nodes.iter_mut().for_each(|node| node.backup = node.cell);
+    }
+}
