@@ -1,9 +1,9 @@
 import { onAbort } from "./abort.js";
 import { systemTime } from "./clock.js";
-import { createCore, instantiate } from "./core.js";
+import { createCore, encode, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
 import { Lines } from "./line.js";
-import { register } from "./lists.js";
+import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
 import {
     ASK_MS,
@@ -26,6 +26,7 @@ import {
     settingsOf,
     shown,
 } from "./options.js";
+import { peerOf } from "./scripts.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {
@@ -215,6 +216,9 @@ export class Client {
         const hasFence = fence !== false && !this.#options.plain;
         const { clock } = context;
         const [since, key] = [clock.performance(), names.join("\0")];
+        // The default is that of the core.
+        const timeout = options.nodeTimeout ?? Math.min(Math.max(Number(ttl) / 10, 50), 500);
+        if (needsServerCheck(context)) await checkServers(context, timeout);
         // What is invalid is refused before the wait.
         let loop = this.#loop(context, names, ttl, options, extras);
         const canWait = wait > 0 && !extras.isSingleAttempt && !hasIsolatedRequests();
@@ -237,8 +241,14 @@ export class Client {
                     extras,
                 );
             }
-            await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
+            try {
+                await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
+            } finally {
+                // Also after a failure: with `plain`, a server that is listed twice rejects once.
+                if (needsServerCheck(context)) await checkServers(context, timeout);
+            }
         } catch (error) {
+            if (loop.remaining()) await loop.release().catch(() => {});
             leave();
             throw error;
         }
@@ -302,24 +312,31 @@ export class Client {
             const {
                 restartGuard,
                 fenceRetention,
+                acceptOtherNodes,
                 keyPrefix = "",
                 clock = systemTime,
             } = this.#options;
             if (restartGuard !== undefined) number("restartGuard", restartGuard, 1);
             if (fenceRetention !== undefined) number("fenceRetention", fenceRetention, 60_000);
+            const nodes = this.#nodes;
+            const core = createCore(clock, nodes.length);
             const id = crypto.getRandomValues(new Uint8Array(8));
+            const addresses = nodes.flatMap(({ address }) => address || []);
+            if (!acceptOtherNodes) {
+                for (const address of addresses) core.name(encode(address));
+                core.judge(this.#isHttp);
+                core.mark(id);
+            }
             // Another call may have got here first.
             this.#context ??= {
-                renewList: (ttl) => {
-                    // Where each request has a client, it would cost each of them two rounds.
-                    if (this.#options.acceptOtherNodes || this.#isHttp || hasIsolatedRequests())
-                        return;
-                    void register(this.#context as Context, ttl, restartGuard);
-                },
+                // Where each request has a client, it would cost each of them two rounds.
+                registers: !(acceptOtherNodes || this.#isHttp || hasIsolatedRequests()),
+                hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
+                restartGuard: restartGuard ?? 0,
                 clock,
-                notifications: new Notifications(this.#nodes),
-                core: createCore(clock, this.#nodes.length),
-                nodes: this.#nodes,
+                notifications: new Notifications(nodes),
+                core,
+                nodes: nodes.map((node) => peerOf(core, node)),
                 isHttp: this.#isHttp,
                 keyPrefix,
                 id,
@@ -331,6 +348,10 @@ export class Client {
 
 /** The default of the option `wait`. */
 const WAIT_MS = 10_000;
+
+function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
+    return hasTwins || (nodes.length > 1 && core.needs_server_check());
+}
 
 /** On Workers, requests share a client, but neither promises nor connections. */
 function hasIsolatedRequests(): boolean {
@@ -404,9 +425,12 @@ function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        const { isOrdered = false, subscribe } = node;
+        const { address, prefersHashes, isHttp = false, isOrdered = false, subscribe } = node;
         return {
             name,
+            address,
+            prefersHashes,
+            isHttp,
             isOrdered,
             send: (args, options) => node.send(args, options),
             ...(subscribe && { subscribe: subscribe.bind(node) }),

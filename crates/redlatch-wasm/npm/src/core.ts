@@ -18,6 +18,11 @@ export function encode(text: string): Uint8Array<ArrayBuffer> {
     return new TextEncoder().encode(text);
 }
 
+/** Some clients return bytes where others return a string. */
+export function textOf(reply: unknown): string {
+    return ArrayBuffer.isView(reply) ? new TextDecoder().decode(reply) : `${reply ?? ""}`;
+}
+
 export function hex(bytes: Uint8Array): string {
     return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

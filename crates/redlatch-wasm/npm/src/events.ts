@@ -3,7 +3,21 @@ interface Channel {
     publish(message: object): void;
 }
 interface Runtime {
-    process?: { getBuiltinModule?(name: string): { channel(name: string): Channel } | undefined };
+    process?: {
+        getBuiltinModule?(name: string): { channel(name: string): Channel } | undefined;
+        emitWarning?(text: string): void;
+    };
+}
+
+/** Warns the application, as is usual in its runtime. */
+export function warn(text: string): void {
+    try {
+        const { process } = globalThis as Runtime;
+        (process as { emitWarning(text: string): void }).emitWarning(text);
+    } catch {
+        // There is no such function, or Next.js throws because its edge runtime is asked.
+        console.warn(text);
+    }
 }
 
 /** What can be listened to, on the channel `redlatch:` and this name. */

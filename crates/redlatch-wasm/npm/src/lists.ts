@@ -1,67 +1,129 @@
-// Registers the client's list of nodes, for the doctor. The module `lists` of the core decides.
-import { wakeAfter } from "./clock.js";
-import { encode } from "./core.js";
-import { type Context, overdue, send } from "./loop.js";
+// Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
+// module `lists` of the core decides.
+import { inBackground, wakeAfter } from "./clock.js";
+import { encode, textOf } from "./core.js";
+import { InvalidRequestError } from "./error.js";
+import type { Context } from "./loop.js";
 
 /** `lists::TIMEOUT` and `lists::GRACE`. */
 const TIMEOUT_MS = 2000;
 const GRACE_MS = 200;
 
-/** Registers the list for a lock with this ttl, if that is due. */
-export async function register(context: Context, ttl: number, restartGuard = 0): Promise<void> {
-    const { core, nodes, keyPrefix, name = "" } = context;
-    const keep = core.poll_lists(ttl);
-    if (keep < 0) return;
-    const random = Math.random();
-    const key = `redlatch:settings${keyPrefix && ":"}${keyPrefix}`;
-    // `node 1` is no address.
-    const addresses = nodes.map(({ name }) => name.replace(/^node .*/, ""));
-    const commandsAfter = (answers: Answers): string[][] => {
-        const commands: string[][] = [];
-        for (const text of [key, name, ...addresses, ...answers]) core.name(encode(text ?? ""));
-        const listener = {
-            arg: (text: string, isFirst: boolean) =>
-                isFirst ? commands.push([text]) : commands.at(-1)?.push(text),
-        };
-        core.compare(listener, random, restartGuard, keep);
-        return commands;
-    };
-    const isMost = (answers: Answers): boolean => answers.length > nodes.length / 2;
-    const first = await ask(context, commandsAfter([]));
-    const commands = commandsAfter(first).map((command, node) =>
-        first[node] ? command : undefined,
+/** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
+export type Answers = (string | undefined)[];
+
+/** Rejects if one server is listed twice. */
+export async function checkServers(context: Context, timeout: number): Promise<void> {
+    const { nodes } = context;
+    const twins = nodes.filter(
+        ({ address }) => address && nodes.filter((node) => node.address === address).length > 1,
     );
-    if (isMost(first.filter(Boolean))) {
-        await ask(context, commands);
+    let same = twins.filter(({ address }) => address === twins[0]?.address);
+    // A proxy may choose the server by the token, so its address is no proof.
+    if (same.length === 0 || same[0]?.isHttp) {
+        const answers = await ask(context, commandsOf(context), timeout);
+        const isConclusive = isMost(answers, (answer) => answer !== undefined);
+        const bits = sameServer(context, answers, isConclusive);
+        same = nodes.filter((_, index) => (bits >> index) & 1);
+        if (isConclusive) context.hasTwins = false;
     }
-    core.compared(isMost(first.filter((answer) => answer !== undefined)));
+    const [one, other] = same;
+    if (other)
+        throw new InvalidRequestError(
+            `${one?.name} is the same server as ${other.name}; a majority needs independent servers`,
+        );
 }
 
-/** Of each node: its text, an empty one if it answered something else, or none. */
-type Answers = (string | undefined)[];
+/**
+ * Registers the list for a lock with this ttl, if that is due. Sends commands only while the lock
+ * `isInUse`: after that, the application may close its connections.
+ */
+export async function register(
+    context: Context,
+    ttl: number,
+    isInUse: () => boolean,
+): Promise<void> {
+    const { core } = context;
+    const keep = context.registers ? core.poll_lists(ttl) : -1;
+    if (keep < 0) return;
+    const first =
+        context.firstRound ?? (await ask(context, commandsOf(context), TIMEOUT_MS, isInUse));
+    context.firstRound = undefined;
+    if (sameServer(context, first, false)) return;
+    if (!isInUse()) {
+        // The next lock goes on from here. Short locks would never get to the second round.
+        context.firstRound = first;
+        core.postpone_lists();
+    } else if (isMost(first, Boolean)) {
+        const commands = commandsOf(context, first, keep);
+        const toAnswered = commands.map((command, node) => (first[node] ? command : undefined));
+        await ask(context, toAnswered, TIMEOUT_MS, isInUse);
+    }
+}
 
-function ask({ nodes }: Context, commands: (string[] | undefined)[]): Promise<Answers> {
+/** The command of each node for the first round, or for the second one. */
+function commandsOf(context: Context, first: Answers = [], keep = 0): string[][] {
+    const { core, nodes, keyPrefix, name, restartGuard } = context;
+    const key = `redlatch:settings${keyPrefix && ":"}${keyPrefix}`;
+    const commands: string[][] = [];
+    const arg = (text: string, isFirst: boolean): unknown =>
+        isFirst ? commands.push([text]) : commands.at(-1)?.push(text);
+    nameAll(context, [key, name, ...nodes.map(({ address }) => address), ...first]);
+    core.compare({ arg }, Math.random(), restartGuard, keep);
+    return commands;
+}
+
+/** Two nodes that are one server, as bits, or 0. */
+function sameServer(context: Context, answers: Answers, isConclusive: boolean): number {
+    nameAll(context, answers);
+    return context.core.same_server(isConclusive);
+}
+
+function nameAll({ core }: Context, texts: Answers): void {
+    for (const text of texts) core.name(encode(text ?? ""));
+}
+
+function isMost(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
+    return answers.filter(counts).length > answers.length / 2;
+}
+
+/** Sends each node its command. With `isInUse`, that happens in the background. */
+function ask(
+    { nodes }: Context,
+    commands: (string[] | undefined)[],
+    timeout: number,
+    isInUse?: () => boolean,
+): Promise<Answers> {
     const answers: Answers = nodes.map(() => undefined);
     const controller = new AbortController();
+    const options = { signal: controller.signal };
     return new Promise((resolve) => {
         let left = nodes.length;
         const end = (): void => {
-            for (const timer of timers) clearTimeout(timer);
-            if (left > 0) controller.abort(overdue());
+            timers.forEach(clearTimeout);
+            if (left > 0) controller.abort();
             resolve([...answers]);
         };
-        const timers = [wakeAfter(TIMEOUT_MS, end)];
+        const timers = [wakeAfter(timeout, end)];
+        if (isInUse) timers.forEach(inBackground);
         nodes.forEach(async (node, index) => {
             const command = commands[index];
             answers[index] = await (command &&
-                send(node, command, { signal: controller.signal }).then(
-                    (reply) => (typeof reply === "string" ? reply : ""),
-                    // A user without the right to the settings need not ask before each lock.
-                    (error) => (/^(NOPERM|ERR) /.test(error?.message) ? "" : undefined),
-                ));
+                node
+                    .send(command, options, isInUse)
+                    // A user without this script or its key may still ask which server it is.
+                    .catch(() =>
+                        isInUse || options.signal.aborted
+                            ? ""
+                            : node.send(["INFO", "server"], options),
+                    )
+                    .then(textOf)
+                    .catch(() => ""));
             left -= 1;
-            if (left === 0) end();
-            else if (left < nodes.length / 2) timers.push(wakeAfter(GRACE_MS, end));
+            if (left === 0) return end();
+            if (left < nodes.length / 2 && !options.signal.aborted)
+                timers.push(wakeAfter(GRACE_MS, end));
+            if (isInUse) timers.forEach(inBackground);
         });
     });
 }

@@ -1,6 +1,6 @@
 import { onAbort } from "./abort.js";
 import { type TimeSource, type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
-import { type Core, encode, hex } from "./core.js";
+import { type Core, encode, hex, textOf } from "./core.js";
 import { Vote as Answer, EventKind, Op, Setting, Shape } from "./enums.js";
 import {
     type AcquireError,
@@ -18,21 +18,29 @@ import {
     check,
     nodeError,
 } from "./error.js";
-import { type EventName, publish } from "./events.js";
-import type { Node, Reply, Signal } from "./node.js";
+import { type EventName, publish, warn } from "./events.js";
+import { type Answers, register } from "./lists.js";
+import type { Reply, Signal } from "./node.js";
 import type { Notifications } from "./notify.js";
 import type { Settings } from "./options.js";
+import type { Peer } from "./scripts.js";
 
 /** What all locks of a client share. @internal */
 export interface Context {
     readonly core: Core;
-    /** Keeps the list of nodes registered for a lock with this ttl. */
-    renewList(ttl: number): void;
+    /** Whether the client registers its list of nodes. */
+    readonly registers: boolean;
+    /** The answers to a registration that waits for the next lock. */
+    firstRound?: Answers | undefined;
+    /** Whether two nodes have one address, and are not known to be different servers. */
+    hasTwins: boolean;
+    /** 0 without one. */
+    readonly restartGuard: number;
     /** The name that was announced. */
     name?: string;
     readonly clock: TimeSource;
     readonly notifications: Notifications;
-    readonly nodes: readonly (Node & { readonly name: string })[];
+    readonly nodes: readonly Peer[];
     readonly isHttp: boolean;
     readonly keyPrefix: string;
     /** What the tokens of this client begin with. */
@@ -126,6 +134,13 @@ function unexpected(): NodeError {
 /** The longest delay between two attempts, by default. */
 const MOMENT_MS = 200;
 
+interface SentRelease {
+    readonly args: string[];
+    readonly reply: Promise<Reply>;
+    /** Those of the node at that time. */
+    readonly retries: number;
+}
+
 interface Promised {
     resolve(): void;
     reject(error: unknown): void;
@@ -154,7 +169,7 @@ export class LockLoop {
     #args: string[] = [];
     #round: Round | undefined;
     /** For each node that keeps the order, its latest command, if that is a release. */
-    readonly #releases: ({ args: string[]; reply: Promise<Reply> } | undefined)[] = [];
+    readonly #releases: (SentRelease | undefined)[] = [];
     /** The nonce, if the lock may wait in the queues of the nodes. */
     #waiter = "";
     #since = 0;
@@ -413,10 +428,12 @@ export class LockLoop {
         };
         // Where commands keep their order, a second release does nothing that the first does not.
         // And it could follow the application's QUIT, which fails then.
-        const [target, args, latest] = [nodes[node] as Node, this.#args, this.#releases[node]];
-        const answer = latest?.args === args ? latest.reply : send(target, args, round.options);
+        const [target, args, latest] = [nodes[node] as Peer, this.#args, this.#releases[node]];
+        const { retries } = target;
+        const isRepeated = latest?.args === args && latest.retries === retries;
+        const answer = isRepeated ? latest.reply : target.send(args, round.options);
         this.#releases[node] =
-            target.isOrdered && op === Op.Release ? { args, reply: answer } : undefined;
+            target.isOrdered && op === Op.Release ? { args, reply: answer, retries } : undefined;
         answer.then(
             (reply) => {
                 const numbers = numbersOf(reply);
@@ -459,7 +476,7 @@ export class LockLoop {
         this.fence = fence;
         this.token = token;
         this.#publish("acquired");
-        this.#context.renewList(this.#ttl);
+        this.#register();
         this.#acquiring?.resolve();
     }
 
@@ -469,6 +486,7 @@ export class LockLoop {
         switch (kind) {
             case EventKind.Contended:
                 if (this.#waiter && !this.#isContended) this.#wait();
+                this.#register();
                 return this.#noteContention();
             case EventKind.FailedContended:
                 this.#noteContention();
@@ -498,7 +516,7 @@ export class LockLoop {
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
             case EventKind.Extended:
-                this.#context.renewList(this.#ttl);
+                this.#register();
                 this.#isAtRisk = false;
                 for (const extension of this.#extensions.splice(0)) extension.resolve();
                 return;
@@ -525,6 +543,16 @@ export class LockLoop {
         }
     }
 
+    otherList(count: number, common: number): void {
+        const nodes = this.#context.nodes.filter((_, index) => (common >> index) & 1);
+        const text =
+            `redlatch: a client with another list of nodes (${count} in all) has a lock of this client on ` +
+            `${nodes.map(({ name }) => name).join(", ")}, so both could hold it. Give all clients of a lock ` +
+            "the same nodes under the same addresses";
+        // Not in the midst of the driver's work: the application may have replaced the function.
+        queueMicrotask(() => warn(text));
+    }
+
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
         this.#timer = wakeAfter(
@@ -547,6 +575,10 @@ export class LockLoop {
         this.#lock = undefined;
         clearTimeout(this.#timer);
         for (const listener of this.#onSettled.splice(0)) listener();
+    }
+
+    #register(): void {
+        void register(this.#context, this.#ttl, () => !this.#isBackground);
     }
 
     #wait(): void {
@@ -600,10 +632,6 @@ function numbersOf(reply: unknown): number[] | undefined {
     return [Array.isArray(reply) ? Shape.Array : Shape.Int, ...(numbers as number[])];
 }
 
-function textOf(text: string | Uint8Array): string {
-    return typeof text === "string" ? text : new TextDecoder().decode(text);
-}
-
 /** Names the resources of the next lock, or of the next look at one. */
 function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
     for (const name of names) core.name(encode(keyPrefix + name));
@@ -654,7 +682,7 @@ export function look(
             if (left === 0 || isEnough(understood(answers))) end();
         };
         nodes.forEach((node, index) => {
-            send(node, args, { signal: controller.signal as Signal }).then(
+            node.send(args, { signal: controller.signal as Signal }).then(
                 (reply) => note(index, sightingOf(reply)),
                 (error: unknown) => note(index, { error: nodeError(error) }),
             );
@@ -708,26 +736,14 @@ export function askAll(
             const late = new Promise<undefined>((resolve) => {
                 timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), resolve(undefined)));
             });
-            const answer = send(node, args, { signal: controller.signal as Signal }).then(
-                (reply) => textOf((reply ?? "") as string),
-                () => undefined,
-            );
+            const answer = node
+                .send(args, { signal: controller.signal as Signal })
+                .then(textOf, () => undefined);
             const text = await Promise.race([answer, late]);
             clearTimeout(timer);
             return text;
         }),
     );
-}
-
-/**
- * Sends a copy of the arguments, which are the node's to change. Whatever it throws is a rejection.
- */
-export function send(
-    node: Node,
-    args: readonly string[],
-    options: { signal: Signal },
-): Promise<Reply> {
-    return new Promise((resolve) => resolve(node.send([...args], options)));
 }
 
 function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {

@@ -25,6 +25,16 @@ export interface Node {
     /** The name of the node in errors. Default: `node 1`, `node 2` and so on. */
     readonly name?: string;
     /**
+     * Where the server is: `HOST:PORT` or the path of a socket, and `/DATABASE` unless that is 0.
+     * A client notices a holder with another list of nodes only if all its nodes have an address.
+     */
+    readonly address?: string | undefined;
+    /**
+     * Whether to call scripts by `EVALSHA` first, which saves bytes. By default, `EVAL` comes
+     * first. `send` must reject with the server's error, such as `NOSCRIPT`, in the message.
+     */
+    readonly prefersHashes?: boolean | undefined;
+    /**
      * Whether each command is an HTTP request, which costs time and money. If so, waiters ask less
      * often.
      */

@@ -29,8 +29,8 @@ export interface ClientOptions {
      */
     readonly keyPrefix?: string;
     /**
-     * Takes locks without comparing the list of nodes with those of other clients. This is for
-     * clients that share a node by chance, and never a lock.
+     * Takes a lock with a majority even if a client with another list of nodes seems to hold it,
+     * and does not check that the nodes are different servers.
      */
     readonly acceptOtherNodes?: boolean;
     /** Where to read the time, for tests. */

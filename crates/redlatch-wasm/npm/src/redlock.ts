@@ -529,13 +529,15 @@ function unqueued(args: readonly string[]): string[] {
     return kept;
 }
 
-/** Where `EVAL` has the number of its keys. */
+/** Where a call of a script has the number of its keys. */
 const COUNT = 2;
 
 function nodeOf(client: RedisClient): Node {
-    const { send, subscribe, isOrdered = false } = commands(client);
+    const { send, subscribe, address, isOrdered = false } = commands(client);
     const isPrefixed = hasKeyPrefix(client);
     return {
+        address,
+        prefersHashes: true,
         isOrdered,
         ...(subscribe && !isPrefixed && { subscribe }),
         send: (args, options) =>

@@ -93,7 +93,8 @@ class MemoryNode implements Node {
             const names = rest
                 .splice(0, Number(second))
                 .filter((key) => !key.startsWith("redlatch:"));
-            if (first.startsWith("local op,")) return this.#shared(names[0] ?? "", rest);
+            if (/^(acquire|seal|extend|release)$/.test(rest[0] ?? ""))
+                return this.#shared(names[0] ?? "", rest);
             return this.#script(first, names, rest);
         }
         const before = this.get(first);

@@ -159,10 +159,13 @@ impl Core {
     }
 
     /// Returns two nodes that are one server, as bits, or 0. The answers of the nodes to a
-    /// [`Comparison`] or to `INFO server` were named.
-    pub fn same_server(&self) -> u32 {
+    /// [`Comparison`] or to `INFO server` were named. They can only end a doubt if they
+    /// `are_conclusive`.
+    pub fn same_server(&self, are_conclusive: bool) -> u32 {
         let same = lists::same_server(&self.0.names.take());
-        self.0.list.borrow_mut().set_same_server(same.is_some());
+        if are_conclusive || same.is_some() {
+            self.0.list.borrow_mut().set_same_server(same.is_some());
+        }
         same.map_or(0, |(one, other)| bit(one) | bit(other))
     }
 
@@ -314,9 +317,9 @@ impl Core {
         or_negative(self.0.schedule.borrow_mut().poll(self.0.now(), duration(ttl)))
     }
 
-    /// As [`Schedule::finish`].
-    pub fn compared(&self, is_registered: bool) {
-        self.0.schedule.borrow_mut().finish(is_registered);
+    /// Makes the next lock register the list.
+    pub fn postpone_lists(&self) {
+        self.0.schedule.borrow_mut().finish(false);
     }
 
     /// Passes on the command of each node for a round of a [`Comparison`]. The key, the client's

@@ -1,5 +1,6 @@
-import { InvalidRequestError } from "../error.js";
+import { InvalidRequestError, nodeError } from "../error.js";
 import type { Node, Reply, Signal, Subscription } from "../node.js";
+import { type Server, addressOf, addressOfUrl } from "./address.js";
 
 /** What this package uses of a client, or a cluster, of ioredis. */
 export interface IoredisLike {
@@ -12,6 +13,9 @@ interface Options {
     host?: string;
     port?: number;
     path?: string;
+    db?: number;
+    /** Decides where the client connects, whatever the host is. */
+    Connector?: unknown;
     sentinels?: readonly { host?: string; port?: number }[] | null;
     /** What the sentinels call the primary. */
     name?: string;
@@ -42,15 +46,8 @@ export function hasKeyPrefix(client: IoredisLike): boolean {
 
 /** A node by a client that may have a prefix for keys. @internal */
 export function commands(client: IoredisLike, name?: string): Node {
-    const {
-        host,
-        port,
-        path,
-        sentinels,
-        name: primary,
-        stringNumbers,
-        redisOptions,
-    }: Options = client.options ?? {};
+    const options: Options = client.options ?? {};
+    const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
     if (stringNumbers || redisOptions?.stringNumbers) {
         throw new InvalidRequestError(
             "a client with `stringNumbers` cannot lock: numbers must be numbers",
@@ -65,6 +62,8 @@ export function commands(client: IoredisLike, name?: string): Node {
                     ? `${sentinels[0].host}:${sentinels[0].port}/${primary}`
                     : host && `${host}:${port}`),
         ),
+        address: ioredisAddress(client, options),
+        prefersHashes: true,
         // In a cluster, a server does not count the subscribers of the others.
         ...("duplicate" in client &&
             !("slots" in client) && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
@@ -74,6 +73,13 @@ export function commands(client: IoredisLike, name?: string): Node {
             return client.call(command.toLowerCase(), ...args) as Promise<Reply>;
         },
     };
+}
+
+function ioredisAddress(client: object, options: Options): string | undefined {
+    const { host, path, db, sentinels, name, Connector } = options;
+    if (sentinels) return addressOf(sentinels, db, name);
+    const { startupNodes } = client as { startupNodes?: Server[] };
+    return addressOf(startupNodes ?? ((host || path) && !Connector ? [options] : undefined), db);
 }
 
 type Subscribe = NonNullable<Node["subscribe"]>;
@@ -136,6 +142,8 @@ export interface NodeRedisLike {
 export function nodeRedis(client: NodeRedisLike, name?: string): Node {
     return {
         ...named(name),
+        address: nodeRedisAddress(client),
+        prefersHashes: true,
         ...("duplicate" in client &&
             !("masters" in client || "getSentinelNode" in client) && {
                 isOrdered: true,
@@ -148,7 +156,7 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
             if ("masters" in client)
                 return sendCommand.call(
                     client,
-                    args[args[0] === "EVAL" ? 3 : 1],
+                    args[args[0]?.startsWith("EVAL") ? 3 : 1],
                     false,
                     args,
                     options,
@@ -159,15 +167,34 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
     };
 }
 
+/** A client by Sentinel hides its options. */
+function nodeRedisAddress(client: any): string | undefined {
+    const serverOf = ({ url, socket }: { url?: string; socket?: Server }): Server =>
+        url ?? socket ?? {};
+    if ("masters" in client) return addressOf(client._options?.rootNodes?.map(serverOf));
+    // The client has put the parts of its URL there.
+    const { options } = client;
+    return options && addressOf([options.socket ?? serverOf(options)], options.database);
+}
+
 /** What this package uses of a `RedisClient` of Bun. */
 export interface BunRedisLike {
     send(command: string, args: string[]): Promise<unknown>;
 }
 
-/** A node by a `RedisClient` of Bun. */
-export function bunRedis(client: BunRedisLike, name?: string): Node {
+/**
+ * A node by a `RedisClient` of Bun. The client hides its `url`, so pass that as well: see
+ * {@link Node.address}.
+ */
+export function bunRedis(
+    client: BunRedisLike,
+    name?: string | { readonly name?: string; readonly url?: string | undefined },
+): Node {
+    const options = typeof name === "object" ? name : { name, url: undefined };
     return {
-        ...named(name),
+        ...named(options.name),
+        address: options.url && addressOfUrl(options.url),
+        prefersHashes: true,
         isOrdered: true,
         send: ([command = "", ...args]) => client.send(command, args) as Promise<Reply>,
         subscribe: subscriber(client),
@@ -181,9 +208,13 @@ export interface GlideLike {
 
 /** A node by a `GlideClient` of Valkey GLIDE, and the configuration that it was created with. */
 export function glide(client: GlideLike, configuration: object, name?: string): Node {
+    const { addresses, databaseId }: { addresses?: Server[]; databaseId?: number } =
+        configuration ?? {};
     return {
         ...named(name),
-        send: (args) => client.customCommand(args) as Promise<Reply>,
+        address: addressOf(addresses, databaseId),
+        prefersHashes: true,
+        send: (args) => client.customCommand(args).catch(rethrowWithCode) as Promise<Reply>,
         // GLIDE connects and subscribes again by itself.
         async subscribe(channel, listener, subscription) {
             const exact = 0;
@@ -199,6 +230,16 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
             onEnd(subscription, () => own.close());
         },
     };
+}
+
+/** GLIDE replaces the codes of the server by words of its own. */
+function rethrowWithCode(error: Error): never {
+    const [, code] =
+        [
+            ["NoScriptError", "NOSCRIPT"],
+            ["PermissionDenied", "NOPERM"],
+        ].find(([word]) => error?.message?.includes(`${word}:`)) ?? [];
+    throw code ? nodeError({ message: `${code} ${error.message}`, code }) : error;
 }
 
 function named(name: string | undefined): { name?: string } {

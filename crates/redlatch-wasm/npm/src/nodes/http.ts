@@ -35,6 +35,8 @@ export interface HttpOptions {
 /** @internal */
 export interface HttpProxy {
     readonly name: string;
+    /** The host and the path, which may name a database. */
+    readonly address: string;
     /** `jsonOf` takes the JSON out of the text of an answer. */
     post(
         path: string,
@@ -61,6 +63,7 @@ export function httpProxy(
     const given = options.fetch;
     return {
         name: options.name ?? url.host,
+        address: url.host + url.pathname.replace(/\/+$/, ""),
         async post(path, body, signal, jsonOf = (text) => text) {
             try {
                 // Called as a plain function: some runtimes insist on it.

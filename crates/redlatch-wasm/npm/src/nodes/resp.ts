@@ -28,6 +28,8 @@ export interface RespOptions {
     readonly password?: string;
     /** The name of the node in errors. */
     readonly name?: string;
+    /** Where `connect` leads, as `HOST:PORT`. See {@link Node.address}. */
+    readonly address?: string;
 }
 
 /**
@@ -35,7 +37,7 @@ export interface RespOptions {
  * cannot be shared between requests.
  */
 export function resp(options: RespOptions | RespOptions["connect"]): Node {
-    const { connect, user, password, name }: RespOptions =
+    const { connect, user, password, name, address }: RespOptions =
         typeof options === "function" ? { connect: options } : options;
     if (user !== undefined && password === undefined) {
         throw new InvalidRequestError("a user of Redis has a password");
@@ -47,6 +49,8 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
     const secrets = password === undefined ? [] : [password];
     return {
         ...(name === undefined ? {} : { name }),
+        address,
+        prefersHashes: true,
         async send(args, { signal }) {
             try {
                 const parser = new Parser(secrets);

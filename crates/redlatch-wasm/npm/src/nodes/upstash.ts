@@ -23,27 +23,20 @@ export function upstash(options: UpstashOptions): Node {
     const secrets = [token];
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
-    const node: Node = options.batch
-        ? new Batches(proxy, secrets)
-        : {
-              name: proxy.name,
-              isHttp: true,
-              async send(args, { signal }) {
-                  return result(
-                      await proxy.post("", JSON.stringify(args), signal as Signal),
-                      secrets,
-                  );
-              },
-          };
-    if (!new URL(options.url as string).hostname.endsWith(".upstash.io")) return node;
+    const batches = options.batch && new Batches(proxy, secrets);
+    const isUpstash = new URL(options.url as string).hostname.endsWith(".upstash.io");
     return {
         name: proxy.name,
+        address: proxy.address,
         isHttp: true,
-        send: (args, io) =>
-            node.send(
-                args[0] === "EVAL" ? ["EVAL", LOCK_KEYS_ONLY + args[1], ...args.slice(2)] : args,
-                io,
-            ),
+        async send(given, { signal }) {
+            const args =
+                isUpstash && given[0] === "EVAL"
+                    ? ["EVAL", LOCK_KEYS_ONLY + given[1], ...given.slice(2)]
+                    : given;
+            if (batches) return batches.send(args, signal);
+            return result(await proxy.post("", JSON.stringify(args), signal), secrets);
+        },
     };
 }
 
@@ -73,20 +66,17 @@ interface Item {
  * Commands of the same turn of the event loop, as one request. A turn belongs to one request of a
  * worker, so nothing is shared between two of them.
  */
-class Batches implements Node {
-    readonly name: string;
-    readonly isHttp = true;
+class Batches {
     readonly #proxy: HttpProxy;
     readonly #secrets: readonly string[];
     #items: Item[] = [];
 
     constructor(proxy: HttpProxy, secrets: readonly string[]) {
-        this.name = proxy.name;
         this.#proxy = proxy;
         this.#secrets = secrets;
     }
 
-    send(args: string[], { signal }: { signal: Signal }): Promise<Reply> {
+    send(args: string[], signal: Signal): Promise<Reply> {
         return new Promise((resolve, reject) => {
             const item = { args, signal, resolve, reject };
             if (this.#items.push(item) === 1) {

@@ -25,6 +25,7 @@ export function webdis(options: WebdisOptions): Node {
     const escaped = escaper();
     return {
         name: proxy.name,
+        address: proxy.address,
         isHttp: true,
         async send(args, { signal }) {
             // Webdis may return the answer to an earlier request, which was aborted. So each answer

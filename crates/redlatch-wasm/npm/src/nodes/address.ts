@@ -1,0 +1,31 @@
+// The address of a node, as `Endpoint::address` of the Rust driver writes it. Clients that write it
+// differently take each other's lists of nodes for different ones.
+
+/** A server as the libraries take it: a URL, `HOST:PORT`, a port, or its parts. @internal */
+export type Server = string | number | { host?: string; port?: number; path?: string };
+
+/** The address of a server, a cluster, or the `primary` of these sentinels. @internal */
+export function addressOf(
+    servers: readonly Server[] | undefined,
+    database?: number | string,
+    primary?: string,
+): string | undefined {
+    const places = servers?.map(placeOf).sort().join();
+    return places && [places, primary, Number(database)].filter(Boolean).join("/");
+}
+
+/** The address in a URL, without its credentials. @internal */
+export function addressOfUrl(url: string): string | undefined {
+    const [, socket] = /^[\w+]*unix:\/\/([^?]*)/.exec(url) ?? [];
+    return socket ?? addressOf([url], /\/(\d+)(\?|$)/.exec(url)?.[1]);
+}
+
+function placeOf(server: Server): string {
+    if (typeof server === "number") return placeOf({ port: server });
+    if (typeof server === "string") {
+        const place = server.replace(/^.*(@|\/\/)/, "").replace(/[/?].*/, "");
+        return /:\d+$/.test(place) ? place : `${place}:6379`;
+    }
+    const { host = "localhost", port = 6379, path } = server;
+    return path || `${/^[^[]*:/.test(host) ? `[${host}]` : host}:${port}`;
+}

@@ -1,0 +1,71 @@
+// Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
+import { type Core, encode } from "./core.js";
+import { NodeError, nodeError } from "./error.js";
+import type { Node, Reply, Signal } from "./node.js";
+
+/** A node as its client knows it. @internal */
+export interface Peer extends Node {
+    readonly name: string;
+    /** How often a script was called in another way. Later commands may have overtaken it then. */
+    retries: number;
+    /** Never throws, and leaves `args` as they are. Tries no other way unless it `isWanted`. */
+    send(
+        args: readonly string[],
+        options: { signal: Signal },
+        isWanted?: () => boolean,
+    ): Promise<Reply>;
+}
+
+/** `ScriptCall::HASH` and `ScriptCall::TEXT`. */
+const HASH = 0;
+const TEXT = 1;
+/** `ScriptFailure::Other`. The only other number below zero is `ScriptFailure::Missing`. */
+const OTHER_FAILURE = -1;
+
+/** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
+const heads: Record<string, string[]> = {};
+
+/** Wraps a node, so that it runs each `EVALSHA` of the module. @internal */
+export function peerOf(core: Core, node: Node & { readonly name: string }): Peer {
+    let remembered = node.prefersHashes ? HASH : TEXT;
+    // The scripts that the node was sent since it last lacked one. It probably lacks the others,
+    // too, and the second try of a release could come after the application's QUIT.
+    let loaded: Set<string> | undefined;
+    const peer: Peer = {
+        ...node,
+        retries: 0,
+        async send(args, options, isWanted) {
+            const [command, sha1 = "", ...rest] = args;
+            if (command !== "EVALSHA") return node.send([...args], options);
+            const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
+            for (let call = first; ; peer.retries += 1) {
+                try {
+                    const reply = await node.send([...headOf(core, call, sha1), ...rest], options);
+                    if (call !== first) {
+                        remembered = core.script_remembered(call);
+                        // It differs from the call only if the text has replaced a missing hash.
+                        loaded = (call & 0xff) === remembered ? undefined : new Set();
+                    }
+                    loaded?.add(sha1);
+                    return reply;
+                } catch (error) {
+                    const { message } = nodeError(error);
+                    call = core.script_after(call, encode(sha1), encode(message));
+                    if (call === OTHER_FAILURE || isWanted?.() === false) throw error;
+                    if (call < 0) {
+                        const text = `has no scripts (run \`redlatch load-scripts\`): ${message}`;
+                        throw new NodeError(text, "NOPERM");
+                    }
+                }
+            }
+        },
+    };
+    return peer;
+}
+
+function headOf(core: Core, call: number, sha1: string): string[] {
+    const head = (heads[call + sha1] ??= []);
+    if (head.length === 0)
+        core.script_head({ arg: (text: string) => head.push(text) }, call, encode(sha1));
+    return head;
+}
