@@ -95,6 +95,8 @@ def stored(redlatch: Path, server: Server) -> Iterator[str]:
 
     def form(text: str) -> str:
         text = re.sub(r"[0-9a-f]{32,}", lambda found: f"HEX{len(found[0])}", text)
+        # A list ends with the name of its client, which has the host and the process id in it.
+        text = re.sub(r"/_\S*", "/_CLIENT", text)
         return re.sub(r"\b[0-9a-f]{10,16}\b", "ID", text)
 
     node = ["-n", server.url, "--key-prefix=p:", "--restart-guard=1h", "--node-timeout=9s"]

@@ -23,11 +23,16 @@ REDLATCH, HARNESS = ROOT / "target/debug/redlatch", ROOT / "target/debug/redlatc
 NPM = ROOT / "target/npm/fresh"
 # Each folder is named after a commit.
 RELEASES = sorted((HERE / "released").iterdir())
+# It came before the first release, so only a part of the promises holds for it.
+PRERELEASE = HERE / "released/c9ff9eb"
+TOKIO_FEATURES = ["io-util", "macros", "net", "rt-multi-thread", "signal", "sync", "time"]
+# The checks find their files by these patterns.
+FIXTURES = "surface.txt types *.rs *.mjs *.sh adapter.py plan.json history.json lease.*"
 
 
 def released(pattern):
     files = [file for release in RELEASES for file in release.glob(pattern)]
-    assert files, pattern
+    assert files and pattern in FIXTURES.split(), pattern
     return files
 
 
@@ -57,14 +62,21 @@ def build(source, tree):
     project = WORK / name
     project.mkdir(parents=True, exist_ok=True)
     shutil.copy(ROOT / "Cargo.lock", project)
+    others = set(re.findall(r"^use redlatch_(\w+)", source.read_text(), re.MULTILINE))
+    paths = "\n".join(
+        f'redlatch-{it}.path = "{tree}/crates/redlatch-{it}"' for it in sorted(others)
+    )
     (project / "Cargo.toml").write_text(f"""
         package = {{ name = "{name}", edition = "2024" }}
         bin = [{{ name = "{name}", path = "{source}" }}]
         profile.dev.debug = false
+        # Old programs may use deprecated names, also where RUSTFLAGS makes warnings errors.
+        lints.rust.deprecated = "allow"
         [workspace]
         [dependencies]
         redlatch = {{ path = "{tree}/crates/redlatch", default-features = false }}
-        tokio = {{ version = "1", features = ["macros", "rt-multi-thread", "signal", "time"] }}
+        tokio = {{ version = "1", features = {TOKIO_FEATURES} }}
+        {paths}
     """)
     run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
     return WORK / "target/debug" / name
@@ -140,17 +152,26 @@ class Fixtures(unittest.TestCase):
             edited = run("git", *changes, "--diff-filter=MDR", "--name-only", HERE / "released")
             self.assertEqual(edited, "")
 
+    def test_each_release_has_files_for_every_check(self):
+        for release in RELEASES:
+            absent = [it for it in FIXTURES.split() if not any(release.glob(it))]
+            self.assertEqual(bool(absent), release == PRERELEASE, f"{release.name} lacks {absent}")
+
     def test_programs_take_their_locks(self):
-        commands = [[build(file, ROOT)] for file in released("*.rs")]
-        commands += [["node", shutil.copy(file, NPM)] for file in released("*.mjs")]
-        commands += [["sh", "-e", file] for file in released("*.sh")]
-        with start_servers(3) as servers:
-            for command in commands:
-                self.assertIn("fence", run(*command, env=environment(servers)))
+        for pattern, command in [
+            ("*.rs", lambda file: [build(file, ROOT)]),
+            ("*.mjs", lambda file: ["node", shutil.copy(file, NPM / "released.mjs")]),
+            ("*.sh", lambda file: ["sh", "-e", file]),
+        ]:
+            for file in released(pattern):
+                # New servers, because a job that one program has run once stays done.
+                with self.subTest(file), start_servers(3) as servers:
+                    self.assertIn("fence", run(*command(file), env=environment(servers)))
 
     def test_the_npm_package_fits_the_old_declarations(self):
         for folder in released("types"):
-            shutil.copytree(folder, NPM / "released", dirs_exist_ok=True)
+            shutil.rmtree(NPM / "released", ignore_errors=True)
+            shutil.copytree(folder, NPM / "released")
             shutil.copytree(NPM / "node_modules/redlatch/dist", NPM / "today", dirs_exist_ok=True)
             # Private members would make each class differ from its copy.
             for file in NPM.glob("today/**/*.d.ts"):
@@ -159,7 +180,8 @@ class Fixtures(unittest.TestCase):
                 "".join(
                     f'import * as {it} from "./today/{it}.js";\n'
                     f'{it} satisfies typeof import("./released/{it}.js");\n'
-                    for it in ("index", "web", "redlock")
+                    for it in ("index", "web", "redlock", "testing")
+                    if (folder / f"{it}.d.ts").exists()
                 )
             )
             options = "--strict --noEmit --target es2022 --module nodenext --types node fits.ts"
@@ -217,8 +239,8 @@ class Together(unittest.TestCase):
         return servers, more
 
     def test_old_and_new_clients_take_turns_while_servers_hang_and_restart(self):
-        for release in RELEASES:
-            trees = {release.name: checkout(release.name), "today": ROOT}
+        for releases in [PRERELEASE], [it for it in RELEASES if it != PRERELEASE]:
+            trees = {it.name: checkout(it.name) for it in releases} | {"today": ROOT}
             workers = [[build(HERE / "worker.rs", tree), name] for name, tree in trees.items()]
             servers, more = self.compete(workers * 2)
             turns = more(150)
@@ -226,7 +248,8 @@ class Together(unittest.TestCase):
                 turns += more(40)
             self.doCleanups()
             print(dict(turns))
-            self.assertGreater(min(turns[name] for name in trees), turns.total() / 4, turns)
+            fair_share = turns.total() / len(trees)
+            self.assertGreater(min(turns[name] for name in trees), fair_share / 2, turns)
 
     def test_node_rust_and_the_command_get_equal_turns(self):
         _, more = self.compete(
@@ -245,10 +268,14 @@ class Together(unittest.TestCase):
 
     def test_50_readers_and_5_writers_in_three_languages_all_get_turns_while_servers_fail(self):
         readers = [f"reader{number}" for number in range(50)]
+        # The first release with shared locks. Readers starve the writers of older ones.
+        old = checkout("7a7df3d")
         commands = [
             ["node", shutil.copy(HERE / "worker.mjs", NPM), *readers[:22], "node1", "node2"],
-            [build(HERE / "reader.rs", ROOT), *readers[22:45]],
-            *([build(HERE / "worker.rs", ROOT), name] for name in ("rust1", "rust2")),
+            [build(HERE / "reader.rs", ROOT), *readers[22:34]],
+            [build(HERE / "reader.rs", old), *readers[34:45]],
+            [build(HERE / "worker.rs", ROOT), "rust"],
+            [build(HERE / "worker.rs", old), "old-rust"],
             *map(shell_worker, [*readers[45:], "sh"]),
         ]
         servers, more = self.compete(commands, hold_ms=100)

@@ -1,0 +1,4 @@
+export interface TimeSource {
+    date(): number;
+    performance(): number;
+}

@@ -1,0 +1,27 @@
+export interface AbortSignalLike {
+    readonly aborted: boolean;
+    readonly reason: any;
+    addEventListener(type: "abort", listener: () => void, options?: {
+        once?: boolean;
+    }): void;
+    removeEventListener(type: "abort", listener: () => void): void;
+}
+declare global {
+    interface AbortSignal {
+    }
+}
+export type Signal = "aborted" extends keyof AbortSignal ? AbortSignal : AbortSignalLike;
+export type Reply = null | number | bigint | string | readonly Reply[];
+export interface Node {
+    readonly name?: string;
+    readonly isHttp?: boolean;
+    send(args: string[], options: {
+        signal: Signal;
+    }): Promise<Reply>;
+    readonly isOrdered?: boolean;
+    subscribe?(channel: string, listener: (message: string) => void, subscription: Subscription): Promise<unknown>;
+}
+export interface Subscription {
+    readonly signal: Signal;
+    abort(): void;
+}
