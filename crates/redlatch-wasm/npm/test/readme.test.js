@@ -112,8 +112,6 @@ for (const [index, { kind, code }] of examples.entries()) {
     test(`example ${index + 1}, for ${kind}`, async () => {
         const file = `readme-${index + 1}.${kind === "page" ? "html" : "js"}`;
         writeFileSync(file, here(code));
-        // Each example has its own list of nodes.
-        for (const { redis } of proxies.nodes) await redis.client.del("redlatch:settings");
         await runs[kind](file);
     });
 }

@@ -1,7 +1,7 @@
 // The drop-in face beside node-redlock itself, on real servers.
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import { after, before, beforeEach, suite, test } from "node:test";
+import { after, before, suite, test } from "node:test";
 import { Cluster, Redis } from "ioredis";
 import Redis4 from "ioredis-4";
 import { Cluster as Cluster5, Redis as Redis5 } from "ioredis-5-8";
@@ -49,8 +49,6 @@ before(async () => {
     for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port()));
 });
 
-// Each test has its own list of nodes.
-beforeEach(() => Promise.all(servers.map(({ client }) => client.del("redlatch:settings"))));
 
 after(async () => {
     for (const redis of clients) redis.disconnect();
@@ -393,6 +391,8 @@ suite("extensions at the same time", () => {
         let asked = 0;
         const clients = (await connected()).map((redis) => ({
             call(...args) {
+                // Only its text shows which script it is.
+                if (args[0] === "evalsha") return Promise.reject(new Error("NOSCRIPT No matching script"));
                 const isExtension = args[1].includes("PEXPIRE") && !args[1].includes("ZADD");
                 if (!isExtension) return redis.call(...args);
                 asked += 1;

@@ -1,6 +1,6 @@
 // Queues on the nodes, and the line of one client's calls.
 import assert from "node:assert/strict";
-import { after, before, beforeEach, test } from "node:test";
+import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { ContendedError, Redlatch, Semaphore, ioredis, isDone, once } from "redlatch";
@@ -30,8 +30,6 @@ before(async () => {
     for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port(), deaf));
 });
 
-// Each test has its own list of nodes.
-beforeEach(() => Promise.all(servers.map(({ client }) => client.del("redlatch:settings"))));
 
 after(async () => {
     for (const redis of [...clients, ...servers.map((server) => server.client)]) redis.disconnect();

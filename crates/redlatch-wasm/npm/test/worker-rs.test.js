@@ -116,13 +116,10 @@ test("a request that does not get the lock is answered by a conflict, and does n
     assert.equal(await count("taken"), 1);
 });
 
-test("it refuses a later list of nodes, and is refused by an earlier one", async () => {
+test("neither it nor a client that has one of its nodes for other locks is refused", async () => {
     const alone = () => new Redlatch([upstash({ ...fleet.config.nodes[0], insecure: true })]).using("other", 10_000, patience, () => {});
-    const forget = () => Promise.all(fleet.nodes.map(({ redis }) => redis.client.del("redlatch:settings")));
-    await forget();
-    await count("lists");
-    await assert.rejects(alone(), /another list of nodes/);
-    await forget();
-    await alone();
-    assert.match(await (await post("lists")).text(), /another list of nodes/);
+    for (const expected of [1, 2]) {
+        assert.equal(await count("lists"), expected);
+        await alone();
+    }
 });
