@@ -13,7 +13,7 @@ use redis::{Connection, ConnectionLike, PubSub};
 use redlatch_core::wire::{
     Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 use redlatch_node::{Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
@@ -106,13 +106,24 @@ fn draw_op(rng: &mut Rng) -> Op {
     let off = off[rng.usize(..off.len())];
     let number = if rng.bool() { micros + off } else { micros - off };
     let proposal = Proposal::from_unix_micros(number).ok().filter(|_| rng.bool());
-    match rng.u8(..10) {
+    match rng.u8(..13) {
         0..=4 => Op::Acquire { token, ttl, proposal },
         5 => Op::Seal { token, fence: Fence::new(number).expect("a fence") },
         6 => Op::Extend { token, ttl },
         7.. => {
             let since = [micros / 1_000 + rng.u64(..5), number / 1_000][rng.usize(..2)];
-            let position = rng.bool().then(|| QueuePosition::since_millis(since));
+            let position = QueuePosition::since_millis(since);
+            let millis = [rng.u16(1..15), 6_000][rng.usize(..2)];
+            let position = match rng.u8(..12) {
+                0..=2 => None,
+                3 => Some(position),
+                // The model takes a listener at its word.
+                4 | 5 if client == SUBSCRIBED => Some(position.of(Waiting::Listens(millis))),
+                4..=7 => Some(position.of(Waiting::Polls(millis))),
+                8 | 9 => Some(position.of(Waiting::Peeks)),
+                10 => Some(position.of(Waiting::Outside(millis))),
+                11.. => Some(position.of(Waiting::Leaves)),
+            };
             Op::Release { token, position }
         }
     }
@@ -204,6 +215,9 @@ struct Coverage {
     corrections: usize,
     quarantines: usize,
     notifications: usize,
+    /// Pollers whose turn it was, and those that had others ahead of them.
+    turns: usize,
+    waits: usize,
     /// Inspections in the last millisecond of a key.
     edges: usize,
 }
@@ -214,7 +228,11 @@ impl Coverage {
         if let Value::Array(items) = reply {
             match items.as_slice() {
                 [Value::Int(1), Value::Int(_)] => self.grants += 1,
-                [Value::Int(1), Value::Int(_), Value::Int(_)] => self.corrections += 1,
+                [Value::Int(1), Value::Int(-1), _] => self.turns += 1,
+                [Value::Int(1), Value::Int(1..100), _] => self.waits += 1,
+                [Value::Int(1), Value::Int(100..), Value::Int(1_000_000..)] => {
+                    self.corrections += 1
+                }
                 [Value::Int(0), Value::Int(1..), Value::Int(_), Value::Int(_)] => {
                     self.refusals += 1
                 }
@@ -226,9 +244,19 @@ impl Coverage {
     }
 
     fn is_enough(&self) -> bool {
-        let Self { replies, grants, refusals, corrections, quarantines, notifications, edges } =
-            *self;
-        let counts = [grants, refusals, corrections, quarantines, notifications, edges];
+        let Self {
+            replies, grants, refusals, corrections, quarantines, notifications, edges, ..
+        } = *self;
+        let counts = [
+            grants,
+            refusals,
+            corrections,
+            quarantines,
+            notifications,
+            edges,
+            self.turns,
+            self.waits,
+        ];
         let rarest = counts.into_iter().min();
         replies >= REPLIES && rarest >= Some(10)
     }

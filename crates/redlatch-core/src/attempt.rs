@@ -140,7 +140,7 @@ impl Attempt {
         match id.kind {
             Kind::Acquire => self.on_acquire_reply(id.node, reply),
             Kind::Seal => self.sealing.on_reply(id, reply),
-            Kind::Extend | Kind::Release => return,
+            Kind::Extend | Kind::Release | Kind::Peek => return,
         }
         self.seal_where_needed(config, now);
     }
@@ -174,6 +174,8 @@ impl Attempt {
         if self.proposal.is_none()
             || holding.len() < majority
             || self.sealing.best(holding).1.len() >= majority
+            // R19: a node that has not answered yet may show that most have the fence of other readers.
+            || self.token.is_shared() && self.round.is_open()
         {
             return;
         }
@@ -202,6 +204,9 @@ impl Attempt {
     pub(crate) fn decide(&mut self, config: &Config, now: Instant) -> Decision {
         self.round.expire(now);
         self.sealing.expire(now);
+        if self.token.is_shared() {
+            self.seal_where_needed(config, now);
+        }
         // R2: at the limit exactly, too little is left.
         let in_time = now < self.limit(config);
         match self.verdict(config.quorum()) {

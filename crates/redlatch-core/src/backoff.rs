@@ -130,6 +130,18 @@ impl Retry {
         self.is_exact
     }
 
+    /// Whether there is more than one attempt, free ones aside.
+    pub(crate) const fn can_wait(&self) -> bool {
+        self.max_attempts > 1 && self.wait_nanos > 0
+    }
+
+    /// Whether the application counts on the times of its attempts: it has said so, or they are so
+    /// few that they end the wait.
+    pub(crate) const fn is_counted(&self) -> bool {
+        let span = self.max_delay_nanos.saturating_mul(self.max_attempts as u64 + 1);
+        self.is_exact || self.max_attempts < u32::MAX && span < self.wait_nanos
+    }
+
     /// How long an `acquire` tries.
     #[must_use]
     pub const fn wait(&self) -> Duration {

@@ -35,16 +35,14 @@ impl Caution {
     /// When the lock is granted, unless a node objects before.
     pub(crate) fn grant_at(&self, majority: &Majority) -> Instant {
         let Some(won_at) = self.won_at else { return Instant::ZERO };
-        let since =
-            |later: Instant, earlier: Instant| later.as_nanos().saturating_sub(earlier.as_nanos());
         let wait = if !majority.open.intersection(self.awaited).is_empty() {
             u64::MAX
         } else if self.first_wait_nanos > 0 && !majority.open.is_empty() {
-            self.first_wait_nanos.max(since(won_at, majority.sent))
+            self.first_wait_nanos.max(won_at.nanos_since(majority.sent))
         } else {
             0
         };
         // A node that hangs must not cost a lock with a short ttl, or one whose wait is ending.
-        won_at.plus_nanos(wait.min(since(majority.limit, won_at) / 4))
+        won_at.plus_nanos(wait.min(majority.limit.nanos_since(won_at) / 4))
     }
 }

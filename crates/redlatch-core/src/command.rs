@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::lease::{Fence, Proposal, Token, Ttl};
-use crate::queue::QueuePosition;
+use crate::queue::{QueuePosition, Standing};
 use crate::quorum::NodeId;
 use crate::time::Instant;
 
@@ -62,6 +62,7 @@ impl CommandId {
             // A lease is extended many times.
             Kind::Extend => (Kind::Extend, self.round),
             Kind::Release => (Kind::Release, 0),
+            Kind::Peek => (Kind::Peek, self.round),
         };
         Question { token: self.token, kind, round }
     }
@@ -82,6 +83,8 @@ pub(crate) enum Kind {
     Seal,
     Extend,
     Release,
+    /// Of a session; a lock never sees it.
+    Peek,
 }
 
 /// An operation that a node runs atomically.
@@ -120,7 +123,9 @@ pub enum Op {
     Release {
         /// Whose keys to delete.
         token: Token,
-        /// The position of a client that still waits for the lock.
+        /// The position of a client that still waits for the lock. In a session that was begun with
+        /// [`acquire_on`](crate::Session::acquire_on), it also says how: it may only ask where it
+        /// stands, or say that it has stopped waiting. Pass it on as it is.
         position: Option<QueuePosition>,
     },
 }
@@ -172,4 +177,8 @@ pub struct Hints {
     /// The token of this acquire was in the key already, or the answer does not rule that out. The
     /// node may be the same server as another one.
     pub may_have_had_token: bool,
+    /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
+    pub node_millis: Option<u64>,
+    /// Where a waiter stands that the node takes for a poller.
+    pub standing: Option<Standing>,
 }

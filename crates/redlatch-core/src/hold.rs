@@ -188,7 +188,7 @@ impl Hold {
                 self.rejected.insert(id.node);
                 self.promises.end(id.node, now);
             }
-            (Kind::Acquire | Kind::Extend | Kind::Seal | Kind::Release, _) => {}
+            (Kind::Acquire | Kind::Extend | Kind::Seal | Kind::Release | Kind::Peek, _) => {}
         }
         let Extension::Running(round) = &mut self.extension else { return };
         // R7: as a vote it counts for its own round only.

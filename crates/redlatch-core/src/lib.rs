@@ -82,16 +82,15 @@
 //!
 //! # Waiting in the nodes' queues
 //!
-//! By default, a waiter asks the nodes from time to time. To be notified when the lock is free
-//! (R18):
+//! A session that is begun with [`Session::acquire_on`] has a place in the queues while it waits
+//! (R18). Its driver only sends commands: the session asks where it stands, within the limit of
+//! [`Session::set_max_commands`]. A driver that can subscribe saves these commands:
 //!
 //! 1. Choose 8 random bytes for the client, [mark](NodeList::mark) them, and begin each nonce with
 //!    them. The other 8 bytes are new for each call.
 //! 2. Subscribe on each node to `redlatch:notify:` and these 8 bytes in lowercase hexadecimal
-//!    digits.
-//! 3. Pass a [`QueuePosition`] to [`Session::set_queue_position`] before [`Session::acquire`]: the
-//!    time in milliseconds since 1970, corrected by a [`NodeClock`].
-//! 4. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
+//!    digits. Name the nodes that have confirmed it to [`Session::handle_listening`].
+//! 3. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
 //!
 //! # Clients with other nodes
@@ -133,8 +132,8 @@
 //! | R15 | Fences are unique, and increase from any grant to any acquire that begins after it, while nodes keep the last number: until their clock is an hour past it. If nodes lose their data, or a clock is set back by more than that, only the nodes' clocks order fences, and grants have to be 0.5 s and the difference between these clocks apart. A lease that asked for a fence is not granted without it, and only nodes registered for exactly that fence count. |
 //! | R16 | A node that may have forgotten keys does not vote until every key that it may have forgotten has expired. |
 //! | R17 | `now` never goes backwards inside the machine. |
-//! | R18 | A notification is a hint: it can begin an attempt, never decide one. A key that a node keeps for the next waiter rejects all other clients for at most 500 ms, and does not count as a vote. |
-//! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is below that of every later writer and, while nodes keep the last number, at least that of every earlier grant. A waiting writer keeps new readers out; the first reader after it brings in those that wait. |
+//! | R18 | Waiters that listen and waiters that poll have places in one order. A notification, or the answer to a peek, is a hint: it can begin an attempt, never decide one. A key that a node keeps for the next waiter rejects all other clients for at most 500 ms, and does not count as a vote. |
+//! | R19 | A node votes for one writer or for any number of readers. Its key lasts as long as its last reader. A reader's fence is below that of every later writer and, while nodes keep the last number, above that of every earlier writer. Readers share one fence, unless no majority that answers has it. A reader comes in unless a waiting writer is ahead of it. |
 //! | R20 | An attempt fails like a split vote, also with a majority, if a node has the key of a client whose list of nodes is not known to meet ours in every majority. A client that has seen such a list waits for the nodes that showed it; its first acquire waits briefly for all. A lock that was granted is never ended by this. |
 //!
 //! Why they are enough, and what they assume of clocks and nodes, is in `docs/protocol.md`.
@@ -149,10 +148,11 @@
 //! - Re-entrant locks: a second `acquire` is another holder.
 //! - Quorums below a majority: two of them need not meet.
 //! - Promised fairness: waiters in the nodes' queues get the lock in the order in which they came,
-//!   but a notification can be lost; and a client that only asks from time to time comes last.
+//!   but one that misses its turn is passed; and a client that does not queue comes last.
 
 mod attempt;
 mod backoff;
+mod budget;
 mod caution;
 mod cleanup;
 mod clock;
@@ -165,12 +165,14 @@ mod lease;
 pub mod lists;
 mod lock;
 mod node_list;
+mod pace;
 mod queue;
 mod quorum;
 mod renewal;
 mod round;
 mod session;
 mod time;
+mod waiter;
 pub mod wire;
 
 pub use backoff::Retry;
@@ -182,7 +184,7 @@ pub use inspection::Agreement;
 pub use lease::{Drift, Fence, Lease, Proposal, ProposalError, Token, TokenError, Ttl, TtlError};
 pub use lock::Lock;
 pub use node_list::{NodeList, OtherList};
-pub use queue::QueuePosition;
+pub use queue::{QueuePosition, Standing, Waiting};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use renewal::Renewal;
 pub use session::{Response, Session};

@@ -83,7 +83,15 @@ pub struct Lock {
 }
 
 // Many thousands fit into a cache, and a model checker hashes it whole.
-const _: () = assert!(size_of::<Lock>() <= 544);
+const _: () = assert!(size_of::<Lock>() <= 552);
+
+/// A wait in the queues, after the attempt of `token`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueuedWait {
+    pub(crate) token: Token,
+    pub(crate) retry_at: Instant,
+    pub(crate) give_up_at: Instant,
+}
 
 /// The arguments of `acquire`, and what was learned since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -485,6 +493,50 @@ impl Lock {
         }
     }
 
+    pub(crate) const fn queue_position(&self) -> Option<QueuePosition> {
+        self.request.position
+    }
+
+    /// The wait for the next attempt, if the lock spends it in the queues.
+    pub(crate) fn queued_wait(&self) -> Option<QueuedWait> {
+        let Phase::Waiting { retry_at, cleanup, .. } = &self.phase else { return None };
+        let wait = QueuedWait {
+            token: cleanup.token(),
+            retry_at: *retry_at,
+            give_up_at: self.give_up_at(),
+        };
+        cleanup.queues().then_some(wait)
+    }
+
+    /// Moves the next attempt. The end of the wait stands for none.
+    pub(crate) fn set_retry_at(&mut self, at: Instant) {
+        let at = at.min(self.give_up_at());
+        if let Phase::Waiting { retry_at, .. } = &mut self.phase {
+            *retry_at = at;
+            if at <= self.now {
+                self.retry_at_once();
+            }
+        }
+    }
+
+    /// Sends the releases that join the queues once more. Unless the next attempt is due before, it
+    /// comes after the usual delay.
+    pub(crate) fn join_again(&mut self) {
+        let Phase::Waiting { cleanup, .. } = self.phase else { return };
+        let nodes = self.config.quorum().nodes();
+        let mut again = self.cleanup(
+            cleanup.token(),
+            nodes,
+            cleanup.expires_at().max(self.expiry()),
+            Then::Queue,
+        );
+        again.start_over();
+        if let Phase::Waiting { cleanup, .. } = &mut self.phase {
+            *cleanup = again;
+        }
+        self.retry_soon();
+    }
+
     /// Whether it waits for its next attempt.
     pub(crate) const fn is_waiting(&self) -> bool {
         matches!(self.phase, Phase::Waiting { .. })
@@ -677,7 +729,7 @@ impl Lock {
         Some(if then == Then::Queue && is_our_turn { self.now } else { at })
     }
 
-    fn give_up_at(&self) -> Instant {
+    pub(crate) fn give_up_at(&self) -> Instant {
         self.config.retry().give_up_at(self.request.started)
     }
 

@@ -1,6 +1,7 @@
 //! Waiting in the queues that nodes keep (R18).
 
 use core::num::NonZeroU64;
+use core::time::Duration;
 
 use crate::quorum::{NodeId, NodeSet, Quorum, Tally};
 
@@ -8,22 +9,74 @@ use crate::quorum::{NodeId, NodeSet, Quorum, Tally};
 /// which it has waited, in milliseconds. The client that has waited longest comes first. Wrong
 /// clocks cost fairness, nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct QueuePosition(NonZeroU64);
+pub struct QueuePosition {
+    since: NonZeroU64,
+    waiting: Option<Waiting>,
+}
+
+/// How a client waits, as a [`Session`](crate::Session) tells a node in a release. Each number is the
+/// ms for which that counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
+pub enum Waiting {
+    /// It has subscribed to notifications. The node takes it for a poller if none would arrive.
+    Listens(u16),
+    Polls(u16),
+    /// It can have no place in the queue, but keeps new readers out.
+    Outside(u16),
+    /// It only asks where it stands. This release deletes nothing.
+    Peeks,
+    /// It does not wait, however many attempts it has made.
+    Leaves,
+}
+
+/// Where a poller stands on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Standing {
+    /// The node would accept its acquire.
+    Turn,
+    /// It has a place in the queue.
+    Behind {
+        /// How many waiters are ahead of it. The node counts a hundred at least.
+        ahead: u32,
+        /// How long the key of the holder, or the reservation of the next one, still lives.
+        remaining: Option<Duration>,
+    },
+    /// It has to send a release again: its place is missing, or the key has expired and was not
+    /// handed over.
+    Join,
+}
 
 impl QueuePosition {
     /// The position of a waiter that has waited since this many milliseconds after the Unix epoch.
     #[must_use]
     pub const fn since_millis(millis: u64) -> Self {
-        match NonZeroU64::new(millis) {
-            Some(millis) => Self(millis),
-            None => Self(NonZeroU64::MIN),
-        }
+        let since = match NonZeroU64::new(millis) {
+            Some(millis) => millis,
+            None => NonZeroU64::MIN,
+        };
+        Self { since, waiting: None }
     }
 
     /// Milliseconds after the Unix epoch.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
-        self.0.get()
+        self.since.get()
+    }
+
+    /// The same position, of a client that waits in this way.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of(self, waiting: Waiting) -> Self {
+        Self { waiting: Some(waiting), ..self }
+    }
+
+    /// `None` for a listener that cannot poll instead.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn waiting(self) -> Option<Waiting> {
+        self.waiting
     }
 }
 

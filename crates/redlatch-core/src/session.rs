@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use crate::attempt::Grant;
+use crate::budget::Budget;
 use crate::caution::Caution;
 use crate::command::{Command, CommandId, Hints, Kind, Question, Reply};
 use crate::config::Config;
@@ -12,7 +13,8 @@ use crate::lock::Lock;
 use crate::node_list::NodeList;
 use crate::queue::QueuePosition;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
-use crate::time::Instant;
+use crate::time::{Instant, nanos};
+use crate::waiter::Waiter;
 
 /// A [`Lock`] with everything that its driver would otherwise have to decide: what the nodes'
 /// answers say to people, when to give up because access is denied, and how long to wait for late
@@ -62,6 +64,8 @@ pub struct Session<E = ()> {
     denied: NodeSet,
     budget: Budget,
     caution: Caution,
+    /// `None` for a driver that gives no hints.
+    waiter: Option<Waiter>,
     /// How many commands were handed out and not answered yet.
     unanswered: u32,
     /// When the last answer is due.
@@ -152,6 +156,7 @@ impl<E> Session<E> {
             denied: NodeSet::EMPTY,
             budget: Budget::UNLIMITED,
             caution: Caution::NONE,
+            waiter: None,
             unanswered: 0,
             due: Instant::ZERO,
             linger_until: Some(Instant::ZERO),
@@ -185,6 +190,9 @@ impl<E> Session<E> {
         proposal: Option<Proposal>,
     ) -> Result<(), WrongPhase> {
         self.lock.acquire(now, nonce, proposal)?;
+        if self.waiter.take().is_some_and(|waiter| waiter.has_set_position()) {
+            self.lock.set_queue_position(None);
+        }
         self.stage = Stage::Acquiring;
         self.is_at_risk = false;
         self.denied = NodeSet::EMPTY;
@@ -195,7 +203,8 @@ impl<E> Session<E> {
         Ok(())
     }
 
-    /// As [`acquire`](Self::acquire), for a client that notices holders with other nodes (R20). It
+    /// As [`acquire`](Self::acquire), for a client that waits in the queues also without
+    /// notifications (R18), and notices holders with other nodes (R20). It
     /// [marks](NodeList::mark) the nonce. Pass the replies to [`handle_answer`](Self::handle_answer).
     ///
     /// # Errors
@@ -211,7 +220,16 @@ impl<E> Session<E> {
         self.acquire(now, nonce, proposal)?;
         self.caution.awaited = list.suspect_nodes(now);
         self.caution.first_wait_nanos = list.first_wait_nanos();
+        self.waiter = Some(Waiter::new(self.now, &self.lock, &nonce, proposal));
         Ok(())
+    }
+
+    /// Notes that the call had `waited` in the client before [`acquire_on`](Self::acquire_on), which
+    /// counts for its place in the queues.
+    pub const fn set_waited(&mut self, waited: Duration) {
+        if let Some(waiter) = &mut self.waiter {
+            waiter.waited_nanos = nanos(waited);
+        }
     }
 
     /// As [`Lock::extend`].
@@ -290,7 +308,15 @@ impl<E> Session<E> {
         hints: Hints,
     ) {
         if id.kind != Kind::Acquire {
-            return self.handle_reply(now, id, reply);
+            self.handle_reply(now, id, reply);
+            if let (Some(waiter), Some(standing)) = (&mut self.waiter, hints.standing) {
+                waiter.on_standing(self.now, &mut self.lock, &mut self.budget, &id, standing);
+                self.settle(now);
+            }
+            return;
+        }
+        if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
+            waiter.on_rejected(now, &mut self.lock, &id, &hints);
         }
         if let Some(suspect) = list.observe(now, id.node, &hints) {
             // R20: that client may have a majority of nodes that we do not ask.
@@ -315,7 +341,7 @@ impl<E> Session<E> {
     pub fn handle_failure(&mut self, now: Instant, id: CommandId, error: E, is_denied: bool) {
         match (is_denied, id.kind) {
             // A node that does not release may accept.
-            (true, Kind::Release) => {}
+            (true, Kind::Release | Kind::Peek) => {}
             (true, Kind::Acquire | Kind::Seal | Kind::Extend) => self.denied.insert(id.node),
             (false, _) => self.denied.remove(id.node),
         }
@@ -346,9 +372,16 @@ impl<E> Session<E> {
         self.settle(now);
     }
 
-    /// As [`Lock::handle_listening`].
+    /// As [`Lock::handle_listening`]. After [`acquire_on`](Self::acquire_on), the session polls the
+    /// other nodes, and all of them until this is called.
     pub fn handle_listening(&mut self, now: Instant, nodes: NodeSet) {
-        self.lock.handle_listening(now, nodes);
+        match &mut self.waiter {
+            Some(waiter) => {
+                self.lock.handle_timeout(now);
+                waiter.on_listening(&mut self.lock, &mut self.budget, nodes);
+            }
+            None => self.lock.handle_listening(now, nodes),
+        }
         self.settle(now);
     }
 
@@ -366,7 +399,13 @@ impl<E> Session<E> {
         }
         let is_acquiring = self.stage == Stage::Acquiring;
         let command = loop {
-            let command = self.lock.poll_command()?;
+            let mut command = match self.lock.poll_command() {
+                Some(command) => command,
+                None => self.waiter.as_mut()?.poll_peek(self.now, &self.lock)?,
+            };
+            if let Some(waiter) = self.waiter.as_mut().filter(|_| command.id.kind != Kind::Peek) {
+                waiter.describe(&mut command, &mut self.lock, &mut self.budget);
+            }
             // The lock takes a release that is held back for one without an answer.
             if self.budget.allows(&command.id, is_acquiring) {
                 break command;
@@ -386,6 +425,7 @@ impl<E> Session<E> {
             Kind::Acquire | Kind::Seal | Kind::Extend => true,
             // Cleaning up after an attempt does not explain why the attempt failed.
             Kind::Release => self.stage == Stage::Releasing(command.id.token),
+            Kind::Peek => false,
         };
         if is_of_interest {
             let due = command.id.sent.saturating_add(self.lock.config().node_timeout());
@@ -457,7 +497,9 @@ impl<E> Session<E> {
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
         let grant =
             self.lock.deferred().map(|majority| self.caution.grant_at(&majority).max(self.now));
-        answers.chain(lock).chain(grant).min()
+        let waiter =
+            self.waiter.as_ref().and_then(|waiter| waiter.timeout(&self.lock, &self.budget));
+        answers.chain(lock).chain(grant).chain(waiter.map(|at| at.max(self.now))).min()
     }
 
     // Questions, which change nothing.
@@ -540,7 +582,11 @@ impl<E> Session<E> {
 
     fn answer(&mut self, now: Instant, id: CommandId, reply: Reply, response: Response<E>) {
         self.unanswered = self.unanswered.saturating_sub(1);
-        if self.stage != Stage::HandedOver {
+        if self.stage == Stage::HandedOver {
+            // The lock is another session's.
+        } else if id.kind == Kind::Peek {
+            self.lock.handle_timeout(now);
+        } else {
             self.lock.handle_reply(now, id, reply);
             self.poll.begin();
             self.poll.note(&id, response);
@@ -584,6 +630,9 @@ impl<E> Session<E> {
             if self.now >= self.caution.grant_at(&majority) {
                 self.lock.allow_grant(self.now);
             }
+        }
+        if let Some(waiter) = &mut self.waiter {
+            waiter.advance(self.now, &mut self.lock, &mut self.budget);
         }
         self.poll.begin();
         let is_clean = self.lock.is_idle() || self.is_quiet() && self.budget.is_used_up();
@@ -678,56 +727,5 @@ impl Deletions {
     const fn are_undecided(&self, quorum: Quorum) -> bool {
         let others = quorum.nodes().minus(self.missing).minus(self.pending);
         !self.prove_loss(quorum) && others.len() < quorum.majority()
-    }
-}
-
-/// How many commands a lock has cost, and may cost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Budget {
-    max: u32,
-    used: u32,
-    /// The latest token that was released, and the nodes that were asked to since they last
-    /// accepted it.
-    released: Option<Token>,
-    asked: NodeSet,
-}
-
-impl Budget {
-    const UNLIMITED: Self = Self { max: u32::MAX, used: 0, released: None, asked: NodeSet::EMPTY };
-
-    /// Counts a command, or returns `false` if it is a release that can be left out.
-    fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
-        if self.max == u32::MAX || id.kind == Kind::Extend {
-            return true;
-        }
-        if id.kind == Kind::Release {
-            // The release of an earlier token follows a late yes, and concerns that node alone.
-            if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
-                self.released = Some(id.token);
-                self.asked = NodeSet::EMPTY;
-            }
-            if self.asked.contains(id.node) && (is_acquiring || self.is_used_up()) {
-                return false;
-            }
-            self.asked.insert(id.node);
-        }
-        self.used = self.used.saturating_add(1);
-        true
-    }
-
-    /// R6: a node that has accepted the token after its release has to be asked again.
-    fn accepted(&mut self, id: &CommandId) {
-        if id.kind != Kind::Release {
-            self.asked.remove(id.node);
-        }
-    }
-
-    const fn is_used_up(&self) -> bool {
-        self.used >= self.max
-    }
-
-    /// An attempt asks each node for the lock, perhaps to seal it, and to release it.
-    const fn has_room_for_attempt(&self, nodes: usize) -> bool {
-        self.used.saturating_add(3 * nodes as u32) <= self.max
     }
 }

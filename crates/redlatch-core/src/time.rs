@@ -66,6 +66,11 @@ impl Instant {
         Self(self.0.saturating_sub(nanos))
     }
 
+    /// [`saturating_duration_since`](Self::saturating_duration_since) in nanoseconds.
+    pub(crate) const fn nanos_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+
     /// The time from `earlier` to this instant; zero if `earlier` is later.
     #[must_use]
     pub const fn saturating_duration_since(self, earlier: Self) -> Duration {

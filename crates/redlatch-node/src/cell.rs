@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::wire::names;
-use redlatch_core::{Fence, Op, Proposal, Reply, Token};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Token, Waiting};
 
 use crate::queue::{Nonce, Notify, Role, WaitQueue};
 
@@ -80,13 +80,49 @@ impl<const W: usize> Cell<W> {
         self.key.map_or(0, |key| key.expires_at.saturating_sub(now))
     }
 
-    /// Reserves a free key for the first waiter that can be notified (R18).
-    pub(crate) fn hand_over(&mut self, now: WallMillis, except: Option<Role>, notify: Notify<'_>) {
+    /// Deletes the key of `token` or of an earlier attempt. Returns whether there was one.
+    pub(crate) fn undo(&mut self, token: &Token) -> bool {
+        self.key.take_if(|key| is_released_by(&key.token, token)).is_some()
+    }
+
+    /// As [`WaitQueue::join`]. A waiter that is first then takes the reservation of a poller.
+    pub(crate) fn join(
+        &mut self,
+        now: WallMillis,
+        token: &Token,
+        position: Option<QueuePosition>,
+    ) -> (bool, bool) {
+        let (is_queued, was_queued) =
+            self.queue.join(now, position, Role::of(token), token.nonce());
+        if is_queued
+            && let Some(owner) = self.owner(now).filter(is_reservation)
+            && self.queue.move_reservation(now, &owner.nonce(), &token.nonce())
+        {
+            self.key = None;
+        }
+        (is_queued, was_queued)
+    }
+
+    /// Reserves a free key for the first live waiter (R18).
+    pub(crate) fn hand_over(&mut self, now: WallMillis, notify: Notify<'_>) {
         if self.key.is_none()
-            && let Some(next) = self.queue.next(except, notify)
+            && let Some(next) = self.queue.next(now, notify)
         {
             self.set(reservation(&next), now + RESERVATION_MS);
         }
+    }
+}
+
+/// Whether `op` only asks where a poller stands.
+pub(crate) fn is_peek(op: &Op) -> bool {
+    matches!(op, Op::Release { position: Some(position), .. } if position.waiting() == Some(Waiting::Peeks))
+}
+
+pub(crate) const fn reply(is_done: bool) -> Reply {
+    if is_done {
+        Reply::Accepted { fence: None }
+    } else {
+        Reply::Rejected { remaining: None, fence: None }
     }
 }
 
@@ -112,17 +148,9 @@ pub fn apply<const W: usize>(
     op: &Op,
     notify: Notify<'_>,
 ) -> Reply {
-    apply_except(cells, now, op, None, notify)
-}
-
-/// The same, but a release passes over waiters of one role.
-pub(crate) fn apply_except<const W: usize>(
-    cells: &mut [Cell<W>],
-    now: WallMillis,
-    op: &Op,
-    except: Option<Role>,
-    notify: Notify<'_>,
-) -> Reply {
+    if is_peek(op) {
+        return reply(true);
+    }
     for cell in &mut *cells {
         cell.expire(now);
     }
@@ -143,22 +171,13 @@ pub(crate) fn apply_except<const W: usize>(
         }
         Op::Seal { .. } | Op::Extend { .. } => Reply::Rejected { remaining: None, fence: None },
         Op::Release { token, position } => {
-            let mut is_done = position.is_some();
+            let mut is_done = false;
             for cell in cells {
-                if cell.key.is_some_and(|key| is_released_by(&key.token, &token)) {
-                    cell.key = None;
-                    is_done = true;
-                }
-                match position {
-                    Some(position) => cell.queue.join(now, position, Role::Writer, token.nonce()),
-                    None => cell.queue.leave(&token.nonce()),
-                }
-                cell.hand_over(now, except, notify);
+                is_done |= cell.undo(&token);
+                is_done |= cell.join(now, &token, position).0;
+                cell.hand_over(now, notify);
             }
-            match is_done {
-                true => Reply::Accepted { fence: None },
-                false => Reply::Rejected { remaining: None, fence: None },
-            }
+            reply(is_done)
         }
     }
 }

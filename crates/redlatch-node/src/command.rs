@@ -1,10 +1,11 @@
 //! Redis commands, as far as Redlatch sends them, and their replies.
 
+use redlatch_core::wire::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, all_scripts,
+    PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, all_scripts,
 };
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 
 /// A Redis reply. `Debug` shows everything, tokens too: this is for tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,12 +207,19 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         (EXTEND | EXTEND_SEVERAL, [token, ttl]) => {
             run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, count, 0, 0)
         }
-        (RELEASE | RELEASE_SEVERAL, [token, n, since @ ..]) => {
+        (RELEASE, [token, wait, since @ ..]) => {
             let since = since.first().map(|since| number(since)).transpose()?;
-            let position = since.map(QueuePosition::since_millis);
-            run(Op::Release { token: parse_token(token)?, position }, n, 0, 0)
+            let position = parse_wait(wait).or(since.map(QueuePosition::since_millis));
+            run(Op::Release { token: parse_token(token)?, position }, b"1", 0, 0)
         }
-        (SHARED, [name, token, ttl, value, retention, max_ttl, ..]) => {
+        (RELEASE_SEVERAL, [token, n]) => {
+            run(Op::Release { token: parse_token(token)?, position: None }, n, 0, 0)
+        }
+        (PEEK, [token, since]) => {
+            let position = Some(QueuePosition::since_millis(number(since)?).of(Waiting::Peeks));
+            run(Op::Release { token: parse_token(token)?, position }, b"1", 0, 0)
+        }
+        (SHARED, [name, token, ttl, value, retention, max_ttl, more @ ..]) => {
             let (token, value) = (parse_token(token)?, number(value)?);
             let op = match *name {
                 b"acquire" => Op::Acquire {
@@ -223,7 +231,10 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
                 b"extend" => Op::Extend { token, ttl: parse_ttl(ttl)? },
                 b"release" => Op::Release {
                     token,
-                    position: (value > 0).then(|| QueuePosition::since_millis(value)),
+                    position: more
+                        .first()
+                        .and_then(|wait| parse_wait(wait))
+                        .or((value > 0).then(|| QueuePosition::since_millis(value))),
                 },
                 _ => return Err(MALFORMED),
             };
@@ -239,6 +250,20 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         },
         _ => Err(MALFORMED),
     }
+}
+
+/// Reads how a client waits, such as `p6000/1790000000000`.
+fn parse_wait(arg: &[u8]) -> Option<QueuePosition> {
+    let (kind, rest) = arg.split_first()?;
+    let (millis, since) = str::from_utf8(rest).ok()?.split_once('/')?;
+    let waiting = match (*kind, millis.parse().ok()?) {
+        (LISTENS, millis) => Waiting::Listens(millis),
+        (POLLS, millis) => Waiting::Polls(millis),
+        (OUTSIDE, millis) => Waiting::Outside(millis),
+        (LEAVES, _) => Waiting::Leaves,
+        (_, _) => return None,
+    };
+    Some(QueuePosition::since_millis(since.parse().ok()?).of(waiting))
 }
 
 fn parse_token(arg: &[u8]) -> Result<Token, &'static str> {

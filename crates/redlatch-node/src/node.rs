@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use redlatch_core::wire::MARKER;
-use redlatch_core::{Fence, Op, Reply, Token};
+use redlatch_core::wire::names::{JOIN, TURN};
+use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
-use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
+use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry, is_peek};
 use crate::command::{Command, GuardArgs, Value, wants_hints};
 use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
@@ -154,7 +155,12 @@ impl Node {
                     }
                 }
                 let corrected = correct_proposal(now, *op);
-                let reply = self.apply(now, &corrected, names, own_keys, *retention_ms, notify);
+                let (reply, standing) =
+                    self.apply(now, &corrected, names, own_keys, *retention_ms, notify);
+                if let (Some(standing), [name]) = (standing, &**names) {
+                    let left = self.key(now, name).map_or(-1, |key| signed(key.expires_at - now));
+                    return Value::ints([1, encode_standing(standing), left]);
+                }
                 // The node tells its time to clients that may need to correct their own.
                 let is_told = corrected != *op || matches!(reply, Reply::Rejected { .. });
                 encode(op, &reply, Some(now).filter(|_| is_told))
@@ -189,8 +195,9 @@ impl Node {
         own_keys: &[&[u8]],
         retention_ms: u64,
         notify: Notify<'_>,
-    ) -> Reply {
+    ) -> (Reply, Option<Standing>) {
         let (fences, queues) = match op {
+            _ if is_peek(op) => (&[][..], own_keys),
             _ if op.token().is_shared() => own_keys.split_at_checked(1).unwrap_or_default(),
             Op::Release { .. } => (&[][..], own_keys),
             Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => (own_keys, &[][..]),
@@ -211,22 +218,29 @@ impl Node {
             }
             _ => cell::apply(&mut cells, now, op, notify),
         };
+        let standing = names.first().zip(cells.first()).and_then(|(name, cell)| {
+            match self.readers.get(*name) {
+                Some(readers) => readers.standing(cell, now, op),
+                None => Readers::<0>::default().standing(cell, now, op),
+            }
+        });
         for (name, cell) in names.iter().zip(&cells) {
             self.set_key(name, cell.key);
         }
         for (queue, cell) in queues.iter().zip(&cells) {
             store(&mut self.queues, queue, Some(cell.queue).filter(|queue| !queue.is_empty()));
         }
-        if matches!(reply, Reply::Accepted { .. }) {
+        if matches!(reply, Reply::Accepted { .. }) && !matches!(op, Op::Release { .. }) {
             for (fence, cell) in fences.iter().zip(&cells).filter(|(_, cell)| cell.fence > 0) {
-                store(
-                    &mut self.fences,
-                    fence,
-                    Some((cell.fence, fence_expiry(cell.fence, retention_ms))),
-                );
+                // Readers share their fence for as long as one of them is there.
+                let readers = cell.key.filter(|key| key.token == Token::READERS);
+                let expires_at =
+                    readers.map_or(0, |key| key.expires_at.saturating_add(retention_ms));
+                let expires_at = expires_at.max(fence_expiry(cell.fence, retention_ms));
+                store(&mut self.fences, fence, Some((cell.fence, expires_at)));
             }
         }
-        reply
+        (reply, standing)
     }
 
     fn inspect(&mut self, now: WallMillis, names: &[&[u8]], fences: &[&[u8]]) -> Value {
@@ -292,6 +306,13 @@ pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
         // A node that runs a command always knows what came of it.
         (_, Reply::Unknown) => Value::Error("ERR no reply".to_owned()),
     }
+}
+
+fn encode_standing(standing: Standing) -> i64 {
+    if let Standing::Behind { ahead, .. } = standing {
+        return ahead.into();
+    }
+    if standing == Standing::Turn { TURN } else { JOIN }
 }
 
 /// Numbers as Lua returns them.

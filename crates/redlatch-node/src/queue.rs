@@ -2,8 +2,8 @@
 
 use std::hash::{Hash, Hasher};
 
-use redlatch_core::QueuePosition;
-use redlatch_core::wire::names::{self, MAX_STEPS};
+use redlatch_core::wire::names::{self, MAX_STEPS, PLACE_MS, RESERVATION_MS};
+use redlatch_core::{QueuePosition, Token, Waiting};
 
 use crate::WallMillis;
 
@@ -34,7 +34,7 @@ pub const fn no_listener(_: &Nonce) -> Notified {
 }
 
 /// Members of the sorted set in Redis, in their order, with room for `W`. A full queue drops new
-/// waiters, which then poll.
+/// waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitQueue<const W: usize> {
     /// The members, then empty slots.
@@ -46,16 +46,52 @@ pub struct WaitQueue<const W: usize> {
 /// A member of a queue. Waiters come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Member {
-    /// A client that waits, in the order of the time since when it does.
-    Waiter(QueuePosition, Role, Nonce),
+    Waiter(Waiter),
     /// A client that has not used its latest reservation yet, if it ever will.
     Unused(Client),
+}
+
+/// A client that waits. The fields are in the order that decides the turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Waiter {
+    since: u64,
+    pub(crate) role: Role,
+    polls: bool,
+    pub(crate) nonce: Nonce,
+    /// The place of a poller lapses when the wall clock has passed this.
+    until: WallMillis,
+}
+
+impl Waiter {
+    pub(crate) fn poller(
+        position: QueuePosition,
+        role: Role,
+        nonce: Nonce,
+        until: WallMillis,
+    ) -> Self {
+        Self { since: position.as_millis(), role, polls: true, nonce, until }
+    }
+
+    /// Until when its place counts, if it polls.
+    pub(crate) fn deadline(&self) -> Option<WallMillis> {
+        self.polls.then_some(self.until)
+    }
+
+    fn has_lapsed(&self, now: WallMillis) -> bool {
+        self.polls && now > self.until
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Role {
     Writer,
     Reader,
+}
+
+impl Role {
+    pub(crate) const fn of(token: &Token) -> Self {
+        if token.is_shared() { Self::Reader } else { Self::Writer }
+    }
 }
 
 /// The first half of a nonce.
@@ -78,11 +114,10 @@ impl<const W: usize> WaitQueue<W> {
     /// The number of waiters.
     #[must_use]
     pub fn len(&self, now: WallMillis) -> usize {
-        let is_waiter = |member: &&Member| matches!(member, Member::Waiter(..));
         if now > self.expires_at {
             0
         } else {
-            self.members.iter().flatten().filter(is_waiter).count()
+            self.waiters().filter(|it| !it.has_lapsed(now)).count()
         }
     }
 
@@ -98,46 +133,104 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// A client joins the queue, or stays at its position.
+    /// Puts a client into the queue or takes it out, as its release says. A listener is taken at its
+    /// word. Returns whether it is in the queue, and whether it was.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
-        position: QueuePosition,
+        position: Option<QueuePosition>,
         role: Role,
         nonce: Nonce,
-    ) {
+    ) -> (bool, bool) {
         self.remove(|member| *member == Member::Unused(client(&nonce)));
-        if !self.contains(&nonce) {
-            self.insert(Member::Waiter(position, role, nonce));
+        let before = self.take(&nonce);
+        let waiter = position.and_then(|position| match position.waiting() {
+            None | Some(Waiting::Listens(_)) => {
+                let new =
+                    Waiter { since: position.as_millis(), role, polls: false, nonce, until: 0 };
+                Some(before.filter(|waiter| !waiter.polls).unwrap_or(new))
+            }
+            Some(Waiting::Polls(millis)) => {
+                Some(Waiter::poller(position, role, nonce, now + u64::from(millis)))
+            }
+            Some(Waiting::Outside(_) | Waiting::Peeks | Waiting::Leaves) => None,
+        });
+        self.sweep(now);
+        if let Some(waiter) = waiter {
+            self.insert(Member::Waiter(waiter));
+            self.keep(now);
         }
+        (waiter.is_some(), before.is_some())
+    }
+
+    /// Removes the pollers whose places have lapsed.
+    pub(crate) fn sweep(&mut self, now: WallMillis) {
+        while self
+            .remove(|member| matches!(member, Member::Waiter(waiter) if waiter.has_lapsed(now)))
+            .is_some()
+        {}
+    }
+
+    pub(crate) const fn keep(&mut self, now: WallMillis) {
         self.expires_at = now + QUEUE_MS;
     }
 
-    /// A client leaves the queue. It may have used its reservation.
+    /// A reader has come in. It may have used its reservation.
     pub(crate) fn leave(&mut self, nonce: &Nonce) {
-        self.remove(|member| is_waiter(member, nonce));
+        self.take(nonce);
         self.remove(|member| *member == Member::Unused(client(nonce)));
     }
 
-    /// Removes and returns the first waiter that can be notified. Removes those before it: their
+    pub(crate) fn take(&mut self, nonce: &Nonce) -> Option<Waiter> {
+        match self
+            .remove(|member| matches!(member, Member::Waiter(waiter) if waiter.nonce == *nonce))?
+        {
+            Member::Waiter(waiter) => Some(waiter),
+            Member::Unused(_) => None,
+        }
+    }
+
+    /// Gives a poller whose reservation moves to the `first` waiter its time back. Returns whether
+    /// the reservation moves.
+    pub(crate) fn move_reservation(
+        &mut self,
+        now: WallMillis,
+        reserved: &Nonce,
+        first: &Nonce,
+    ) -> bool {
+        self.waiters().next().is_some_and(|waiter| waiter.nonce == *first)
+            && self.set_deadline(reserved, now + PLACE_MS)
+    }
+
+    /// Returns whether a poller has this nonce, and had another deadline.
+    fn set_deadline(&mut self, nonce: &Nonce, until: WallMillis) -> bool {
+        self.members.iter_mut().flatten().any(|member| match member {
+            Member::Waiter(waiter) if waiter.polls && waiter.nonce == *nonce => {
+                std::mem::replace(&mut waiter.until, until) != until
+            }
+            Member::Waiter(_) | Member::Unused(_) => false,
+        })
+    }
+
+    /// Returns the first waiter that polls or can be notified. Removes the listeners up to it: their
     /// clients are gone, or did not use their latest reservation.
-    pub(crate) fn next(&mut self, except: Option<Role>, notify: Notify<'_>) -> Option<Nonce> {
+    pub(crate) fn next(&mut self, now: WallMillis, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {
-            let Some(Member::Waiter(_, role, nonce)) = self.members.get(skipped).copied().flatten()
-            else {
-                return None;
-            };
-            if except == Some(role) {
-                skipped += 1;
-                continue;
+            let Waiter { nonce, polls, .. } = self.waiters().nth(skipped)?;
+            if polls {
+                // It stays first until its reservation ends, so that this can still move.
+                if !self.set_deadline(&nonce, now + RESERVATION_MS) {
+                    self.take(&nonce);
+                }
+                return Some(nonce);
             }
             let unused = Member::Unused(client(&nonce));
             let is_new = !self.members.contains(&Some(unused));
             match if is_new { notify(&nonce) } else { Notified::NoListener } {
                 Notified::Skipped => skipped += 1,
                 notified @ (Notified::Delivered | Notified::NoListener) => {
-                    self.remove(|member| is_waiter(member, &nonce));
+                    self.take(&nonce);
                     if is_new {
                         self.insert(unused);
                     }
@@ -150,17 +243,42 @@ impl<const W: usize> WaitQueue<W> {
         None
     }
 
-    pub(crate) fn contains(&self, nonce: &Nonce) -> bool {
-        self.members.iter().flatten().any(|member| is_waiter(member, nonce))
+    /// The waiters in their order.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = Waiter> {
+        self.members.iter().flatten().filter_map(|member| match member {
+            Member::Waiter(waiter) => Some(*waiter),
+            Member::Unused(_) => None,
+        })
     }
 
-    pub(crate) fn pop_reader(&mut self) -> Option<Nonce> {
-        let nonce = self.members.iter().flatten().find_map(|member| match member {
-            Member::Waiter(_, Role::Reader, nonce) => Some(*nonce),
-            Member::Waiter(..) | Member::Unused(_) => None,
-        })?;
-        self.remove(|member| is_waiter(member, &nonce));
-        Some(nonce)
+    pub(crate) fn first_writer(&self) -> Option<Waiter> {
+        self.waiters().find(|waiter| waiter.role == Role::Writer)
+    }
+
+    /// The readers that are ahead of all writers.
+    pub(crate) fn first_readers(&self) -> impl Iterator<Item = Waiter> {
+        self.waiters().take_while(|waiter| waiter.role == Role::Reader)
+    }
+
+    /// How many live waiters are ahead of a poller, without the `holder`, and whether it has a place.
+    pub(crate) fn ahead_of(
+        &self,
+        now: WallMillis,
+        poller: &Waiter,
+        holder: Option<Nonce>,
+    ) -> (u32, bool) {
+        let counts = |waiter: &Waiter| {
+            !waiter.polls || !waiter.has_lapsed(now) && Some(waiter.nonce) != holder
+        };
+        let mut ahead = 0;
+        for waiter in self.waiters().filter(|it| (it.since, it.role) <= (poller.since, poller.role))
+        {
+            if waiter.polls && waiter.nonce == poller.nonce {
+                return (ahead, counts(&waiter));
+            }
+            ahead += u32::from(counts(&waiter));
+        }
+        (ahead, false)
     }
 
     fn insert(&mut self, member: Member) {
@@ -171,20 +289,14 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    fn remove(&mut self, is_wanted: impl Fn(&Member) -> bool) {
-        if let Some(index) =
-            self.members.iter().position(|slot| slot.as_ref().is_some_and(&is_wanted))
-        {
-            self.members[index] = None;
-            self.members[index..].rotate_left(1);
-        }
+    fn remove(&mut self, is_wanted: impl Fn(&Member) -> bool) -> Option<Member> {
+        let index = self.members.iter().map_while(Option::as_ref).position(is_wanted)?;
+        let member = self.members[index].take();
+        self.members[index..].rotate_left(1);
+        member
     }
 }
 
 fn client(nonce: &Nonce) -> Client {
     nonce.first_chunk().copied().unwrap_or_default()
-}
-
-fn is_waiter(member: &Member, nonce: &Nonce) -> bool {
-    matches!(member, Member::Waiter(.., other) if other == nonce)
 }

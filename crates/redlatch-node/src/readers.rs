@@ -4,19 +4,15 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use redlatch_core::wire::names;
-use redlatch_core::{Fence, Op, QueuePosition, Reply, Token};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token, Waiting};
 
 use crate::cell::{
-    Cell, Key, RESERVATION_MS, WallMillis, apply_except, is_released_by, is_reservation,
-    reservation,
+    Cell, Key, RESERVATION_MS, WallMillis, is_peek, is_released_by, reply, reservation,
 };
-use crate::queue::{Notified, Notify, Role};
+use crate::queue::{Notified, Notify, Role, Waiter};
 
-/// How long new readers are kept out after a writer has last asked. Edge workers ask every 5 s.
-pub const WANTED_MS: u64 = names::WANTED_MS;
-
-const ACCEPTED: Reply = Reply::Accepted { fence: None };
-const REJECTED: Reply = Reply::Rejected { remaining: None, fence: None };
+/// How long new readers are kept out after a writer has last said that it waits, at most.
+pub const WANTED_MS: u64 = names::PLACE_MS;
 
 /// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, it rejects
 /// more than `R` readers.
@@ -25,18 +21,20 @@ pub struct Readers<const R: usize> {
     /// Readers, and reservations for readers.
     entries: [Option<Key>; R],
     wanted_until: Option<WallMillis>,
+    /// The latest fence number that a reader has stored.
+    fence: u64,
 }
 
 impl<const R: usize> Default for Readers<R> {
     fn default() -> Self {
-        Self { entries: [None; R], wanted_until: None }
+        Self { entries: [None; R], wanted_until: None, fence: 0 }
     }
 }
 
 impl<const R: usize> Hash for Readers<R> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.entries.iter().flatten().for_each(|entry| entry.hash(state));
-        self.wanted_until.hash(state);
+        (self.wanted_until, self.fence).hash(state);
     }
 }
 
@@ -55,74 +53,112 @@ impl<const R: usize> Readers<R> {
         op: &Op,
         notify: Notify<'_>,
     ) -> Reply {
-        cell.expire(now);
-        let (token, is_read) = (op.token(), cell.owner(now) == Some(Token::READERS));
-        if !token.is_shared() {
-            if let Op::Release { position, .. } = op {
-                self.note_writer(cell, now, token, position.is_some());
-            }
-            let except = self.wanted(now).map(|_| Role::Reader);
-            return apply_except(std::slice::from_mut(cell), now, op, except, notify);
+        let token = op.token();
+        if is_peek(op) || !token.is_shared() && !matches!(op, Op::Release { .. }) {
+            return cell.apply(now, op, notify);
         }
-        self.remove(|entry| !is_read || entry.expires_at < now);
+        cell.expire(now);
+        if token.is_shared() {
+            let is_read = cell.owner(now) == Some(Token::READERS);
+            self.remove(|entry| !is_read || entry.expires_at < now);
+        }
         match (*op, self.entries.iter_mut().flatten().find(|entry| entry.token == token)) {
-            (Op::Acquire { ttl, proposal, .. }, entry) => {
+            (Op::Acquire { ttl, proposal, .. }, _) => {
                 let reader = Key { token, expires_at: now + ttl.millis() };
-                if entry.is_none()
-                    && let Err(left) = self.admit(cell, now, reader)
-                {
-                    let fence = proposal.and(Fence::new(cell.fence));
-                    return Reply::Rejected { remaining: Some(Duration::from_millis(left)), fence };
-                }
-                if let Some(proposal) = proposal.filter(|_| cell.fence == 0) {
-                    cell.fence = proposal.fence().get();
-                }
-                cell.queue.leave(&token.nonce());
-                while !is_read && let Some(nonce) = cell.queue.pop_reader() {
-                    if notify(&nonce) == Notified::Delivered {
-                        self.insert(Key {
-                            token: reservation(&nonce),
-                            expires_at: now + RESERVATION_MS,
-                        });
-                    }
-                }
-                cell.key = self.key(now);
-                Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
+                self.acquire(cell, now, reader, proposal, notify)
             }
             (Op::Seal { fence, .. }, Some(_)) => {
                 cell.fence = cell.fence.max(fence.get());
+                (self.fence, cell.key) = (cell.fence, self.key(now));
                 Reply::Accepted { fence: Fence::new(cell.fence) }
             }
             (Op::Extend { ttl, .. }, Some(entry)) => {
                 entry.expires_at = entry.expires_at.max(now + ttl.millis());
                 cell.key = self.key(now);
-                ACCEPTED
+                reply(true)
             }
-            (Op::Seal { .. } | Op::Extend { .. }, None) => REJECTED,
-            (Op::Release { position, .. }, _) => self.release(cell, now, token, position, notify),
+            (Op::Seal { .. } | Op::Extend { .. }, None) => reply(false),
+            (Op::Release { position, .. }, _) => {
+                let is_done = match token.is_shared() {
+                    true => self.release_reader(cell, now, token, position),
+                    false => self.release_writer(cell, now, token, position),
+                };
+                // A writer outside the queue would never find the key free if it went from reader to
+                // reader.
+                if self.wanted(now).is_none() || cell.queue.first_writer().is_some() {
+                    cell.hand_over(now, notify);
+                }
+                reply(is_done)
+            }
         }
     }
 
-    /// A writer that goes on waiting keeps new readers out. One that polls shows this by a second
-    /// attempt.
-    fn note_writer<const W: usize>(
-        &mut self,
+    /// Where a poller stands after its `op` was applied; `None` for any other operation. A cell
+    /// without readers can use the default.
+    #[must_use]
+    pub fn standing<const W: usize>(
+        &self,
         cell: &Cell<W>,
         now: WallMillis,
-        token: Token,
-        waits: bool,
-    ) {
-        let (owner, leaves) = (cell.owner(now), !waits && cell.queue.contains(&token.nonce()));
-        if leaves || owner.is_some_and(|owner| is_released_by(&owner, &token)) {
-            self.wanted_until = None;
-        } else if owner == Some(Token::READERS) && (waits || token.attempt() > 1) {
-            self.wanted_until = Some(now + WANTED_MS);
-        }
+        op: &Op,
+    ) -> Option<Standing> {
+        let Op::Release { token, position: Some(position) } = *op else { return None };
+        let Some(Waiting::Polls(_) | Waiting::Peeks) = position.waiting() else { return None };
+        let mut cell = *cell;
+        cell.expire(now);
+        let (owner, own) = (cell.owner(now), reservation(&token.nonce()));
+        let poller = Waiter::poller(position, Role::of(&token), token.nonce(), now);
+        let (ahead, has_place) =
+            cell.queue.ahead_of(now, &poller, owner.map(|owner| owner.nonce()));
+        let remaining = owner.map(|_| Duration::from_millis(cell.remaining(now)));
+        let waits = if has_place { Standing::Behind { ahead, remaining } } else { Standing::Join };
+        let may_read = self.may_read(&cell, now, &token);
+        let is_reserved = self.entries.iter().flatten().any(|entry| entry.token == own);
+        Some(match (owner, poller.role) {
+            (Some(owner), _) if owner == own => Standing::Turn,
+            (Some(Token::READERS), Role::Reader) if may_read || is_reserved => Standing::Turn,
+            (Some(Token::READERS), Role::Writer) if self.wanted(now).is_none() => Standing::Join,
+            (Some(_), _) => waits,
+            (None, Role::Reader) if !may_read => waits,
+            (None, _) if ahead == 0 => Standing::Turn,
+            (None, _) => Standing::Join,
+        })
     }
 
-    /// For how long new readers are still kept out.
-    fn wanted(&self, now: WallMillis) -> Option<u64> {
-        self.wanted_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
+    fn acquire<const W: usize>(
+        &mut self,
+        cell: &mut Cell<W>,
+        now: WallMillis,
+        reader: Key,
+        proposal: Option<Proposal>,
+        notify: Notify<'_>,
+    ) -> Reply {
+        cell.queue.sweep(now);
+        let is_in = self.entries.iter().flatten().any(|entry| entry.token == reader.token);
+        if !is_in && let Err(left) = self.admit(cell, now, reader) {
+            let fence = proposal.and(Fence::new(cell.fence));
+            return Reply::Rejected { remaining: Some(Duration::from_millis(left)), fence };
+        }
+        if let Some(proposal) = proposal {
+            // The first reader after a writer raises the number, and the others share it.
+            cell.fence = match cell.fence {
+                0 => proposal.fence().get(),
+                fence => fence + u64::from(fence != self.fence),
+            };
+            self.fence = cell.fence;
+        }
+        cell.queue.leave(&reader.token.nonce());
+        let (is_first, writer) =
+            (cell.owner(now) != Some(Token::READERS), cell.queue.first_writer());
+        if is_first || writer.is_some() || self.wanted(now).is_none() {
+            self.bring_in(cell, now, notify);
+        }
+        if let Some(writer) = writer.filter(|_| is_first) {
+            let millis = writer.deadline().map_or(WANTED_MS, |until| WANTED_MS.min(until - now));
+            self.keep_out(cell, now, millis);
+        }
+        cell.key = self.key(now);
+        Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
     }
 
     /// Fails with the time after which to ask again.
@@ -132,40 +168,101 @@ impl<const R: usize> Readers<R> {
         now: WallMillis,
         reader: Key,
     ) -> Result<(), u64> {
-        let (own, owner, left) =
-            (reservation(&reader.token.nonce()), cell.owner(now), cell.remaining(now));
-        if owner != Some(own) && !self.remove(|entry| entry.token == own) {
-            let is_open = |owner| {
-                owner == Token::READERS || (is_reservation(&owner) && left > RESERVATION_MS)
-            };
-            match (owner, self.wanted(now)) {
-                (None, Some(wanted)) => return Err(wanted),
-                (Some(owner), wanted) if wanted.is_some() || !is_open(owner) => return Err(left),
-                _ => {}
+        let own = reservation(&reader.token.nonce());
+        let left = cell.key.map_or(self.wanted(now).unwrap_or(0), |_| cell.remaining(now));
+        if cell.owner(now) != Some(own) && !self.remove(|entry| entry.token == own) {
+            let is_taken =
+                |key: Key| key.token != Token::READERS && key.keeps_out(now, &reader.token);
+            if cell.key.is_some_and(is_taken) || !self.may_read(cell, now, &reader.token) {
+                return Err(left);
             }
         }
         if self.insert(reader) { Ok(()) } else { Err(left) }
     }
 
-    fn release<const W: usize>(
+    /// Whether no waiting writer is ahead of a reader. One outside the queue is ahead of all.
+    fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
+        let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
+        self.wanted(now).is_none() || cell.queue.first_writer().is_some() && is_ahead()
+    }
+
+    /// Reserves places for the readers that are ahead of all writers.
+    fn bring_in<const W: usize>(
+        &mut self,
+        cell: &mut Cell<W>,
+        now: WallMillis,
+        notify: Notify<'_>,
+    ) {
+        loop {
+            let Some(reader) = cell.queue.first_readers().next() else { return };
+            cell.queue.take(&reader.nonce);
+            if reader.deadline().is_some() || notify(&reader.nonce) == Notified::Delivered {
+                let token = reservation(&reader.nonce);
+                self.remove(|entry| entry.token == token);
+                self.insert(Key { token, expires_at: now + RESERVATION_MS });
+            }
+        }
+    }
+
+    fn release_reader<const W: usize>(
         &mut self,
         cell: &mut Cell<W>,
         now: WallMillis,
         token: Token,
         position: Option<QueuePosition>,
-        notify: Notify<'_>,
-    ) -> Reply {
+    ) -> bool {
         let was_reserved = cell.owner(now) == Some(reservation(&token.nonce()));
         let was_in = self.remove(|entry| is_released_by(&entry.token, &token));
         if was_reserved || cell.owner(now) == Some(Token::READERS) {
             cell.key = self.key(now);
         }
-        match position {
-            Some(position) => cell.queue.join(now, position, Role::Reader, token.nonce()),
-            None => cell.queue.leave(&token.nonce()),
+        cell.join(now, &token, position).0 || was_reserved || was_in
+    }
+
+    fn release_writer<const W: usize>(
+        &mut self,
+        cell: &mut Cell<W>,
+        now: WallMillis,
+        token: Token,
+        position: Option<QueuePosition>,
+    ) -> bool {
+        let was_undone = cell.undo(&token);
+        let (is_queued, was_queued) = cell.join(now, &token, position);
+        let waits = position.and_then(|position| match position.waiting() {
+            None => Some(WANTED_MS),
+            Some(Waiting::Listens(millis) | Waiting::Polls(millis) | Waiting::Outside(millis)) => {
+                Some(millis.into())
+            }
+            Some(Waiting::Peeks | Waiting::Leaves) => None,
+        });
+        // A driver of an earlier release that polls shows only by a second attempt that it waits.
+        let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
+        if waits.is_none() && (was_queued || was_undone) {
+            // Only the last writer to leave lets readers in.
+            if self.wanted(now).is_some() && cell.queue.first_writer().is_none() {
+                self.wanted_until = None;
+            }
+        } else if let Some(millis) = waits.or(seems_to_wait)
+            && cell.owner(now) == Some(Token::READERS)
+        {
+            self.keep_out(cell, now, millis);
         }
-        cell.hand_over(now, self.wanted(now).map(|_| Role::Reader), notify);
-        if was_reserved || was_in || position.is_some() { ACCEPTED } else { REJECTED }
+        was_undone || is_queued
+    }
+
+    /// Keeps new readers out for at least this time.
+    fn keep_out<const W: usize>(&mut self, cell: &mut Cell<W>, now: WallMillis, millis: u64) {
+        if self.wanted(now).is_none_or(|left| millis > left) {
+            self.wanted_until = Some(now + millis);
+            if !cell.queue.is_empty() {
+                cell.queue.keep(now);
+            }
+        }
+    }
+
+    /// For how long new readers are still kept out.
+    fn wanted(&self, now: WallMillis) -> Option<u64> {
+        self.wanted_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
     }
 
     /// The key lasts as long as its last reader. Redis cannot set an expiry of `now`.

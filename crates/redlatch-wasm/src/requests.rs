@@ -12,8 +12,14 @@ const MAX_REQUESTS: u32 = 40;
 const MAX_DELAY_SECS: u64 = 5;
 
 /// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
-/// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow.
-pub(crate) fn spread(wait: Duration, nodes: u32, max_attempts: Option<NonZeroU32>) -> (Retry, u32) {
+/// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which the
+/// call needs some for `others`. A lock that has a place in the queues spends them on peeks instead.
+pub(crate) fn spread(
+    wait: Duration,
+    nodes: u32,
+    max_attempts: Option<NonZeroU32>,
+    others: u32,
+) -> (Retry, u32) {
     if wait.is_zero() {
         return (Retry::never(), MAX_REQUESTS);
     }
@@ -21,8 +27,21 @@ pub(crate) fn spread(wait: Duration, nodes: u32, max_attempts: Option<NonZeroU32
     let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, 2));
     let delay = wait / attempts.get();
     let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
-    let commands = attempts.get().saturating_mul(2 * nodes).saturating_add(nodes);
-    (retry, commands.max(MAX_REQUESTS))
+    (retry, commands(attempts.get(), nodes).max(MAX_REQUESTS.saturating_sub(others)))
+}
+
+/// The most commands of a lock whose application has chosen the `delay` between its attempts: as
+/// many as those would cost. It is not limited if it has also chosen their number.
+pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted: bool) -> u32 {
+    let millis =
+        |time: Duration| time.as_secs().saturating_mul(1_000) + u64::from(time.subsec_millis());
+    let attempts = u32::try_from(millis(wait) / millis(delay).max(1) + 1).unwrap_or(u32::MAX);
+    if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }
+}
+
+/// The last attempt may also have to seal a fence.
+const fn commands(attempts: u32, nodes: u32) -> u32 {
+    attempts.saturating_mul(2 * nodes).saturating_add(nodes)
 }
 
 /// How many attempts fit into [`MAX_REQUESTS`] if each costs every node so many `requests`.

@@ -279,7 +279,7 @@ impl Redlatch {
         self.introduce(now, nonce);
 
         let (caller, granted) = oneshot::channel();
-        let waiter = self.can_queue(&context, &options).then(|| notifications.waiter(nonce, now));
+        let waiter = self.can_queue(&context, &options).then(|| notifications.waiter(nonce));
         self.inner.settings.register(options.ttl);
         let new = NewLock {
             resources,

@@ -331,7 +331,7 @@ impl Problem {
                 Severity::Advice,
                 format!(
                     "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
-                     are safe, but clients do not notice holders with another list of nodes",
+                     are safe, but clients do not notice holders with another list of nodes, and pollers have no place in the queues",
                     scripts.join(", ")
                 ),
                 "run `redlatch load-scripts` of this version as a user with +script|load, after each start of \

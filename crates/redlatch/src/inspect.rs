@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
+use redlatch_core::wire::names::{POLLER, POLLER_SCORE};
 use redlatch_core::wire::{Form, KeyState, Value, all_scripts, encode_declare_fresh};
 use redlatch_core::{Agreement, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState, Place};
@@ -116,7 +117,10 @@ async fn sight(
     let args = wire.encode_inspect(Form::Sha1, &mut buffer).map_err(NodeError::new)?;
     let key = run_script(node, &connection, command(&args));
     let mut buffer = vec![0; wire.buffer_len()];
-    let queue = wire.encode_waiters(&mut buffer).map_err(NodeError::new)?.map(|it| command(&it));
+    let queue = wire
+        .encode_waiters(&mut buffer)
+        .map_err(NodeError::new)?
+        .map(|it| command(&it).arg("WITHSCORES").clone());
     let waiters = async { node.send(&connection, queue?).await.ok() };
     let (answer, waiters) = join(key, waiters).await;
     let answer = answer?;
@@ -136,10 +140,19 @@ fn token(answer: &redis::Value) -> Option<Token> {
 }
 
 fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
-    let nonces = redis::from_redis_value_ref::<Vec<Vec<u8>>>(queue).unwrap_or_default();
-    // A waiter that found the key expired stays in the queue until it releases the lock.
-    let waits = |nonce: &&Vec<u8>| holder.is_none_or(|token| !token.to_hex().starts_with(nonce));
-    nonces.iter().filter(waits).filter_map(|nonce| Some(parse(nonce)?.0)).collect()
+    let members = redis::from_redis_value_ref::<Vec<(Vec<u8>, f64)>>(queue).unwrap_or_default();
+    let waiter = |(member, score): &(Vec<u8>, f64)| {
+        let (nonce, since) = match member.strip_prefix(POLLER) {
+            Some(nonce) => (nonce, score - POLLER_SCORE as f64),
+            None => (&**member, *score),
+        };
+        // A waiter may stay in the queue until it releases the lock.
+        let waits = holder.is_none_or(|token| !token.to_hex().starts_with(nonce));
+        Some((since, parse(nonce).filter(|_| waits)?.0))
+    };
+    let mut waiters: Vec<_> = members.iter().filter_map(waiter).collect();
+    waiters.sort_by(|one, other| one.0.total_cmp(&other.0));
+    waiters.into_iter().map(|(_, client)| client).collect()
 }
 
 /// Tells the nodes that they are new. Returns the names of those that had not been used before.

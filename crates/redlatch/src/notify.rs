@@ -3,7 +3,7 @@
 //!
 //! They arrive on one more connection to each node. The client opens these when one of its locks is
 //! first contended, and closes them when no lock has waited for a while. A notification is a hint:
-//! without it, the waiter asks from time to time.
+//! without it, the waiter polls.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -140,9 +140,9 @@ impl Notifications {
     }
 
     /// Creates a waiter for the lock with this nonce.
-    pub(crate) fn waiter(self: &Arc<Self>, nonce: [u8; 16], since: Instant) -> Waiter {
+    pub(crate) fn waiter(self: &Arc<Self>, nonce: [u8; 16]) -> Waiter {
         let (_, nonce) = halves(u128::from_be_bytes(nonce));
-        Waiter { notifications: self.clone(), nonce, since, is_waiting: false }
+        Waiter { notifications: self.clone(), nonce, is_waiting: false }
     }
 
     /// Passes a notification of `node` on. Returns `false` if no lock waits for it.
@@ -232,7 +232,6 @@ impl Drop for Notifications {
 pub(crate) struct Waiter {
     notifications: Arc<Notifications>,
     nonce: u64,
-    pub(crate) since: Instant,
     is_waiting: bool,
 }
 

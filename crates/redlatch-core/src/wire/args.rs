@@ -3,9 +3,11 @@
 use core::fmt;
 
 use super::keys::{Keys, KeysError, OwnKey};
+use super::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use super::script::Script;
 use super::{Form, WireError};
 use crate::lease::Token;
+use crate::queue::{QueuePosition, Waiting};
 
 /// `EVALSHA`, hash, number of keys; lock keys and fence or queue keys, marker and quarantine; seven
 /// arguments.
@@ -124,26 +126,56 @@ impl<'a> Writer<'_, 'a> {
     }
 
     /// Decimal digits.
-    pub(super) fn number(&mut self, mut number: u64) {
+    pub(super) fn number(&mut self, number: u64) {
         if let Some(digit) = usize::try_from(number).ok().and_then(|digit| DIGITS.get(digit)) {
             self.push(core::slice::from_ref(digit));
             return;
         }
+        let start = self.digits_before(self.free.len(), number);
+        self.push_from(start);
+    }
+
+    /// How a client waits, such as `p6000/1790000000000`: see `release.lua`.
+    pub(super) fn wait(&mut self, position: QueuePosition) {
+        let (kind, millis) = match position.waiting() {
+            Some(Waiting::Listens(millis)) => (LISTENS, millis),
+            Some(Waiting::Polls(millis)) => (POLLS, millis),
+            Some(Waiting::Outside(millis)) => (OUTSIDE, millis),
+            Some(Waiting::Peeks | Waiting::Leaves) | None => (LEAVES, 1),
+        };
         let mut start = self.free.len();
+        for (sign, number) in [(b'/', position.as_millis()), (kind, millis.max(1).into())] {
+            start = self.digits_before(start, number);
+            start = self.byte_before(start, sign);
+        }
+        self.push_from(start);
+    }
+
+    /// Writes a number that is not 0 into the buffer, up to `end`. Returns where it starts.
+    fn digits_before(&mut self, mut end: usize, mut number: u64) -> usize {
         while number >= 10 {
-            let Some((rest, last)) = self.free[..start].split_last_chunk_mut() else { break };
+            let Some((rest, last)) = self.free[..end].split_last_chunk_mut() else { break };
             *last = PAIRS[(number % 100) as usize];
             number /= 100;
-            start = rest.len();
+            end = rest.len();
         }
         while number > 0 {
-            let Some((last, rest)) = self.free[..start].split_last_mut() else {
-                return self.fail(WireError::BufferTooSmall);
-            };
-            *last = DIGITS[(number % 10) as usize];
+            end = self.byte_before(end, DIGITS[(number % 10) as usize]);
             number /= 10;
-            start = rest.len();
         }
+        end
+    }
+
+    fn byte_before(&mut self, end: usize, byte: u8) -> usize {
+        let Some((last, rest)) = self.free[..end].split_last_mut() else {
+            self.fail(WireError::BufferTooSmall);
+            return 0;
+        };
+        *last = byte;
+        rest.len()
+    }
+
+    fn push_from(&mut self, start: usize) {
         if let Some(part) = self.take(self.free.len() - start) {
             self.push(part);
         }

@@ -19,16 +19,22 @@ macro_rules! parts {
 
 const PARTS: &[(&str, &[u8])] = parts![
     "accept",
+    "clock",
     "hand_over",
     "is_clock_off",
     "is_taken",
+    "join",
     "longest",
+    "may_read",
     "now",
     "prolong",
+    "queue",
+    "queue_writes",
     "raise_fence",
     "reject",
     "restart_guard",
     "run_id",
+    "standing",
     "store_fence",
     "undo",
 ];
@@ -55,6 +61,7 @@ impl Script<'_> {
                 self.add_lines(find(PARTS, name).expect("a part that is listed above"));
             } else if !line.is_empty() && strip_prefix(line, b"--").is_none() {
                 self.add_code(line);
+                self.add(b"\n");
             }
             lines = rest;
         }
@@ -76,15 +83,18 @@ impl Script<'_> {
             }
             line = rest;
         }
-        self.add(b"\n");
     }
 
     const fn add_value(&mut self, name: &[u8]) {
         if let Some(code) = definition(self.source, name) {
-            return self.add(code);
+            return self.add_code(code);
         }
         match find(CONSTANTS, name).expect("a word that the script or `CONSTANTS` defines") {
             Constant::Number(number) => self.add_number(*number),
+            Constant::Negative(number) => {
+                self.add(b"-");
+                self.add_number(number.unsigned_abs());
+            }
             Constant::Code(code) => self.add(code.as_bytes()),
             Constant::Text(text) => {
                 self.add(b"'");

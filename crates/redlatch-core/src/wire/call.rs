@@ -116,7 +116,11 @@ impl ScriptCall {
 
     /// Not each release has changed each script.
     fn way_for(self, script: &Versions) -> u8 {
-        self.way.min(ways(script) - 1)
+        if script.released.is_empty() && self.is_released() {
+            HASH
+        } else {
+            self.way.min(ways(script) - 1)
+        }
     }
 }
 

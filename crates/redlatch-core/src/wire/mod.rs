@@ -36,16 +36,17 @@ pub use args::Args;
 use args::Writer;
 pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
-use names::{ACCEPTED, FENCE, QUARANTINED, QUEUE, READERS, REJECTED};
+use names::{ACCEPTED, FENCE, JOIN, QUARANTINED, QUEUE, READERS, REJECTED, TURN};
 pub use names::{MARKER, QUARANTINE};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    LISTS, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script,
-    VERSIONS, Versions, all_scripts,
+    LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED,
+    Script, VERSIONS, Versions, all_scripts,
 };
 
 use crate::command::{Hints, Op, Reply};
 use crate::lease::{Fence, Token, Ttl};
+use crate::queue::{QueuePosition, Standing, Waiting};
 
 /// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;
@@ -98,7 +99,7 @@ impl Dialect {
     /// The hints in `value`, which is the answer to an `op` that was encoded [with
     /// hints](Wire::with_hints).
     #[must_use]
-    pub const fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
+    pub fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
         use Value::{Array, Int, Nil};
         let (holder, may_have_had_token) = match (op, *value) {
             (Op::Acquire { .. }, Array(&[Int(REJECTED), _, _, _, Int(holder)])) => {
@@ -111,7 +112,20 @@ impl Dialect {
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
             (_, _) => (None, false),
         };
-        Hints { holder, may_have_had_token }
+        let standing = match (op, *value) {
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(TURN), _])) => Some(Standing::Turn),
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(JOIN), _])) => Some(Standing::Join),
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(ahead), Int(left)])) => {
+                Some(Standing::Behind { ahead: u32::from(ahead as u16), remaining: millis(left) })
+            }
+            (_, _) => None,
+        };
+        Hints {
+            holder,
+            may_have_had_token,
+            node_millis: node_time(value).filter(|_| standing.is_none()),
+            standing,
+        }
     }
 
     /// Whether `op` is carried out by a script.
@@ -320,7 +334,12 @@ impl<'a> Wire<'a> {
                 let retention_ms =
                     retention_ms.saturating_add(fence_retention.subsec_millis().into());
                 let retention_ms = retention_ms.min(MAX_RETENTION_MS);
-                if is_shared {
+                if let Op::Release { token, position: Some(position) } = op
+                    && position.waiting() == Some(Waiting::Peeks)
+                    && self.can_queue()
+                {
+                    self.encode_peek(token, *position, form, w);
+                } else if is_shared {
                     self.encode_shared(op, form, restart_guard, retention_ms, w);
                 } else {
                     self.encode_script(op, form, restart_guard, retention_ms, w);
@@ -385,12 +404,46 @@ impl<'a> Wire<'a> {
                 let queued = if self.keys.have_queues() { names } else { &[] };
                 w.script(pick(&RELEASE, &RELEASE_SEVERAL), form, names, (QUEUE, queued), 0);
                 w.token(&token);
-                w.number(n);
-                if let Some(position) = position.filter(|_| self.can_queue()) {
-                    w.number(position.as_millis());
+                let position =
+                    position.filter(|_| queued.len() == 1).and_then(|it| self.possible(it));
+                match position.filter(|position| position.waiting().is_some()) {
+                    Some(position) => w.wait(position),
+                    None => w.number(n),
+                }
+                if let Some(since) = position.and_then(listens_since) {
+                    w.number(since);
                 }
             }
         }
+    }
+
+    /// The position as far as this lock can have it.
+    fn possible(&self, position: QueuePosition) -> Option<QueuePosition> {
+        match position.waiting() {
+            _ if self.can_queue() => Some(position),
+            Some(Waiting::Listens(millis) | Waiting::Polls(millis)) => {
+                Some(position.of(Waiting::Outside(millis)))
+            }
+            Some(Waiting::Outside(_) | Waiting::Leaves) => Some(position),
+            Some(Waiting::Peeks) | None => None,
+        }
+    }
+
+    fn encode_peek<'b>(
+        &self,
+        token: &Token,
+        position: QueuePosition,
+        form: Form,
+        w: &mut Writer<'_, 'b>,
+    ) where
+        'a: 'b,
+    {
+        let names = self.keys.names();
+        let readers = if token.is_shared() { names } else { &[] };
+        w.script(&PEEK, form, names, (QUEUE, names), readers.len());
+        w.own_keys(READERS, readers);
+        w.token(token);
+        w.number(position.as_millis());
     }
 
     fn encode_shared<'b>(
@@ -410,7 +463,7 @@ impl<'a> Wire<'a> {
             Op::Seal { fence, .. } => ("seal", 0, fence.get(), None),
             Op::Extend { ttl, .. } => ("extend", ttl.millis(), 0, None),
             Op::Release { position, .. } => {
-                ("release", 0, position.map_or(0, |it| it.as_millis().max(1)), None)
+                ("release", 0, position.and_then(listens_since).unwrap_or(0), None)
             }
         };
         let names = self.keys.names();
@@ -422,8 +475,12 @@ impl<'a> Wire<'a> {
         w.all(&[name.as_bytes()]);
         w.token(&op.token());
         w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
-        if self.wants_hints && matches!(op, Op::Acquire { .. }) {
-            w.number(1);
+        match *op {
+            Op::Acquire { .. } if self.wants_hints => w.number(1),
+            Op::Release { position: Some(position), .. } if position.waiting().is_some() => {
+                w.wait(position)
+            }
+            Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. } => {}
         }
     }
 
@@ -499,7 +556,8 @@ impl<'a> Wire<'a> {
     }
 
     /// The list of byte strings that asks a node for the nonces of the first 100 waiters of the
-    /// first key, as hexadecimal digits. `None` if the lock has no queue.
+    /// first key, as hexadecimal digits. Pollers follow the listeners, and have a `.` before theirs. `None` if
+    /// the lock has no queue.
     ///
     /// # Errors
     /// As [`Wire::encode`].
@@ -570,6 +628,11 @@ pub fn encode_declare_fresh<'a>(
     })
 }
 
+/// The position of a listener. Released scripts put nobody else into their queues.
+fn listens_since(position: QueuePosition) -> Option<u64> {
+    matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
+}
+
 /// `SET` answers OK or nothing, `DELEX` and `DELIFEQ` how many keys they deleted.
 const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
     match (op, value) {
@@ -607,9 +670,8 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
         (Op::Acquire { .. }, &[QUARANTINED, left]) => {
             Some(Reply::Quarantined { remaining: millis(left).unwrap_or(Ttl::MAX.as_duration()) })
         }
-        (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED]) => {
-            Some(Reply::Accepted { fence: None })
-        }
+        (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED])
+        | (Op::Release { .. }, [ACCEPTED, _, _]) => Some(Reply::Accepted { fence: None }),
         (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, [REJECTED]) => {
             Some(Reply::Rejected { remaining: None, fence: None })
         }

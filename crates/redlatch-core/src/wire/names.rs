@@ -27,11 +27,12 @@ pub const CALL_CHANNEL: &str = "redlatch:call:";
 pub const RESERVATION_MS: u64 = 500;
 /// How long a queue is kept after the last waiter joined it.
 pub const QUEUE_MS: u64 = 60_000;
-/// How long new readers are kept out after a writer has last asked (R19).
-pub const WANTED_MS: u64 = 6_000;
+/// For how long a waiter's word counts at most: a poller keeps its place, and a writer keeps new
+/// readers out (R18, R19).
+pub const PLACE_MS: u64 = 6_000;
 /// By how much a proposed fence may differ from the node's time (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
-/// How many members of a queue a node looks at in one release.
+/// How many members of a queue a node looks at in one step.
 pub const MAX_STEPS: u64 = 100;
 
 /// The first number of a script's answer.
@@ -39,11 +40,26 @@ pub(super) const REJECTED: i64 = 0;
 pub(super) const ACCEPTED: i64 = 1;
 pub(super) const QUARANTINED: i64 = 2;
 
+/// In place of the number of waiters ahead of a poller.
+pub const TURN: i64 = -1;
+pub const JOIN: i64 = -2;
+
+/// The letters by which a release says how its client waits.
+pub const LISTENS: u8 = b'l';
+pub const POLLS: u8 = b'p';
+pub const OUTSIDE: u8 = b'o';
+pub const LEAVES: u8 = b'x';
+
+/// In a queue: the prefix of a poller's nonce, and what is added to its score.
+pub const POLLER: &[u8] = b".";
+pub const POLLER_SCORE: u64 = 2_000_000_000_000_000;
+
 const NONCE_DIGITS: u64 = 32;
 
 /// The value of a constant in Lua.
 pub(super) enum Constant {
     Number(u64),
+    Negative(i64),
     Text(&'static [u8]),
     /// An expression, as it stands.
     Code(&'static str),
@@ -51,13 +67,13 @@ pub(super) enum Constant {
 
 /// The constants that all scripts can use.
 pub(super) const CONSTANTS: &[(&str, Constant)] = {
-    use Constant::{Code, Number, Text};
+    use Constant::{Code, Negative, Number, Text};
     &[
         ("REJECTED", Number(REJECTED as u64)),
         ("ACCEPTED", Number(ACCEPTED as u64)),
         ("QUARANTINED", Number(QUARANTINED as u64)),
         // The answer of `PTTL` without a key.
-        ("NO_KEY", Code("-2")),
+        ("NO_KEY", Negative(-2)),
         // A token is a nonce, which begins with its client, and the number of an attempt.
         ("TOKEN_DIGITS", Number(Token::HEX_LEN as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
@@ -74,13 +90,26 @@ pub(super) const CONSTANTS: &[(&str, Constant)] = {
         ("CALL_CHANNEL", Text(CALL_CHANNEL.as_bytes())),
         ("QUEUE_MS", Number(QUEUE_MS)),
         ("MAX_STEPS", Number(MAX_STEPS)),
-        // In a queue: added to the score of a waiter that is a reader.
+        ("PLACE_MS", Number(PLACE_MS)),
+        ("TURN", Negative(TURN)),
+        ("JOIN", Negative(JOIN)),
+        ("LISTENS", Text(&[LISTENS])),
+        ("POLLS", Text(&[POLLS])),
+        ("LEAVES", Text(&[LEAVES])),
+        // The members of a queue, in order. Released scripts serve only the first kind.
+        // The nonce of each listener, at the ms since which it waits; a reader's has this added.
         ("READER_SCORE", Code("0.5")),
-        // In a queue, before a client: it has not used its latest reservation yet.
-        ("UNUSED", Text(b"!")),
-        // In a queue: a writer waits for readers, until its score less `WANTED_SCORE`.
+        // A writer waits for readers, until the ms by which the score exceeds this one.
         ("WANTED", Text(b"?")),
-        ("WANTED_SCORE", Code("1e15")),
-        ("WANTED_MS", Number(WANTED_MS)),
+        ("WANTED_SCORE", Text(b"1e15")),
+        // This and the nonce of each poller, at this score and that of a listener.
+        ("POLLER", Text(POLLER)),
+        ("POLLER_SCORE", Number(POLLER_SCORE)),
+        // This and the nonce of each poller, at this score and the ms at which its place lapses.
+        ("DEADLINE", Text(b"~")),
+        ("DEADLINE_SCORE", Text(b"3e15")),
+        ("LAST_SCORE", Text(b"4e15")),
+        // This and a client that has not used its latest reservation yet, at infinity.
+        ("UNUSED", Text(b"!")),
     ]
 };

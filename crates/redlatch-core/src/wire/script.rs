@@ -45,7 +45,7 @@ pub const SEAL: Script = script!("seal.lua", "4a183e3f61f541ede3754482fcf5740f46
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "92ec1b910c6a5ffae4ffb620d7bda02905bc5ecf");
+pub const RELEASE: Script = script!("release.lua", "c031e6f85a45f98f44cb9d2816e41091a01e6625");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -63,13 +63,16 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "f312911d74e5cd7380b3bf2561a4ec05fe43ed0d");
+    script!("release_several.lua", "198d0c0e4603d7350f9fc0e894e2ed6ad6f7400d");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "c3989cc51f146561c0a6bff667d09a2da748e35c");
 
+/// Tells a poller where it stands in a queue (R18).
+pub const PEEK: Script = script!("peek.lua", "c762fdf8ebd453f4cf4b073a2a6a0f6bb78a2f2a");
+
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "3c821b984f08903d71a737ccc4c759810d22620c");
+pub const SHARED: Script = script!("shared.lua", "fb7a6adc0060d8925908fe2511d515a0458e16cd");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
@@ -93,15 +96,15 @@ pub struct Versions {
 }
 
 macro_rules! versions {
-    ($($name:literal: $current:expr => $($released:expr),+;)+) => {
+    ($($name:literal: $current:expr => $($released:expr),*;)+) => {
         #[doc(hidden)]
         pub static VERSIONS: &[Versions] =
-            &[$(Versions { name: $name, current: $current, released: &[$($released.sha1),+] }),+];
+            &[$(Versions { name: $name, current: $current, released: &[$($released.sha1),*] }),+];
 
         /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
         /// send scripts call them by their hashes.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
-            [$($current, $($released),+),+].into_iter()
+            [$($current, $($released,)*)+].into_iter()
         }
     };
 }
@@ -130,6 +133,7 @@ versions! {
         => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
     "declare_fresh": DECLARE_FRESH
         => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
+    "peek": PEEK =>;
     "shared": SHARED
         => released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
     "lists": LISTS

@@ -172,7 +172,6 @@ export class LockLoop {
     readonly #releases: (SentRelease | undefined)[] = [];
     /** The nonce, if the lock may wait in the queues of the nodes. */
     #waiter = "";
-    #since = 0;
     #afterHold: (() => void) | undefined;
     /** What the nodes said to what the next event is about. */
     #votes: Vote[] = [];
@@ -227,8 +226,7 @@ export class LockLoop {
                 forget = onAbort(signal, () => core.release(this.#lock as number));
                 check(core.acquire(this.#lock as number, nonce, fence));
                 if (since === undefined || this.#lock === undefined) return;
-                this.#since = since;
-                if (this.#setPosition()) this.#waiter = hex(nonce);
+                if (core.queue(this.#lock, this.#context.clock.performance() - since)) this.#waiter = hex(nonce);
                 this.listen();
             } catch (error) {
                 done();
@@ -236,11 +234,6 @@ export class LockLoop {
                 reject(error);
             }
         });
-    }
-
-    #setPosition(): boolean {
-        const { core, clock } = this.#context;
-        return core.queue(this.#lock as number, clock.performance() - this.#since);
     }
 
     listen(): void {
@@ -583,9 +576,6 @@ export class LockLoop {
 
     #wait(): void {
         const { notifications } = this.#context;
-        // The nodes have told their time by now. But once it is in one queue, the position stays:
-        // if it differed among the nodes, each could notify another waiter.
-        if (notifications.subscribed === 0) this.#setPosition();
         notifications.add(this.#waiter, this);
         // They may have changed during the attempt.
         queueMicrotask(() => this.listen());

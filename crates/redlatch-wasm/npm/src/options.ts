@@ -147,7 +147,7 @@ export function settingsOf(
     if (drift !== undefined)
         settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
     if (lock.shared === true) settings[Setting.IsShared] = 1;
-    if (isHttp) settings[Setting.IsHttp] = 1;
+    if (isHttp) settings[Setting.IsHttp] = 0;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
     if (client.fenceRetention !== undefined)

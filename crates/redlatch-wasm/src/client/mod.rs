@@ -67,7 +67,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into()).await
+        self.start(resources.into(), &options.into(), 0).await
     }
 
     /// Acquires the lock on `resources` if it is free.
@@ -79,7 +79,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into().once()).await
+        self.start(resources.into(), &options.into().once(), 0).await
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
@@ -99,9 +99,14 @@ impl Redlatch {
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
-    /// The guard is part of the future, so dropping the
-    /// future releases the lock.
-    async fn start(&self, resources: Resources, options: &Options) -> Result<Guard, Error> {
+    /// The guard is part of the future, so dropping the future releases the lock. The call makes so
+    /// many `other_requests` meanwhile.
+    async fn start(
+        &self,
+        resources: Resources,
+        options: &Options,
+        other_requests: u32,
+    ) -> Result<Guard, Error> {
         let inner = &self.inner;
         if let Dialect::Scripts { restart_guard: Some(max_ttl), .. } = inner.dialect
             && options.ttl > max_ttl.as_duration()
@@ -122,9 +127,13 @@ impl Redlatch {
             Dialect::Scripts { .. } | Dialect::Plain { .. } => None,
         };
         let mut max_commands = u32::MAX;
-        if inner.is_http && !options.has_delays() {
-            let nodes = inner.nodes.len() as u32;
-            let (retry, commands) = requests::spread(options.max_wait(), nodes, options.attempts());
+        let (wait, nodes) = (options.max_wait(), inner.nodes.len() as u32);
+        if inner.is_http && options.has_delays() {
+            let (delay, _) = config.retry().delays();
+            max_commands = requests::for_delay(wait, nodes, delay, options.attempts().is_some());
+        } else if inner.is_http {
+            let (retry, commands) =
+                requests::spread(wait, nodes, options.attempts(), other_requests);
             (config, max_commands) = (config.with_retry(retry), commands);
         }
         let mut session = Session::new(config);

@@ -17,7 +17,7 @@ use redlatch_core::lists::{self, Comparison, Registration, Schedule};
 use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,
-    NodeSet, OtherList, Proposal, QueuePosition, Quorum, Released, Response, Session, Token,
+    NodeSet, OtherList, Proposal, Quorum, Released, Response, Session, Token,
 };
 use wasm_bindgen::prelude::*;
 
@@ -183,16 +183,12 @@ impl Core {
         Invalid::number(self.0.acquire(lock, nonce, has_fence))
     }
 
-    /// Gives the lock the queue position of a waiter that came so long ago. Returns `false` if it
-    /// has no queue.
+    /// Notes that the call had waited for so long before its acquire. Returns `false` if the lock has
+    /// no queue.
     pub fn queue(&self, lock: usize, waited: f64) -> bool {
         let Some(driver) = self.0.lock(lock) else { return false };
-        let can_queue = driver.target.wire().is_ok_and(|wire| wire.can_queue());
-        let since = (self.0.clock.correct(self.0.wall()) / 1_000).saturating_sub(waited as u64);
-        driver
-            .session()
-            .set_queue_position(can_queue.then_some(QueuePosition::since_millis(since)));
-        can_queue
+        driver.session().set_waited(duration(waited));
+        driver.target.wire().is_ok_and(|wire| wire.can_queue())
     }
 
     /// Names the nodes whose notifications arrive, as bits.

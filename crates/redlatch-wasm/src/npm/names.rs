@@ -1,7 +1,7 @@
 //! Numbers that stand for something, on both sides. The build makes the same enums in TypeScript of
 //! this file.
 
-use redlatch_core::{Op as Command, Response};
+use redlatch_core::{Op as Command, Response, Waiting};
 
 /// The kind of a command.
 #[repr(u32)]
@@ -15,6 +15,8 @@ pub(super) enum Op {
     Extend,
     /// Delete the key, if the token is in it.
     Release,
+    /// A release of a client that goes on waiting, or a peek. Each of them has its own answer.
+    Wait,
 }
 
 impl Op {
@@ -23,6 +25,11 @@ impl Op {
             Command::Acquire { .. } => Self::Acquire,
             Command::Seal { .. } => Self::Seal,
             Command::Extend { .. } => Self::Extend,
+            Command::Release { position: Some(position), .. }
+                if !matches!(position.waiting(), Some(Waiting::Leaves)) =>
+            {
+                Self::Wait
+            }
             Command::Release { .. } => Self::Release,
         }
     }

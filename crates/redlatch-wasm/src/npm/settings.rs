@@ -34,7 +34,7 @@ pub(super) enum Setting {
     /// For how long a lock may be held that is renewed automatically. Without it, the lock is not
     /// renewed.
     MaxHold,
-    /// 1 if each command is an HTTP request.
+    /// If each command is an HTTP request: how many the call makes besides those of the lock.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,
@@ -99,8 +99,9 @@ impl Settings<'_> {
         let max_attempts = self.value(Setting::MaxAttempts);
         let max_attempts = max_attempts.and_then(|count| NonZeroU32::new(count as u32));
         let delays = self.duration(Setting::MinDelay).zip(self.duration(Setting::MaxDelay));
-        if self.value(Setting::IsHttp).is_some() && delays.is_none() {
-            return requests::spread(wait, nodes, max_attempts);
+        let other_requests = self.value(Setting::IsHttp);
+        if let (Some(others), None) = (other_requests, delays) {
+            return requests::spread(wait, nodes, max_attempts, others as u32);
         }
         let mut retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
         if let Some(max_attempts) = max_attempts {
@@ -112,7 +113,8 @@ impl Settings<'_> {
                 retry = retry.exactly();
             }
         }
-        (retry, u32::MAX)
+        let limit = |(delay, _)| requests::for_delay(wait, nodes, delay, max_attempts.is_some());
+        (retry, other_requests.and(delays).map_or(u32::MAX, limit))
     }
 
     fn value(&self, setting: Setting) -> Option<f64> {

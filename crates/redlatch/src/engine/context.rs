@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use redlatch_core::wire::{
     Answer, Args, Compare, Dialect, Form, Value, Wire, WireError, node_time,
 };
-use redlatch_core::{CommandId, Hints, Instant, NodeClock, Op, QueuePosition};
+use redlatch_core::{CommandId, Hints, NodeClock, Op};
 use redlatch_types::Resources;
 
 use crate::clock;
@@ -41,12 +41,6 @@ impl LockContext {
     /// The wall clock, corrected by those of the nodes.
     pub(crate) fn wall_micros(&self) -> u64 {
         lock(&self.clock).correct(clock::micros(clock::wall()))
-    }
-
-    /// The position of a waiter in the queues of the nodes.
-    pub(crate) fn queue_position(&self, waiting_since: Instant) -> QueuePosition {
-        let waited = clock::micros(clock::now().saturating_duration_since(waiting_since));
-        QueuePosition::since_millis(self.wall_micros().saturating_sub(waited) / 1_000)
     }
 
     /// Decodes the answer to a command. Corrects the client's clock if the node includes its time.

@@ -243,11 +243,13 @@ impl ManagedLock {
         let Acquire { options, nonce, has_fence, since } = call;
         let options = options.after(now.saturating_duration_since(since));
         let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));
-        let position = self.waiter.is_some().then(|| self.context.queue_position(since));
         self.session = Session::new(options.config(self.session.config().quorum())?);
-        self.session.set_queue_position(position);
         let list = sync::lock(&self.context.settings.list);
-        self.session.acquire_on(now, &list, nonce, proposal.transpose()?).map_err(|_| Error::Closed)
+        self.session
+            .acquire_on(now, &list, nonce, proposal.transpose()?)
+            .map_err(|_| Error::Closed)?;
+        self.session.set_waited(now.saturating_duration_since(since));
+        Ok(())
     }
 
     /// Returns `false` if there is nothing to release.
@@ -441,15 +443,9 @@ impl ManagedLock {
         }
     }
 
-    /// Waits in the queues of the nodes.
+    /// Listens for the lock's turn, where the client can subscribe. The session polls the other nodes.
     fn wait(&mut self) {
         let Some(waiter) = &mut self.waiter else { return };
-        if !waiter.is_waiting() {
-            // The nodes have told their time by now. Later the position stays as it is: if it
-            // differed among the nodes, each could notify another waiter.
-            let position = self.context.queue_position(waiter.since);
-            self.session.set_queue_position(Some(position));
-        }
         let subscribed = waiter.wait(self.id);
         self.session.handle_listening(clock::now(), subscribed);
     }

@@ -1,51 +1,44 @@
 -- Deletes what an attempt has left. Then a waiter joins the queue, and any other client leaves it.
 -- A free key goes to the next waiter.
 --
---@ LOCK   KEYS[1]
---@ QUEUE  KEYS[2]  if the lock can have one
---@ TOKEN  ARGV[1]
---  1      ARGV[2]  the number of locks
---@ SINCE  ARGV[3]  from a writer that goes on waiting: since when, in ms
+--@ LOCK         KEYS[1]
+--@ QUEUE        KEYS[2]  if the lock can have one
+--@ TOKEN        ARGV[1]
+--@ WAIT         ARGV[2]  how it waits, for how many ms its place counts, '/', since when; or 1
+--@ SINCE        ARGV[3]  from a listener: since when it waits, in ms
 --
---@ ARE_READERS_KEPT_OUT  is_wanted()
+--@ IS_LISTENER  ARGV[3]
+--@ IS_READER    false
+--@ READERS      KEYS[3]  never used
+--@ ROLE_SCORE   0
+--@ NOW          clock()
 --
--- Returns {ACCEPTED}: deleted, or queued if that was asked; or {REJECTED}.
+-- Released scripts ignore WAIT, and take a poller for a client that leaves. Returns {ACCEPTED}: deleted,
+-- or queued if that was asked; or {REJECTED}. A poller gets the answer of peek.lua.
 
 local held = redis.call('GET', LOCK)
--- The usual case: nobody waits. Redis would format numbers as floats.
-if held == TOKEN and not SINCE and not (QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1]) then
+-- The usual case: nobody waits, nor does this client. Redis would format numbers as floats.
+if held == TOKEN and WAIT == '1' and not SINCE and not (QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1]) then
   return {redis.call('DEL', LOCK)}
-end
--- Only locks with readers need the time.
-local function clock()
-  --@include now
-  return now
-end
-local function is_wanted()
-  local left = (tonumber(redis.pcall('ZSCORE', QUEUE, WANTED)) or 0) - WANTED_SCORE - clock()
-  return left >= 0 and left <= WANTED_MS
 end
 local nonce, done = string.sub(TOKEN, 1, NONCE_DIGITS), REJECTED
 --@include undo
 if not QUEUE then return {done} end
-local has_left = not SINCE and redis.call('ZREM', QUEUE, nonce) == 1
-if has_left or done == ACCEPTED then
-  redis.call('ZREM', QUEUE, WANTED)
--- A writer that goes on waiting for readers keeps new ones out (R19). One that polls shows this by
--- a second attempt.
-elseif held == READERS_TOKEN and (SINCE or string.sub(TOKEN, ATTEMPT_AT) > '00000001') then
-  redis.call('ZADD', QUEUE, WANTED_SCORE + WANTED_MS + clock(), WANTED)
-  redis.call('PEXPIRE', QUEUE, QUEUE_MS)
+--@include clock
+--@include queue
+--@include queue_writes
+--@include join
+local waits = kind and kind ~= LEAVES
+if not waits and (has_left or done == ACCEPTED) then
+  -- Only the last writer to leave lets readers in.
+  if wanted() and not first_writer() then redis.call('ZREM', QUEUE, WANTED) end
+-- A driver of an earlier release that polls shows only by a second attempt that it waits (R19).
+elseif held == READERS_TOKEN and (waits or not kind and string.sub(TOKEN, ATTEMPT_AT) > '00000001') then
+  keep_readers_out(tonumber(place_ms or PLACE_MS))
 end
--- This client is at work, so it may get another reservation.
-redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
-if SINCE then
-  -- A waiter keeps its first position: all nodes have to agree on the order.
-  redis.call('ZADD', QUEUE, 'NX', SINCE, nonce)
-  redis.call('PEXPIRE', QUEUE, QUEUE_MS)
-  done = ACCEPTED
-end
-if not held then
+-- A writer outside the queue would never find the key free if it went from reader to reader.
+if not held and (not wanted() or first_writer()) then
   --@include hand_over
 end
-return {done}
+if not is_queued or kind ~= POLLS then return {done} end
+--@include standing

@@ -6,15 +6,22 @@
 --@ TOKEN  ARGV[1]
 --@ COUNT  ARGV[2]  the number of locks
 --
---@ ARE_READERS_KEPT_OUT  false
+--@ NOW    clock()
 
 local count, nonce, done = tonumber(COUNT), string.sub(TOKEN, 1, NONCE_DIGITS), REJECTED
+--@include clock
 for i = 1, count do
   local held = redis.call('GET', LOCK)
   --@include undo
-  if QUEUE then redis.call('ZREM', QUEUE, nonce, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS)) end
-  if QUEUE and not held then
-    --@include hand_over
+  if QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1] then
+    --@include queue
+    --@include queue_writes
+    remove(nonce)
+    redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
+    sweep()
+    if not held then
+      --@include hand_over
+    end
   end
 end
 return {done}

@@ -9,12 +9,17 @@
 --@ COMMAND     ARGV[1]  acquire, seal, extend or release
 --@ TOKEN       ARGV[2]
 --@ TTL         ARGV[3]  in ms
---@ NUMBER      ARGV[4]  the proposal, the fence to seal, or since when it waits; 0 for none
+--@ NUMBER      ARGV[4]  the proposal or the fence to seal; 0 for none
+--@ SINCE       ARGV[4]  in a release: as in release.lua, or 0
 --@ RETENTION   ARGV[5]  how long fence numbers are kept, in ms
 --@ MAX_TTL     ARGV[6]  the restart guard, in ms; 0 without one
 --@ HINTS       ARGV[7]  if the client reads longer answers
+--@ WAIT        ARGV[7]  in a release: as in release.lua
 --
---@ ARE_READERS_KEPT_OUT  is_wanted
+--@ IS_LISTENER  (number>0)
+--@ IS_READER    true
+--@ ROLE_SCORE   READER_SCORE
+--@ NOW          now
 --
 -- Returns what the script with the name of the command does.
 
@@ -22,18 +27,23 @@
 --@include now
 local held, number = redis.call('GET', LOCK), tonumber(NUMBER)
 local nonce = string.sub(TOKEN, 1, NONCE_DIGITS)
-local reservation, unused = nonce .. RESERVED, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS)
+local reservation = nonce .. RESERVED
 -- If the key has another value, it was lost or revoked, and no reader may count on this node.
 redis.call('ZREMRANGEBYSCORE', READERS, 0, held == READERS_TOKEN and now - 1 or 'inf')
 local is_in = redis.call('ZSCORE', READERS, TOKEN)
--- For how long a waiting writer still keeps new readers out.
-local wanted = (redis.call('ZSCORE', QUEUE, WANTED) or 0) - WANTED_SCORE - now
-local is_wanted = wanted >= 0 and wanted <= WANTED_MS
+--@include queue
+--@include queue_writes
+--@include may_read
 
--- The key lasts as long as its last reader.
-local function update_key()
+-- The key lasts as long as its last reader. So does a `fence` that is given, which is stored as one of
+-- readers: with a zero before it.
+local function update_key(fence)
   local last = redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
   if last then
+    if fence then
+      local expiry = math.max(math.floor(fence / 1000), last) + RETENTION
+      redis.call('SET', FENCE, string.format('0%.0f', fence), 'PXAT', string.format('%.0f', expiry))
+    end
     -- Newer servers delete a key at once whose expiry is now.
     redis.call('SET', LOCK, READERS_TOKEN, 'PXAT', string.format('%.0f', math.max(last, now + 1)))
     redis.call('PEXPIRE', READERS, string.format('%.0f', last - now + 1000))
@@ -54,37 +64,36 @@ if COMMAND == 'release' then
   end
   if held == reservation then done, held = ACCEPTED, READERS_TOKEN end
   if held == READERS_TOKEN then update_key() end
-  if number > 0 then
-    redis.call('ZREM', QUEUE, unused)
-    redis.call('ZADD', QUEUE, 'NX', number + READER_SCORE, nonce)
-    redis.call('PEXPIRE', QUEUE, QUEUE_MS)
-    done = ACCEPTED
-  else
-    redis.call('ZREM', QUEUE, nonce, unused)
-  end
-  if not held then
+  --@include join
+  -- As in release.lua.
+  if not held and (not wanted() or first_writer()) then
     --@include hand_over
   end
-  return {done}
+  if not is_queued or kind ~= POLLS then return {done} end
+  --@include standing
 end
 
-local fence = (number > 0 and redis.call('GET', FENCE) or 0) + 0
+local stored = (number > 0 or COMMAND == 'extend') and redis.call('GET', FENCE) or ''
+-- Adding 0 raises an error if the stored fence is not a number.
+local fence, is_of_readers = ('0' .. stored) + 0, string.sub(stored, 1, 1) == '0'
 if COMMAND ~= 'acquire' and not is_in then return {REJECTED} end
 if COMMAND == 'seal' then
   fence = math.max(fence, number)
-  --@include store_fence
+  update_key(fence)
   return {ACCEPTED, fence}
 end
 if COMMAND == 'extend' then
   redis.call('ZADD', READERS, 'GT', now + TTL, TOKEN)
-  update_key()
+  -- If the node forgot their fence, the next reader would get a higher one.
+  update_key(is_of_readers and fence)
   return {ACCEPTED}
 end
 
+sweep()
 -- A reader for which the key or a place among the readers is reserved comes in, whoever waits.
 if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation) == 0 then
-  local left = held and redis.call('PTTL', LOCK) or wanted
-  local is_kept_out = is_wanted
+  local left = held and redis.call('PTTL', LOCK) or wanted()
+  local is_kept_out = not may_read()
   if held and held ~= READERS_TOKEN then
     --@include is_taken
     is_kept_out = is_kept_out or is_taken
@@ -95,25 +104,32 @@ if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation
 end
 local proposal = number
 --@include is_clock_off
-if proposal > 0 and fence == 0 then
-  fence = is_clock_off and now * 1000 or proposal
-  --@include store_fence
+-- The first reader after a writer raises the number, and all readers until the next writer share it:
+-- one that stores its fence must reject the late writer, but not another reader (R19). A step of one is
+-- the same on all nodes, whichever reader comes first.
+if proposal > 0 and not is_of_readers then
+  fence = fence > 0 and fence + 1 or is_clock_off and now * 1000 or proposal
 end
 redis.call('ZADD', READERS, 'NX', now + TTL, TOKEN)
-redis.call('ZREM', QUEUE, nonce, unused)
--- The first reader brings in those that wait.
-local queue = held == READERS_TOKEN and {} or redis.call('ZRANGE', QUEUE, 0, 999, 'WITHSCORES')
-for i = 1, #queue, 2 do
-  local waiter = queue[i]
-  if #waiter == NONCE_DIGITS and queue[i + 1] % 1 == READER_SCORE then
-    redis.call('ZREM', QUEUE, waiter)
-    local channel = NOTIFY_CHANNEL .. string.sub(waiter, 1, CLIENT_DIGITS)
-    if (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) > 0 then
-      redis.pcall('PUBLISH', channel, waiter)
-      redis.call('ZADD', READERS, now + RESERVATION_MS, waiter .. RESERVED)
-    end
+remove(nonce)
+redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
+-- It brings in the readers that are ahead of all writers. Only the first does so while a writer waits
+-- outside the queue, or there would be no end to them.
+local writer, readers = first_writer()
+local is_first = held ~= READERS_TOKEN
+for _, reader in ipairs((is_first or writer or not wanted()) and readers or {}) do
+  local channel = NOTIFY_CHANNEL .. string.sub(reader, 1, CLIENT_DIGITS)
+  remove(reader)
+  if readers[reader] or listens(channel) then
+    redis.call('ZADD', READERS, now + RESERVATION_MS, reader .. RESERVED)
+    if not readers[reader] then redis.pcall('PUBLISH', channel, reader) end
   end
 end
-update_key()
+-- A writer that joined while another writer held the lock has not kept readers out yet.
+if is_first and writer and writer ~= true then
+  local deadline = redis.call('ZSCORE', QUEUE, DEADLINE .. writer)
+  keep_readers_out(deadline and math.min(deadline - DEADLINE_SCORE - now, PLACE_MS) or PLACE_MS)
+end
+update_key(proposal > 0 and fence)
 local had_token = is_in
 --@include accept

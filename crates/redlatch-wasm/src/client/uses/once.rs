@@ -36,12 +36,13 @@ impl Redlatch {
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         let (mut options, mut interval) = (keep.into().for_run()?, LOOK_EVERY);
-        let wait = options.max_wait();
+        let (wait, mut looks) = (options.max_wait(), 0);
         if self.inner.is_http {
             // Each look asks every node once more.
             let nodes = self.inner.nodes.len() as u32;
             let affordable = requests::attempts(wait, nodes, 3);
             let attempts = options.attempts().unwrap_or(affordable);
+            looks = attempts.get().saturating_mul(nodes);
             (options, interval) = (options.max_attempts(attempts), wait / attempts.get());
         }
         let until_done = pin!(async {
@@ -53,7 +54,7 @@ impl Redlatch {
             }
             std::future::pending().await
         });
-        let acquire = pin!(self.acquire(format!("{job}@{run}"), options));
+        let acquire = pin!(self.start(format!("{job}@{run}").into(), &options, looks));
         let guard = match select(acquire, until_done).await {
             Either::Left((Err(error), _)) if error.is_contended() => return Ok(None),
             Either::Left((result, _)) => result?,

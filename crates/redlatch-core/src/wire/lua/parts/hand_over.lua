@@ -1,29 +1,27 @@
--- Reserves the free key for the first waiter whose client listens, and notifies it (R18). However
--- many waiters are gone, one release removes a bounded number of them.
-local place = 0
+-- Reserves the free key for the first live waiter, and sets `held` (R18). However many waiters are
+-- gone, one release removes a bounded number of them.
 for _ = 1, MAX_STEPS do
-  local waiter, since = unpack(redis.call('ZRANGE', QUEUE, place, place, 'WITHSCORES'))
-  -- Marks sort behind all waiters.
-  if not waiter or #waiter ~= NONCE_DIGITS then break end
-  if since % 1 == READER_SCORE and ARE_READERS_KEPT_OUT then
-    place = place + 1
-  else
-    local client = string.sub(waiter, 1, CLIENT_DIGITS)
-    local channel = NOTIFY_CHANNEL .. client
+  local waiter, _, polls = waiter_behind(0, 0)
+  if not waiter then break end
+  local client = string.sub(waiter, 1, CLIENT_DIGITS)
+  local channel, is_due = NOTIFY_CHANNEL .. client, polls
+  -- A poller stays first in the queue until its reservation ends, so that this can still move.
+  if not (polls and set_deadline(waiter, RESERVATION_MS)) then
     -- A client that has not used its last reservation is stopped, and gets no further one. A user
-    -- without the rights for queues fails here, and so passes over all waiters.
-    local is_due = redis.pcall('ZADD', QUEUE, 'NX', 'inf', UNUSED .. client) == 1
-    redis.call('ZREM', QUEUE, waiter)
-    if is_due and (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) == 0 then
-      -- Clients of commit c9ff9eb listen on another channel, and would not remove the mark.
-      channel = CALL_CHANNEL .. client
-      is_due = (redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0) > 0
-      if is_due then redis.call('ZREM', QUEUE, UNUSED .. client) end
-    end
-    if is_due then
-      redis.call('SET', LOCK, waiter .. RESERVED, 'PX', RESERVATION_MS)
-      redis.pcall('PUBLISH', channel, waiter)
-      break
-    end
+    -- without the rights for queues fails here, and so passes over all listeners.
+    is_due = polls or redis.pcall('ZADD', QUEUE, 'NX', 'inf', UNUSED .. client) == 1
+    remove(waiter)
+  end
+  if is_due and not polls and not listens(channel) then
+    -- Clients of commit c9ff9eb listen on another channel, and would not remove the mark.
+    channel = CALL_CHANNEL .. client
+    is_due = listens(channel)
+    if is_due then redis.call('ZREM', QUEUE, UNUSED .. client) end
+  end
+  if is_due then
+    held = waiter .. RESERVED
+    redis.call('SET', LOCK, held, 'PX', RESERVATION_MS)
+    if not polls then redis.pcall('PUBLISH', channel, waiter) end
+    break
   end
 end

@@ -1,0 +1,68 @@
+//! The limit on the commands of one lock.
+
+use crate::command::{CommandId, Kind};
+use crate::lease::Token;
+use crate::quorum::NodeSet;
+
+/// How many commands a lock has cost, and may cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Budget {
+    pub(crate) max: u32,
+    pub(crate) used: u32,
+    /// The latest token that was released, and the nodes that were asked to since they last
+    /// accepted it.
+    released: Option<Token>,
+    asked: NodeSet,
+}
+
+impl Budget {
+    pub(crate) const UNLIMITED: Self =
+        Self { max: u32::MAX, used: 0, released: None, asked: NodeSet::EMPTY };
+
+    /// Counts a command, or returns `false` if it is a release that can be left out.
+    pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
+        if self.max == u32::MAX || id.kind == Kind::Extend {
+            return true;
+        }
+        if id.kind == Kind::Release {
+            // The release of an earlier token follows a late yes, and concerns that node alone.
+            if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
+                self.released = Some(id.token);
+                self.asked = NodeSet::EMPTY;
+            }
+            if self.asked.contains(id.node) && (is_acquiring || self.is_used_up()) {
+                return false;
+            }
+            self.asked.insert(id.node);
+        }
+        self.used = self.used.saturating_add(1);
+        true
+    }
+
+    /// R6: a node that has accepted the token after its release has to be asked again.
+    pub(crate) fn accepted(&mut self, id: &CommandId) {
+        if id.kind != Kind::Release {
+            self.asked.remove(id.node);
+        }
+    }
+
+    /// The next release to each node says something new, so it is no repetition.
+    pub(crate) const fn forget_releases(&mut self) {
+        self.asked = NodeSet::EMPTY;
+    }
+
+    /// How many commands are left besides those of one attempt. `None` without a limit.
+    pub(crate) fn spare(&self, nodes: usize) -> Option<u32> {
+        (self.max != u32::MAX)
+            .then(|| self.max.saturating_sub(self.used).saturating_sub(3 * nodes as u32))
+    }
+
+    pub(crate) const fn is_used_up(&self) -> bool {
+        self.used >= self.max
+    }
+
+    /// An attempt asks each node for the lock, perhaps to seal it, and to release it.
+    pub(crate) const fn has_room_for_attempt(&self, nodes: usize) -> bool {
+        self.used.saturating_add(3 * nodes as u32) <= self.max
+    }
+}

@@ -1,0 +1,67 @@
+//! When a poller asks next where it stands (R18).
+
+use crate::time::Instant;
+
+const MILLI: u64 = 1_000_000;
+/// The next in line asks at least this often, so that it finds its reservation of 500 ms.
+const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
+/// Timers are no finer.
+const MIN_PAUSE_NANOS: u64 = MILLI;
+/// So many peeks are kept to last until the end of the wait.
+const LAST_PEEKS: u32 = 2;
+
+/// A poller's estimate of how fast its queue moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Pace {
+    pub(crate) round_trip_nanos: u64,
+    /// The fewest waiters that were ahead so far. Nodes may be a turn apart.
+    fewest_ahead: u32,
+    /// Since when they are so few.
+    moved_at: Instant,
+    /// How long each of the latest holders took.
+    turn_nanos: u64,
+}
+
+impl Pace {
+    pub(crate) const fn new(now: Instant) -> Self {
+        Self { round_trip_nanos: 0, fewest_ahead: u32::MAX, moved_at: now, turn_nanos: 0 }
+    }
+
+    /// Forgets the queue, which the poller joins anew.
+    pub(crate) const fn restart(&mut self, now: Instant) {
+        (self.fewest_ahead, self.moved_at, self.turn_nanos) = (u32::MAX, now, 0);
+    }
+
+    /// Notes how many waiters are ahead. Returns whether the queue has moved.
+    pub(crate) fn observe(&mut self, now: Instant, ahead: u32) -> bool {
+        let has_moved = ahead < self.fewest_ahead && self.fewest_ahead != u32::MAX;
+        if has_moved {
+            self.turn_nanos = now.nanos_since(self.moved_at) / u64::from(self.fewest_ahead - ahead);
+            self.moved_at = now;
+        }
+        self.fewest_ahead = self.fewest_ahead.min(ahead);
+        has_moved
+    }
+
+    /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of its
+    /// wait, if they are limited.
+    pub(crate) fn pause_nanos(
+        &self,
+        now: Instant,
+        ahead: u32,
+        peeks: Option<u32>,
+        rest_nanos: u64,
+    ) -> u64 {
+        let (round_trip, ahead) = (self.round_trip_nanos, u64::from(ahead));
+        let standstill = now.nanos_since(self.moved_at);
+        // A turn takes a release, a peek and an acquire at least.
+        let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
+        // Half of the time until its turn. However slow the holders were, the next may be quick.
+        let pause =
+            (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + 2 * ahead * round_trip);
+        let even = peeks.map_or(0, |peeks| rest_nanos / u64::from(peeks.max(1)));
+        // The longer a holder has kept the lock, the more it looks as if it will for the whole wait.
+        let is_short = peeks.is_some_and(|peeks| peeks <= LAST_PEEKS);
+        pause.max(if is_short { even } else { even.min(standstill / 2) }).max(MIN_PAUSE_NANOS)
+    }
+}

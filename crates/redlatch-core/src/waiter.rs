@@ -1,0 +1,371 @@
+//! How a session waits in the queues of the nodes, as a listener or as a poller (R18).
+//!
+//! The [`Lock`] makes the attempts, and the releases that join and leave the queues. A waiter says in
+//! these how it waits, repeats them before its place lapses, and peeks in between:
+//!
+//! ```text
+//!              rejected            `Behind`, after a pause
+//!   attempt ─────────────▶ join ───────────────────────────▶ peek ──┐ `Behind`, after a pause
+//!      ▲   (all nodes)      │ ▲  `Join`, or the place lapses  │ ▲───┘ (one node at a time)
+//!      │                    │ └───────────────────────────────┤
+//!      └────────────────────┴─────────────────────────────────┘ `Turn`
+//! ```
+
+use crate::budget::Budget;
+use crate::command::{Command, CommandId, Hints, Kind, Op};
+use crate::lease::{Proposal, sort};
+use crate::lock::{Lock, QueuedWait};
+use crate::pace::Pace;
+use crate::queue::{QueuePosition, Standing, Waiting};
+use crate::quorum::{NodeId, NodeSet};
+use crate::time::{Instant, nanos};
+use crate::wire::names::PLACE_MS;
+
+const MILLI: u64 = 1_000_000;
+const PLACE_NANOS: u64 = PLACE_MS * MILLI;
+/// How long before it lapses a place is renewed: time for a late timer and a slow network.
+const RENEWAL_MARGIN_NANOS: u64 = 900 * MILLI;
+
+/// The wait of one acquire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Waiter {
+    started: Instant,
+    /// How long the call had waited in the client before.
+    pub(crate) waited_nanos: u64,
+    /// When the acquire began by three wall clocks, in ms: of the first nodes that rejected it, and
+    /// until then the client's own, or 0.
+    clocks: [u64; 3],
+    clocks_read: u8,
+    /// Whether the position is final. If it differed among the nodes, each could choose another
+    /// waiter.
+    has_position: bool,
+    /// Nodes whose notifications the driver receives.
+    listening: NodeSet,
+    /// When the latest releases that join the queues were sent; `None` outside of them.
+    joined_at: Option<Instant>,
+    /// Nodes that have answered these with a standing, and those of them that said `Turn`.
+    placed: NodeSet,
+    turn: NodeSet,
+    /// Nodes to peek at. One that does not answer is left out.
+    watched: NodeSet,
+    /// Nodes that raised a false alarm since the queue last moved. One that lacks the holder's key
+    /// would do it again and again.
+    doubted: NodeSet,
+    /// The index of the node to peek at next, or of one before it.
+    cursor: u8,
+    peek_at: Instant,
+    /// A peek that was not handed out yet.
+    peek: Option<NodeId>,
+    /// How many attempts have followed a `Turn`.
+    turns: u8,
+    pace: Pace,
+}
+
+impl Waiter {
+    /// A driver that has given the `lock` a position listens to all nodes until it says otherwise.
+    pub(crate) fn new(
+        now: Instant,
+        lock: &Lock,
+        nonce: &[u8; 16],
+        proposal: Option<Proposal>,
+    ) -> Self {
+        let has_position = lock.queue_position().is_some();
+        Self {
+            started: now,
+            waited_nanos: 0,
+            clocks: [proposal.map_or(0, |proposal| proposal.fence().get() / 1_000); 3],
+            clocks_read: 0,
+            has_position,
+            listening: if has_position { lock.config().quorum().nodes() } else { NodeSet::EMPTY },
+            joined_at: None,
+            placed: NodeSet::EMPTY,
+            turn: NodeSet::EMPTY,
+            watched: NodeSet::EMPTY,
+            doubted: NodeSet::EMPTY,
+            // Pollers spread over the nodes.
+            cursor: nonce[15] % lock.config().quorum().nodes().len() as u8,
+            peek_at: Instant::MAX,
+            peek: None,
+            turns: 0,
+            pace: Pace::new(now),
+        }
+    }
+
+    /// Whether the lock's position is this waiter's work, and not the driver's.
+    pub(crate) const fn has_set_position(&self) -> bool {
+        self.clocks_read > 0
+    }
+
+    /// Takes a rejection before the lock does, and gives that its position: the median of the clocks.
+    /// The nodes cannot use the time at which the waiter reaches them, which differs among them.
+    pub(crate) fn on_rejected(
+        &mut self,
+        now: Instant,
+        lock: &mut Lock,
+        id: &CommandId,
+        hints: &Hints,
+    ) {
+        self.pace.round_trip_nanos = now.nanos_since(id.sent);
+        if self.has_position || !lock.config().retry().can_wait() {
+            return;
+        }
+        // Without the node's time, the lock is one that can have no place.
+        let began = hints
+            .node_millis
+            .unwrap_or(0)
+            .saturating_sub(id.sent.nanos_since(self.started) / MILLI);
+        let read = usize::from(self.clocks_read);
+        if let Some(clock) = self.clocks.get_mut(read) {
+            *clock = began;
+            self.clocks_read += 1;
+        }
+        if read == 0 {
+            self.clocks[1] = began;
+        }
+        let mut sorted = self.clocks;
+        sort(&mut sorted);
+        let since = sorted[1].saturating_sub(self.waited_nanos / MILLI);
+        lock.set_queue_position(Some(QueuePosition::since_millis(since)));
+    }
+
+    /// Joins again if the waiter changes from a poller to a listener, or back.
+    pub(crate) fn on_listening(&mut self, lock: &mut Lock, budget: &mut Budget, nodes: NodeSet) {
+        let quorum = lock.config().quorum();
+        let listens = |nodes: NodeSet| nodes.len() >= quorum.majority();
+        let before = core::mem::replace(&mut self.listening, nodes.intersection(quorum.nodes()));
+        if listens(before) != listens(self.listening) && self.joined_at.is_some() {
+            self.join_again(lock, budget);
+        }
+    }
+
+    /// Says in a command of the lock how this client waits.
+    pub(crate) fn describe(&mut self, command: &mut Command, lock: &mut Lock, budget: &mut Budget) {
+        let CommandId { token, sent, node, .. } = command.id;
+        match &mut command.op {
+            Op::Release { position: Some(position), .. } => {
+                if let Some(wait) = lock.queued_wait().filter(|_| self.joined_at.is_none()) {
+                    self.on_join(sent, lock, &wait);
+                }
+                let millis = (lock.give_up_at().nanos_since(sent) / MILLI + 1).min(PLACE_MS) as u16;
+                let listens = self.listening.contains(node);
+                *position = position.of(if listens {
+                    Waiting::Listens(millis)
+                } else {
+                    Waiting::Polls(millis)
+                });
+            }
+            Op::Release { position, .. } => {
+                if lock.queued_wait().is_none() && self.stop() {
+                    budget.forget_releases();
+                }
+                // R19: a node would take the second attempt of a writer for a sign that it waits.
+                if token.attempt() > 1 && !token.is_shared() {
+                    *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));
+                }
+            }
+            Op::Acquire { .. } => drop(self.stop()),
+            Op::Seal { .. } | Op::Extend { .. } => {}
+        }
+    }
+
+    /// Takes the answer to a peek or to a release, after the lock has.
+    pub(crate) fn on_standing(
+        &mut self,
+        now: Instant,
+        lock: &mut Lock,
+        budget: &mut Budget,
+        id: &CommandId,
+        standing: Standing,
+    ) {
+        let Some(wait) = lock.queued_wait() else { return };
+        if wait.token != id.token || self.joined_at.is_none_or(|joined_at| id.sent < joined_at) {
+            return;
+        }
+        let (is_peek, majority) = (id.kind == Kind::Peek, lock.config().quorum().majority());
+        self.watched.insert(id.node);
+        self.placed.insert(id.node);
+        if is_peek || self.placed.len() <= majority {
+            // The slowest nodes do not set the pace.
+            self.pace.round_trip_nanos =
+                self.pace.round_trip_nanos.midpoint(now.nanos_since(id.sent));
+        }
+        if standing == Standing::Turn {
+            self.turn.insert(id.node);
+        }
+        if !self.polls(lock) {
+            return;
+        }
+        let is_alarm = matches!(standing, Standing::Turn | Standing::Join);
+        if is_peek && is_alarm {
+            self.doubted.insert(id.node);
+        }
+        match standing {
+            Standing::Turn if is_peek || self.turn.len() >= majority => {
+                return self.take_turn(now, lock);
+            }
+            Standing::Join if is_peek && self.can_join(lock, budget) => {
+                return self.join_again(lock, budget);
+            }
+            // Other nodes may be about to say the same.
+            Standing::Turn if self.peek_at < Instant::MAX => {}
+            Standing::Turn | Standing::Join => self.plan_peek(id.sent, now, lock, budget, 0, None),
+            Standing::Behind { ahead, remaining } => {
+                if self.pace.observe(now, ahead) {
+                    (self.doubted, self.turns) = (NodeSet::EMPTY, 0);
+                }
+                self.plan_peek(id.sent, now, lock, budget, ahead, remaining.map(nanos));
+            }
+        }
+        // Peeks find a free key, too. An application that counts attempts also counts on their times.
+        if self.placed.len() >= majority
+            && self.turn.len() < majority
+            && !lock.config().retry().is_counted()
+        {
+            let last_attempt =
+                wait.give_up_at.minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI);
+            lock.set_retry_at(if self.peek_at < Instant::MAX {
+                Instant::MAX
+            } else {
+                last_attempt
+            });
+        }
+    }
+
+    /// Does what is due.
+    pub(crate) fn advance(&mut self, now: Instant, lock: &mut Lock, budget: &mut Budget) {
+        let Some(wait) = lock.queued_wait() else { return };
+        if now >= self.renew_at(lock, budget, &wait) {
+            return self.join_again(lock, budget);
+        }
+        if now < self.peek_at {
+            return;
+        }
+        if let Some(node) = self.next_node().filter(|_| self.peeks(now, lock, budget) != Some(0)) {
+            (self.peek, self.cursor) = (Some(node), node.index() as u8 + 1);
+            // If no answer comes, the next node is asked.
+            self.watched.remove(node);
+            self.peek_at = now.plus_nanos(3 * self.pace.round_trip_nanos + 50 * MILLI);
+        } else if self.can_join(lock, budget) {
+            self.join_again(lock, budget);
+        } else {
+            self.peek_at = Instant::MAX;
+            lock.set_retry_at(now);
+        }
+    }
+
+    pub(crate) fn poll_peek(&mut self, now: Instant, lock: &Lock) -> Option<Command> {
+        let (node, token) = (self.peek.take()?, lock.queued_wait()?.token);
+        Some(Command {
+            id: CommandId { token, sent: now, round: 0, node, kind: Kind::Peek },
+            op: Op::Release { token, position: Some(lock.queue_position()?.of(Waiting::Peeks)) },
+            deadline: now.plus_nanos(lock.config().node_timeout_nanos()),
+        })
+    }
+
+    /// When to call [`advance`](Self::advance).
+    pub(crate) fn timeout(&self, lock: &Lock, budget: &Budget) -> Option<Instant> {
+        let at = self.peek_at.min(self.renew_at(lock, budget, &lock.queued_wait()?));
+        if self.peek.is_some() { Some(Instant::ZERO) } else { (at < Instant::MAX).then_some(at) }
+    }
+
+    fn on_join(&mut self, now: Instant, lock: &mut Lock, wait: &QueuedWait) {
+        if self.placed.is_empty() {
+            self.pace.restart(now);
+        }
+        (self.joined_at, self.has_position, self.peek_at) = (Some(now), true, Instant::MAX);
+        (self.placed, self.turn, self.watched) = (NodeSet::EMPTY, NodeSet::EMPTY, NodeSet::EMPTY);
+        // The answers tell whether the next attempt is of any use.
+        let answered_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
+        if self.polls(lock) && !lock.config().retry().is_counted() && answered_at < wait.give_up_at
+        {
+            lock.set_retry_at(wait.retry_at.max(answered_at));
+        }
+    }
+
+    fn join_again(&mut self, lock: &mut Lock, budget: &mut Budget) {
+        if lock.queued_wait().is_some() {
+            (self.joined_at, self.peek_at) = (None, Instant::MAX);
+            budget.forget_releases();
+            lock.join_again();
+        }
+    }
+
+    /// Ends a stay in the queues. Returns whether there was one.
+    fn stop(&mut self) -> bool {
+        (self.placed, self.watched, self.peek, self.peek_at) =
+            (NodeSet::EMPTY, NodeSet::EMPTY, None, Instant::MAX);
+        self.joined_at.take().is_some()
+    }
+
+    /// Begins an attempt; after several in vain, later and later. Nodes say `Turn` for as long as
+    /// something else fails the attempts, such as a holder with other nodes (R20).
+    fn take_turn(&mut self, now: Instant, lock: &mut Lock) {
+        let delay = if self.turns < 2 { 0 } else { (5 * MILLI) << self.turns.min(6) };
+        (self.turns, self.peek_at) = (self.turns.saturating_add(1), Instant::MAX);
+        // Later answers to the same releases do not move the attempt.
+        self.joined_at = self.joined_at.map(|_| now.plus_nanos(1));
+        lock.set_retry_at(now.plus_nanos(delay));
+    }
+
+    /// Plans the peek after the command that was `sent` then.
+    fn plan_peek(
+        &mut self,
+        sent: Instant,
+        now: Instant,
+        lock: &Lock,
+        budget: &Budget,
+        ahead: u32,
+        free_in: Option<u64>,
+    ) {
+        let peeks = self.peeks(now, lock, budget);
+        // The last peek leaves time for an attempt.
+        let last = lock.give_up_at().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI);
+        let mut at =
+            sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, last.nanos_since(sent)));
+        if let Some(free_in) = free_in.filter(|_| ahead == 0) {
+            // No release follows a holder that has crashed, or a waiter that has missed its turn.
+            at = at.min(sent.plus_nanos(free_in).plus_nanos(2 * MILLI));
+        }
+        let at = if sent < last { at.min(last) } else { at };
+        self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
+    }
+
+    /// Whether too few nodes would notify this waiter.
+    fn polls(&self, lock: &Lock) -> bool {
+        self.listening.minus(self.placed).len() < lock.config().quorum().majority()
+    }
+
+    /// The nodes take turns. Those that said `Turn` or raised a false alarm come last.
+    fn next_node(&self) -> Option<NodeId> {
+        let trusted = self.watched.minus(self.turn).minus(self.doubted);
+        let nodes = if trusted.is_empty() { self.watched } else { trusted };
+        nodes.minus(NodeSet::first(self.cursor.into())).iter().chain(nodes).next()
+    }
+
+    /// How many peeks the budget allows, besides the renewals until the end of the wait and an attempt.
+    fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
+        let nodes = lock.config().quorum().nodes().len();
+        let uncovered =
+            lock.give_up_at().nanos_since(self.joined_at.unwrap_or(now).plus_nanos(PLACE_NANOS));
+        let renewals =
+            uncovered.div_ceil(PLACE_NANOS - RENEWAL_MARGIN_NANOS).saturating_mul(nodes as u64);
+        budget.spare(nodes).map(|spare| u64::from(spare).saturating_sub(renewals) as u32)
+    }
+
+    fn can_join(&self, lock: &Lock, budget: &Budget) -> bool {
+        let nodes = lock.config().quorum().nodes().len();
+        budget.spare(nodes).is_none_or(|spare| spare as usize >= nodes)
+    }
+
+    /// When to join again so that the place does not lapse, unless an attempt or the end of the wait
+    /// comes in time.
+    fn renew_at(&self, lock: &Lock, budget: &Budget, wait: &QueuedWait) -> Instant {
+        let Some(lapses_at) = self.joined_at.map(|at| at.plus_nanos(PLACE_NANOS)) else {
+            return Instant::MAX;
+        };
+        let at = lapses_at.minus_nanos(RENEWAL_MARGIN_NANOS);
+        let is_needed =
+            lapses_at < wait.give_up_at && at < wait.retry_at && self.can_join(lock, budget);
+        if is_needed { at } else { Instant::MAX }
+    }
+}

@@ -1,0 +1,10 @@
+-- Returns this node's wall clock in ms, or false if the user may not read it. The rights of the plain
+-- dialect lack TIME, so a release asks only when a waiter's place depends on it.
+local now
+local function clock()
+  if now == nil then
+    local time = redis.pcall('TIME')
+    now = not time.err and time[1] * 1000 + math.floor(time[2] / 1000)
+  end
+  return now
+end

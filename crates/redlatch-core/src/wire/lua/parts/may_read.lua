@@ -1,0 +1,7 @@
+-- Whether the reader with this `nonce` may join other readers, or take a free key: unless a writer
+-- that waits is ahead of it. A writer outside the queue is ahead of all (R19).
+local function may_read()
+  if not wanted() then return true end
+  local writer, readers = first_writer()
+  return writer and readers[nonce] ~= nil
+end
