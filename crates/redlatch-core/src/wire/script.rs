@@ -45,7 +45,7 @@ pub const SEAL: Script = script!("seal.lua", "4a183e3f61f541ede3754482fcf5740f46
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "c031e6f85a45f98f44cb9d2816e41091a01e6625");
+pub const RELEASE: Script = script!("release.lua", "05fdcae1b8aa0fa60a948ed9a4777335ae039372");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
 
@@ -63,16 +63,16 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "198d0c0e4603d7350f9fc0e894e2ed6ad6f7400d");
+    script!("release_several.lua", "250e8f66cc628a4b05cb93f027b359b13f006582");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "c3989cc51f146561c0a6bff667d09a2da748e35c");
 
 /// Tells a poller where it stands in a queue (R18).
-pub const PEEK: Script = script!("peek.lua", "c762fdf8ebd453f4cf4b073a2a6a0f6bb78a2f2a");
+pub const PEEK: Script = script!("peek.lua", "d8ddf9d3fe66ca62ac95a4acee7b34a03287d8ba");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "fb7a6adc0060d8925908fe2511d515a0458e16cd");
+pub const SHARED: Script = script!("shared.lua", "a0631d5b0fe74b339f62f28630711c98d982cf3c");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =

@@ -1,7 +1,7 @@
 -- Functions that read a queue. Its members lie in bands of scores (see names.rs), so each of them
 -- reads a bounded part, and needs no right but ZRANGE.
-local function range(from, to, skip, count)
-  return redis.call('ZRANGE', QUEUE, from, to, 'BYSCORE', 'LIMIT', skip, count, 'WITHSCORES')
+local function range(from, to, skip, limit)
+  return redis.call('ZRANGE', QUEUE, from, to, 'BYSCORE', 'LIMIT', skip, limit, 'WITHSCORES')
 end
 
 -- For how many ms a waiting writer still keeps new readers out, if one does (R19).
@@ -37,10 +37,10 @@ end
 -- their nonces in order. The writer is `true` if the readers are too many to tell.
 local function first_writer()
   local readers, pollers = {}, 0
-  for count = 0, MAX_STEPS - 1 do
-    local waiter, is_reader, polls = waiter_behind(count - pollers, pollers)
+  for seen = 0, MAX_STEPS - 1 do
+    local waiter, is_reader, polls = waiter_behind(seen - pollers, pollers)
     if not is_reader then return waiter, readers end
-    readers[count + 1], readers[waiter] = waiter, polls or false
+    readers[seen + 1], readers[waiter] = waiter, polls or false
     if polls then pollers = pollers + 1 end
   end
   return true, readers
