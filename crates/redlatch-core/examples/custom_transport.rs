@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
 use redlatch_core::{
-    Command, Config, Event, Instant, Lease, Quorum, Renewal, Reply, Retry, Session, Ttl,
+    Command, Config, Event, Hints, Instant, Lease, NodeList, Quorum, Renewal, Reply, Retry,
+    Session, Ttl,
 };
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -55,11 +56,14 @@ pub(crate) async fn acquire(nodes: &[SocketAddr], resource: &str) -> Result<Guar
     let mut session = Session::new(config);
     let mut nonce = [0; 16];
     std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut nonce)?;
-    session.acquire(now(), nonce, None)?;
+    // A client that takes many locks keeps its list, which learns where other clients lock.
+    let addresses: Vec<_> = nodes.iter().map(SocketAddr::to_string).collect();
+    let list = NodeList::new(config.quorum(), addresses.iter().map(String::as_bytes));
+    session.acquire_on(now(), &list, nonce, None)?;
     let (outcome, decided) = oneshot::channel();
     let (show, lease) = watch::channel(None);
     let (held, dropped) = oneshot::channel();
-    tokio::spawn(drive(session, nodes.into(), resource.into(), outcome, show, dropped));
+    tokio::spawn(drive(session, list, nodes.into(), resource.into(), outcome, show, dropped));
     decided.await??;
     Ok(Guard { lease, held })
 }
@@ -68,6 +72,7 @@ pub(crate) async fn acquire(nodes: &[SocketAddr], resource: &str) -> Result<Guar
 /// on any node.
 async fn drive(
     mut session: Session<Error>,
+    mut list: NodeList,
     nodes: Arc<[SocketAddr]>,
     resource: Arc<str>,
     outcome: oneshot::Sender<Result<(), Error>>,
@@ -106,7 +111,7 @@ async fn drive(
                 session.release(now()).unwrap_or_default(); // it may have been lost already
             }
             Some(Ok((id, reply))) = requests.join_next() => match reply {
-                Ok(Ok(reply)) => session.handle_reply(now(), id, reply),
+                Ok(Ok((reply, hints))) => session.handle_answer(now(), &mut list, id, reply, hints),
                 Ok(Err(error)) => session.handle_failure(now(), id, error, false),
                 Err(late) => session.handle_failure(now(), id, late.into(), false),
             },
@@ -118,8 +123,12 @@ async fn drive(
 }
 
 /// Sends a command to a node. Fails if it cannot be known what the node did.
-async fn ask(node: SocketAddr, resource: Arc<str>, command: Command) -> Result<Reply, Error> {
-    let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, Dialect::SCRIPTS)?;
+async fn ask(
+    node: SocketAddr,
+    resource: Arc<str>,
+    command: Command,
+) -> Result<(Reply, Hints), Error> {
+    let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, Dialect::SCRIPTS)?.with_hints();
     let mut buffer = vec![0; wire.buffer_len()];
     let args = wire.encode(&command.op, Form::Text, &mut buffer)?; // or try `Form::Sha1` first
     let mut request = format!("*{}\r\n", args.as_slice().len()).into_bytes();
@@ -139,9 +148,10 @@ async fn ask(node: SocketAddr, resource: Arc<str>, command: Command) -> Result<R
     for _ in 0..number('*').await? {
         items.push(Value::Int(number(':').await?));
     }
-    match wire.decode(&command.op, &Value::Array(&items)) {
+    let value = Value::Array(&items);
+    match wire.decode(&command.op, &value) {
         Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err("unexpected answer".into()),
-        Answer::Reply(reply) => Ok(reply),
+        Answer::Reply(reply) => Ok((reply, Dialect::SCRIPTS.hints(&command.op, &value))),
     }
 }
 

@@ -1,20 +1,24 @@
 //! Clients with different lists of nodes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch::{Builder, Error, Redlatch};
+use redlatch::{Builder, Error, InvalidInput, Problem, Redlatch};
 use redlatch_core::lists::{Comparison, Registration, Schedule};
+use redlatch_core::wire::{ACQUIRE, LISTS, VERSIONS, all_scripts};
 use redlatch_core::{Instant, Quorum};
-use redlatch_tests::{Cluster, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{Cluster, Fault, FaultProxy, Owner, PATIENCE, RedisServer, Then, eventually};
 
-use super::support::{connected, endless};
+use super::support::{Nodes, connected, count, endless, ends, is_run, runs};
 
 const KEY: &str = "redlatch:settings";
 
 fn builder(cluster: &Cluster, nodes: &[usize]) -> Builder {
-    nodes.iter().fold(Redlatch::builder(), |builder, node| builder.node(cluster[*node].url()))
+    // However busy the machine is, the common node answers in time.
+    let builder = Redlatch::builder().first_wait(PATIENCE);
+    nodes.iter().fold(builder, |builder, node| builder.node(cluster[*node].url()))
 }
 
 async fn client(builder: Builder) -> Redlatch {
@@ -31,88 +35,161 @@ fn settings(server: &RedisServer) -> String {
     server.query::<Option<String>>(&["GET", KEY]).unwrap_or_default()
 }
 
+/// Waits until all of these nodes have a list of that length.
+async fn registered(cluster: &Cluster, nodes: &[usize]) {
+    let list = format!("list={}/", nodes.len());
+    let has_it = |node: &usize| settings(&cluster[*node]).contains(&list);
+    eventually("the list is registered", async || nodes.iter().all(has_it)).await;
+}
+
 #[tokio::test]
-async fn the_later_list_is_refused_and_changes_nothing_for_the_earlier() {
+async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
     let cluster = Cluster::start(5);
-    let first = client(builder(&cluster, &[0, 1, 2]).client_name("host A")).await;
-    let _held = first.acquire("job", endless()).await.expect("a free lock");
-    let before = settings(&cluster[2]);
-    for nodes in [&[2, 3, 4][..], &[2], &[1, 2, 3], &[0, 1, 2, 3, 4]] {
-        let text = lock(builder(&cluster, nodes)).await.expect_err("another list").to_string();
-        assert!(
-            text.contains("host A has") && text.contains(&cluster[2].addr().to_string()),
-            "{text}"
-        );
+    let first = client(builder(&cluster, &[0, 1, 2])).await;
+    let held = first.acquire("job", endless()).await.expect("a free lock");
+    let url =
+        |node: usize, database| format!("{}/{database}", cluster[node].url().trim_end_matches('/'));
+    let labelled = |urls: [String; 3]| {
+        let nodes = ["a", "b", "c"].into_iter().zip(urls);
+        nodes.fold(builder(&cluster, &[]), |builder, (name, url)| builder.named_node(name, url))
+    };
+    let others = [
+        builder(&cluster, &[2, 3, 4]),
+        labelled([url(0, 0), url(3, 0), url(4, 0)]),
+        labelled([url(0, 0), url(1, 1), url(2, 1)]),
+    ];
+    for other in others {
+        let warnings = Arc::new(Mutex::new(Vec::new()));
+        let heard = warnings.clone();
+        let other =
+            other.on_diagnostic(move |it| heard.lock().expect("a list").push(it.problem.clone()));
+        let other = client(other).await;
+        let error = other.try_acquire("job", endless()).await.expect_err("a second holder");
+        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        let is_warning =
+            |problem: &Problem| matches!(problem, Problem::OtherNodes { theirs: 3, .. });
+        eventually("it warns", async || warnings.lock().expect("a list").iter().any(is_warning))
+            .await;
+        other.using("another", endless(), async |_| {}).await.expect("no lock is shared");
     }
-    assert_eq!(settings(&cluster[2]), before);
-    for nodes in [&[2, 0, 1][..], &[0, 1, 2, 3]] {
-        assert_eq!(lock(builder(&cluster, nodes)).await, Ok(()));
-    }
-    assert_eq!(lock(builder(&cluster, &[2, 3, 4]).key_prefix("b:")).await, Ok(()));
     // Without the rule.
     let second = client(builder(&cluster, &[2, 3, 4]).accept_other_nodes()).await;
-    assert!(second.try_acquire("job", endless()).await.expect("a second holder").is_valid());
+    second.using("job", endless(), async |_| assert!(held.is_valid())).await.expect("two holders");
+    held.release().await.expect("a release");
+    let second = client(builder(&cluster, &[2, 3, 4])).await;
+    second.acquire("job", endless()).await.expect("the holder is gone");
 }
 
 #[tokio::test]
-async fn a_node_that_was_down_does_not_stand_for_any_other() {
-    let cluster = Cluster::start(4);
-    cluster[0].kill();
-    let first = builder(&cluster, &[0, 1, 2]).build().expect("a client");
-    let _held = first.acquire("job", endless()).await.expect("two nodes");
-    cluster[0].restart();
-    for _ in 0..2 {
-        assert!(matches!(lock(builder(&cluster, &[1, 2, 3])).await, Err(Error::OtherNodes { .. })));
-        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+async fn no_registered_list_refuses_a_lock() {
+    let cluster = Cluster::start(5);
+    for nodes in [&[0][..], &[0, 1, 2], &[2, 3, 4], &[0, 1, 2, 3, 4]] {
+        let redlatch = client(builder(&cluster, nodes)).await;
+        assert_eq!(redlatch.using("job", endless(), async |_| {}).await, Ok(()));
+        registered(&cluster, nodes).await;
     }
 }
 
 #[tokio::test]
-async fn clients_with_other_names_for_the_same_nodes_outlive_a_rolling_restart() {
-    for aliases in [1, 3] {
-        let cluster = Cluster::start(3);
-        let add = |builder: Builder, node: usize| match cluster[node].url() {
-            url if node < aliases => builder.named_node(format!("alias {node}"), url),
-            url => builder.node(url),
-        };
-        let other = || lock((0..3).fold(Redlatch::builder(), add));
-        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
-        assert_eq!(other().await, Ok(()));
-        for node in 0..2 {
-            cluster[node].restart();
-            assert_eq!(other().await, Ok(()));
-        }
-        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
-    }
-}
-
-#[tokio::test]
-async fn a_laptop_that_is_first_on_a_restarted_node_does_not_lock_out_the_others() {
+async fn clients_outlive_servers_that_restart_empty_one_by_one() {
     let cluster = Cluster::start(3);
-    assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
-    let seconds = || cluster[0].query::<(u64, u64)>(&["TIME"]).0;
-    let registered = seconds();
-    eventually("the nodes can tell the order", async || seconds() > registered + 2).await;
-    cluster[0].restart();
-    assert_eq!(lock(builder(&cluster, &[0])).await, Ok(()), "it cannot know");
-    for _ in 0..2 {
+    let alias = |node: usize| cluster[node].url().replace("127.0.0.1", "localhost");
+    let service = client(builder(&cluster, &[0, 1, 2])).await;
+    for node in 0..3 {
+        cluster[node].restart();
+        assert_eq!(service.using("other", endless(), async |_| {}).await, Ok(()));
         assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
-        assert!(matches!(lock(builder(&cluster, &[0])).await, Err(Error::OtherNodes { .. })));
+        assert_eq!(lock((0..3).map(alias).fold(Redlatch::builder(), Builder::node)).await, Ok(()));
     }
 }
 
 #[tokio::test]
-async fn settings_of_the_first_release_count_for_an_hour_but_not_against_those_at_work() {
+async fn the_first_lock_waits_for_nothing_but_its_acquire() {
+    let nodes = Nodes::start(3);
+    let redlatch = nodes.connect().await;
+    // A lock that waited for the first round of the comparison would come after the second.
+    let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
+    for proxy in &nodes.proxies {
+        eventually("all is sent", async || (count(proxy, LISTS), count(proxy, ACQUIRE)) == (2, 1))
+            .await;
+        let last = |script| proxy.log().iter().rposition(|command| is_run(command, script));
+        assert!(last(ACQUIRE) < last(LISTS));
+    }
+}
+
+#[tokio::test]
+async fn one_server_that_is_listed_twice_is_refused() {
+    let cluster = Cluster::start(2);
+    // Without `INFO`, only the scripts can find it.
+    let users = [("all", "+info"), ("blind", "-info"), ("released", "-info -eval")];
+    for (user, rights) in users {
+        for server in &cluster {
+            let head = ["ACL", "SETUSER", user, "on", ">password", "~*", "+@all"];
+            server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
+            server.command(&["SCRIPT", "FLUSH"]);
+            let is_released = |sha1| VERSIONS.iter().any(|it| it.released.contains(&sha1));
+            for script in all_scripts().filter(|script| is_released(script.sha1)) {
+                server.command(&["SCRIPT", "LOAD", script.text]);
+            }
+        }
+        let twin = FaultProxy::start(&cluster[0]);
+        let client = |addresses: &[std::net::SocketAddr]| {
+            let urls = addresses.iter().map(|address| format!("redis://{user}:password@{address}"));
+            urls.fold(builder(&cluster, &[]), Builder::node).build().expect("a client")
+        };
+        let twice = client(&[cluster[0].addr(), twin.addr(), cluster[1].addr()]);
+        for _ in 0..2 {
+            let error = twice.acquire("job", endless()).await.expect_err(user);
+            assert!(
+                matches!(error, Error::Invalid(InvalidInput::SameServer(..))),
+                "{user}: {error}"
+            );
+        }
+        let is_free = || cluster.owner_of("job").iter().all(|owner| *owner == Owner::Nobody);
+        eventually("nothing is left", async || is_free()).await;
+        let once = client(&[twin.addr(), cluster[1].addr()]);
+        assert_eq!(once.using("job", endless(), async |_| {}).await, Ok(()), "{user}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_command_is_not_taken_for_a_second_name() {
+    let nodes = Nodes::start(3);
+    let repeats = nodes.inject(|| runs(ACQUIRE).nth(1), Fault::DropReply(Then::Reset));
+    assert_eq!(nodes.connect().await.using("job", endless(), async |_| {}).await, Ok(()));
+    assert!(repeats.iter().any(|rule| rule.struck() == 1));
+}
+
+#[tokio::test]
+async fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
+    let cluster = Cluster::start(4);
+    let leader = client(builder(&cluster, &[0, 1, 2, 3])).await;
+    let _held = leader.acquire("role", endless()).await.expect("a free lock");
+    let standby = client(builder(&cluster, &[0, 1, 2])).await;
+    tokio::select! {
+        _ = standby.acquire("role", endless().wait(6 * PATIENCE)) => panic!("two leaders"),
+        () = registered(&cluster, &[0, 1, 2]) => {}
+    }
+    let report = client(builder(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
+    assert!(
+        report.expect("a report").diagnostics.iter().any(|it| it.problem.kind() == "other_nodes")
+    );
+}
+
+#[tokio::test]
+async fn settings_of_the_first_release_count_for_an_hour() {
     const MONTH: u64 = 30 * 24 * 3_600;
     let cluster = Cluster::start(3);
-    let laptop = |age: u64| {
+    let redlatch = client(builder(&cluster, &[0, 1, 2])).await;
+    for (age, is_reported) in [(600, true), (7_200, false)] {
         let old = "id=abc nodes=1 ids=abc restart_guard_ms=0";
         cluster[0].command(&["SET", KEY, old, "EX", &(MONTH - age).to_string()]);
-        lock(builder(&cluster, &[0, 1, 2]))
-    };
-    assert!(matches!(laptop(600).await, Err(Error::OtherNodes { nodes: 1, .. })));
-    assert_eq!(laptop(7_200).await, Ok(()));
-    assert_eq!(laptop(0).await, Ok(()));
+        let report = redlatch.check_health(endless()).await.expect("a report");
+        assert_eq!(
+            report.diagnostics.iter().any(|it| it.problem.kind() == "other_nodes"),
+            is_reported
+        );
+    }
 }
 
 #[tokio::test]
@@ -134,6 +211,7 @@ async fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
             });
             turn.await.expect("a lock");
         }
+        registered(&cluster, nodes).await;
     };
     for (step, pair) in steps.windows(2).enumerate() {
         assert!(is_safe(pair[1]).await, "step {step}");
@@ -194,7 +272,7 @@ fn a_week_of_moves_raises_no_false_alarm() {
                     comparison.encode(format!("n{node}").as_bytes(), id, registration, &mut push);
                     args[1] = args[1]
                         .replace("redis.call('TIME')[1]", "table.remove(ARGV)")
-                        .replace("redis.pcall('INFO', 'server')", &format!("'run_id:{node}'"));
+                        .replace("redis.pcall('INFO', 'server')", &format!("'run_id:a{node:039}'"));
                     let command =
                         redis::Cmd::new().arg(args).arg(node * 86_400 + minute * 60).clone();
                     if down == Some(node) {

@@ -436,12 +436,29 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
 }
 
 #[tokio::test]
-async fn the_scripts_that_the_first_release_loaded_are_enough() {
-    use redlatch_core::wire::{ACQUIRE, EXTEND, INSPECT, RELEASE_45A02A2};
-    let server = RedisServer::start();
-    for script in [ACQUIRE, EXTEND, INSPECT, RELEASE_45A02A2] {
-        server.command(&["SCRIPT", "LOAD", script.text]);
+async fn the_scripts_that_a_release_has_loaded_are_enough_and_the_doctor_names_the_others() {
+    use redlatch_core::wire::{VERSIONS, all_scripts};
+    for release in [0, 1] {
+        let server = RedisServer::start();
+        let hashes =
+            VERSIONS.iter().filter_map(|it| it.released.get(release).or(it.released.last()));
+        let hashes: Vec<_> = hashes.collect();
+        for script in all_scripts().filter(|script| hashes.contains(&&script.sha1)) {
+            server.command(&["SCRIPT", "LOAD", script.text]);
+        }
+        grant(&server, &[SCRIPTS, &["-eval", "~redlatch-doctor-*", "~redlatch:*"]].concat());
+        let redlatch = as_locker(&server).build().expect("a client");
+        round_trip(&redlatch, "job:1").await.expect("a lock");
+
+        let missing = async || {
+            let report = redlatch.check_health(super::support::endless()).await.expect("a report");
+            assert!(report.diagnostics.iter().all(|it| it.problem.kind() != "scripts_forbidden"));
+            report.diagnostics.into_iter().find(|it| it.problem.kind() == "missing_scripts")
+        };
+        let diagnostic = missing().await.expect("a diagnostic");
+        assert!(VERSIONS.iter().all(|it| diagnostic.to_string().contains(it.name)), "{diagnostic}");
+        assert!(diagnostic.problem.hint().contains("load-scripts"));
+        super::support::load_scripts(&server);
+        assert_eq!(missing().await, None);
     }
-    grant(&server, &[SCRIPTS, &["-eval"]].concat());
-    round_trip(&as_locker(&server).build().expect("a client"), "job:1").await.expect("a lock");
 }

@@ -28,7 +28,7 @@ pub async fn different_lists(adapter: &AdapterCommand) -> Result<Option<String>,
     }
     let (mut second, _) = Adapter::start(adapter, &init("c1", NODES - 1), PATIENCE).await?;
     let outcome = second.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome;
-    let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Store each \
-                     client's list on the nodes, and refuse one whose majority can miss another's";
+    let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Let a token \
+                     tell its client's list, and fail an attempt that meets a key of another list";
     Ok(outcome.is_ok().then(|| violation.to_owned()))
 }
