@@ -671,7 +671,11 @@ test("a node that never answers leaves no memory behind while a lock is held", a
     const answer = async ([command]) => (command === "SET" ? "OK" : [1]);
     // It heeds no signal either, as clients of ioredis.
     const redlatch = new Redlatch([answer, answer, () => new Promise(() => {})].map((send) => ({ send })), { plain: true, clock });
-    const lock = await redlatch.acquire("a", 60_000, { nodeTimeout: 1 });
+    const acquiring = redlatch.acquire("a", 60_000, { nodeTimeout: 1 });
+    // A client's first lock waits for the last node, until its time is over.
+    await new Promise((resolve) => setImmediate(resolve));
+    clock.now += 10;
+    const lock = await acquiring;
     const extend = async () => {
         await lock.extend();
         clock.now += 10;
