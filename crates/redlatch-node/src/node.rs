@@ -109,7 +109,9 @@ impl Node {
         command: &Command<'_>,
         notify: Notify<'_>,
     ) -> Value {
-        let Command::Op { op: op @ Op::Acquire { .. }, names, .. } = command else { return self.run(now, command, notify) };
+        let Command::Op { op: op @ Op::Acquire { .. }, names, .. } = command else {
+            return self.run(now, command, notify);
+        };
         let token = op.token();
         let mut keys = names.iter().filter_map(|name| self.key(now, name));
         let is_reader = |name: &&[u8]| {

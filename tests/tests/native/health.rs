@@ -170,7 +170,7 @@ async fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
         let guard = Problem::OtherRestartGuard { ours: FOREVER, theirs: Duration::ZERO };
         assert_eq!(ours, [(first.clone(), nodes), (first, guard)]);
     }
-    client(&[0, 1, 4], builder()).acquire("job", options()).await.expect("a free lock");
+    lock(&client(&[0, 1, 4], builder())).await.expect("a release");
     listener.wait_for("other_nodes").await;
 }
 

@@ -77,7 +77,7 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
     second.using("job", endless(), async |_| assert!(held.is_valid())).await.expect("two holders");
     held.release().await.expect("a release");
     let second = client(builder(&cluster, &[2, 3, 4])).await;
-    second.acquire("job", endless()).await.expect("the holder is gone");
+    second.using("job", endless(), async |_| {}).await.expect("the holder is gone");
 }
 
 #[tokio::test]

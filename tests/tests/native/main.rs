@@ -14,6 +14,7 @@ mod health;
 mod lists;
 mod loss;
 mod peers;
+mod pollers;
 mod reach;
 mod reach_tls;
 mod restart_guard;

@@ -132,6 +132,10 @@ async fn assert_minimal(rights: &[&str], configure: impl Fn(Builder) -> Builder)
     attempt(rights).await.expect("these rights are enough");
     for left_out in rights {
         let others: Vec<_> = rights.iter().copied().filter(|right| right != left_out).collect();
+        if *left_out == "+evalsha" {
+            attempt(&others).await.expect("the client sends the text each time");
+            continue;
+        }
         let error = attempt(&others).await.expect_err(&format!("{left_out} is needed"));
         assert!(!error.contains(PASSWORD), "{error}");
     }

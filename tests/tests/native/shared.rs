@@ -35,14 +35,14 @@ async fn wanted(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn readers_learn_the_last_fence_and_keep_everybody_else_out_until_the_last_has_left() {
+async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last_has_left() {
     let (cluster, redlatch) = start().await;
     let writer = redlatch.acquire("db", endless()).await.unwrap();
     let written = writer.fence();
     assert!(read(&redlatch).await.unwrap_err().is_contended());
     writer.release().await.unwrap();
     for reader in [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()] {
-        assert_eq!(reader.fence(), written);
+        assert_eq!(reader.fence(), written.map(|fence| fence + 1));
         assert!(redlatch.try_acquire("db", endless()).await.unwrap_err().is_contended());
         assert_eq!(cluster[0].query::<Option<String>>(&["SET", "db", "theirs", "NX"]), None);
         assert!(matches!(redlatch.inspect("db").await.unwrap().state, LockState::Shared { .. }));
@@ -52,7 +52,10 @@ async fn readers_learn_the_last_fence_and_keep_everybody_else_out_until_the_last
         adopted.release().await.unwrap();
     }
     assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db", QUEUE, "redlatch:readers:{db}"]), 0);
-    assert!(redlatch.try_acquire("db", endless()).await.unwrap().fence() > written);
+    assert!(
+        redlatch.try_acquire("db", endless()).await.unwrap().fence()
+            > written.map(|fence| fence + 1)
+    );
 }
 
 #[tokio::test]
@@ -65,7 +68,11 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
         wanted(&cluster).await;
         assert!(read(&redlatch).await.unwrap_err().is_contended());
         let readers: Vec<_> = (0..20).map(|_| wait(&redlatch, endless().shared())).collect();
-        eventually("they wait", async || cluster[0].query::<u8>(&["ZCARD", QUEUE]) > 20).await;
+        eventually("they wait", async || {
+            redlatch.inspect("db").await.unwrap().waiters.len()
+                >= 20 + usize::from(std::ptr::eq(client, &redlatch))
+        })
+        .await;
         first.extend().await.unwrap();
         first.release().await.unwrap();
         let writer = ends(writer).await.unwrap();
@@ -84,7 +91,7 @@ async fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up
     let first = read(&redlatch).await.unwrap();
     clean_up();
     let _reader = wait(&redlatch, endless().shared());
-    eventually("it waits", async || cluster[0].query::<u8>(&["ZCARD", QUEUE]) == 2).await;
+    eventually("it waits", async || redlatch.inspect("db").await.unwrap().waiters.len() == 1).await;
     first.release().await.unwrap();
     clean_up();
     assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db"]), 0);

@@ -292,13 +292,20 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
 
 #[test]
 fn scripts_that_are_forbidden_are_found() {
-    for denied in ["-eval", "-evalsha"] {
-        let rules = ["~*", "+@all", denied];
+    let cases: [(&[&str], &[&str]); 3] = [
+        (&["-eval"], &["scripts_forbidden", "missing_scripts"]),
+        (&["-eval", "-evalsha"], &["scripts_forbidden"]),
+        // The client sends the text each time.
+        (&["-evalsha"], &[]),
+    ];
+    for (denied, found) in cases {
+        let rules = [&["~*", "+@all"], denied].concat();
         let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules).start();
-        let ended = assert_found(&server, &server.url_as("locker"), &[], &["scripts_forbidden"]);
-        assert!(ended.stdout.contains("NOPERM"), "{ended:?}");
+        let ended = assert_found(&server, &server.url_as("locker"), &[], found);
+        assert_eq!(ended.stdout.contains("NOPERM"), !found.is_empty(), "{ended:?}");
     }
-    let renamed = [SAFE, &["--rename-command", "EVALSHA", ""]].concat();
+    let renamed =
+        [SAFE, &["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""]].concat();
     let server = RedisServer::builder().args(&renamed).start();
     assert_found(&server, &server.url(), &[], &["scripts_forbidden"]);
 }
