@@ -7,6 +7,8 @@ const MILLI: u64 = 1_000_000;
 const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
 /// Timers are no finer.
 const MIN_PAUSE_NANOS: u64 = MILLI;
+/// A poller with a budget cannot afford to follow quicker turns.
+const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
 /// So many peeks are kept to last until the end of the wait.
 const LAST_PEEKS: u32 = 2;
 
@@ -18,13 +20,21 @@ pub(crate) struct Pace {
     fewest_ahead: u32,
     /// Since when they are so few.
     moved_at: Instant,
+    /// When a node last said how many they are.
+    observed_at: Instant,
     /// How long each of the latest holders took.
     turn_nanos: u64,
 }
 
 impl Pace {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { round_trip_nanos: 0, fewest_ahead: u32::MAX, moved_at: now, turn_nanos: 0 }
+        Self {
+            round_trip_nanos: 0,
+            fewest_ahead: u32::MAX,
+            moved_at: now,
+            observed_at: now,
+            turn_nanos: 0,
+        }
     }
 
     /// Forgets the queue, which the poller joins anew.
@@ -36,15 +46,29 @@ impl Pace {
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32) -> bool {
         let has_moved = ahead < self.fewest_ahead && self.fewest_ahead != u32::MAX;
         if has_moved {
-            self.turn_nanos = now.nanos_since(self.moved_at) / u64::from(self.fewest_ahead - ahead);
-            self.moved_at = now;
+            // The holder that made the queue form says little about the waiters. Too short an
+            // estimate costs a peek, but too long a one leaves the lock unused.
+            let turns = u64::from(self.fewest_ahead - ahead);
+            self.turn_nanos = match self.turn_nanos {
+                0 => now.nanos_since(self.observed_at) / (turns + 1),
+                before => (now.nanos_since(self.moved_at) / turns).min(before.saturating_mul(3)),
+            };
         }
-        self.fewest_ahead = self.fewest_ahead.min(ahead);
+        // Waiters that come together reach a node in any order, so the first counts are too low.
+        if ahead < self.fewest_ahead || ahead - self.fewest_ahead > 1 {
+            (self.fewest_ahead, self.moved_at) = (ahead, now);
+        }
+        self.observed_at = now;
         has_moved
     }
 
-    /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of its
-    /// wait, if they are limited.
+    /// Whether so few waiters were ahead that its turn may have come since.
+    pub(crate) const fn is_near(&self) -> bool {
+        self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
+    }
+
+    /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of
+    /// its wait, if they are limited.
     pub(crate) fn pause_nanos(
         &self,
         now: Instant,
@@ -56,10 +80,12 @@ impl Pace {
         let standstill = now.nanos_since(self.moved_at);
         // A turn takes a release, a peek and an acquire at least.
         let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
+        let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
         // Half of the time until its turn. However slow the holders were, the next may be quick.
         let pause =
             (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + 2 * ahead * round_trip);
-        let even = peeks.map_or(0, |peeks| rest_nanos / u64::from(peeks.max(1)));
+        // The last attempt follows the last peek.
+        let even = peeks.map_or(0, |peeks| rest_nanos / (u64::from(peeks) + 1));
         // The longer a holder has kept the lock, the more it looks as if it will for the whole wait.
         let is_short = peeks.is_some_and(|peeks| peeks <= LAST_PEEKS);
         pause.max(if is_short { even } else { even.min(standstill / 2) }).max(MIN_PAUSE_NANOS)

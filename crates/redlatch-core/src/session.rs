@@ -205,7 +205,8 @@ impl<E> Session<E> {
 
     /// As [`acquire`](Self::acquire), for a client that waits in the queues also without
     /// notifications (R18), and notices holders with other nodes (R20). It
-    /// [marks](NodeList::mark) the nonce. Pass the replies to [`handle_answer`](Self::handle_answer).
+    /// [marks](NodeList::mark) the nonce. Pass the replies to
+    /// [`handle_answer`](Self::handle_answer).
     ///
     /// # Errors
     /// [`WrongPhase::NotIdle`] unless the lock is [idle](Self::is_idle).
@@ -224,8 +225,8 @@ impl<E> Session<E> {
         Ok(())
     }
 
-    /// Notes that the call had `waited` in the client before [`acquire_on`](Self::acquire_on), which
-    /// counts for its place in the queues.
+    /// Notes that the call had `waited` in the client before [`acquire_on`](Self::acquire_on),
+    /// which counts for its place in the queues.
     pub const fn set_waited(&mut self, waited: Duration) {
         if let Some(waiter) = &mut self.waiter {
             waiter.waited_nanos = nanos(waited);
@@ -372,8 +373,8 @@ impl<E> Session<E> {
         self.settle(now);
     }
 
-    /// As [`Lock::handle_listening`]. After [`acquire_on`](Self::acquire_on), the session polls the
-    /// other nodes, and all of them until this is called.
+    /// As [`Lock::handle_listening`]. After [`acquire_on`](Self::acquire_on), the session polls
+    /// the other nodes, and all of them until this is called.
     pub fn handle_listening(&mut self, now: Instant, nodes: NodeSet) {
         match &mut self.waiter {
             Some(waiter) => {

@@ -1,7 +1,7 @@
 //! How a session waits in the queues of the nodes, as a listener or as a poller (R18).
 //!
-//! The [`Lock`] makes the attempts, and the releases that join and leave the queues. A waiter says in
-//! these how it waits, repeats them before its place lapses, and peeks in between:
+//! The [`Lock`] makes the attempts, and the releases that join and leave the queues. A waiter says
+//! in these how it waits, repeats them before its place lapses, and peeks in between:
 //!
 //! ```text
 //!              rejected            `Behind`, after a pause
@@ -48,7 +48,7 @@ pub(crate) struct Waiter {
     turn: NodeSet,
     /// Nodes to peek at. One that does not answer is left out.
     watched: NodeSet,
-    /// Nodes that raised a false alarm since the queue last moved. One that lacks the holder's key
+    /// Nodes that have answered a peek with `Turn` or `Join`. One that lacks the holder's key
     /// would do it again and again.
     doubted: NodeSet,
     /// The index of the node to peek at next, or of one before it.
@@ -58,6 +58,8 @@ pub(crate) struct Waiter {
     peek: Option<NodeId>,
     /// How many attempts have followed a `Turn`.
     turns: u8,
+    /// Whether the next of them is planned. Later answers do not move it.
+    has_turn: bool,
     pace: Pace,
 }
 
@@ -87,6 +89,7 @@ impl Waiter {
             peek_at: Instant::MAX,
             peek: None,
             turns: 0,
+            has_turn: false,
             pace: Pace::new(now),
         }
     }
@@ -96,8 +99,8 @@ impl Waiter {
         self.clocks_read > 0
     }
 
-    /// Takes a rejection before the lock does, and gives that its position: the median of the clocks.
-    /// The nodes cannot use the time at which the waiter reaches them, which differs among them.
+    /// Takes a rejection before the lock does, and gives that its position: the median of the
+    /// clocks. The nodes cannot use the time at which the waiter reaches them, which differs.
     pub(crate) fn on_rejected(
         &mut self,
         now: Instant,
@@ -109,11 +112,9 @@ impl Waiter {
         if self.has_position || !lock.config().retry().can_wait() {
             return;
         }
-        // Without the node's time, the lock is one that can have no place.
-        let began = hints
-            .node_millis
-            .unwrap_or(0)
-            .saturating_sub(id.sent.nanos_since(self.started) / MILLI);
+        let elapsed = id.sent.nanos_since(self.started) / MILLI;
+        // A node that does not tell its time leaves only the client's own.
+        let began = hints.node_millis.map_or(self.clocks[2], |it| it.saturating_sub(elapsed));
         let read = usize::from(self.clocks_read);
         if let Some(clock) = self.clocks.get_mut(read) {
             *clock = began;
@@ -133,7 +134,10 @@ impl Waiter {
         let quorum = lock.config().quorum();
         let listens = |nodes: NodeSet| nodes.len() >= quorum.majority();
         let before = core::mem::replace(&mut self.listening, nodes.intersection(quorum.nodes()));
-        if listens(before) != listens(self.listening) && self.joined_at.is_some() {
+        if listens(before) != listens(self.listening)
+            && self.joined_at.is_some()
+            && self.can_join(lock, budget)
+        {
             self.join_again(lock, budget);
         }
     }
@@ -144,6 +148,11 @@ impl Waiter {
         match &mut command.op {
             Op::Release { position: Some(position), .. } => {
                 if let Some(wait) = lock.queued_wait().filter(|_| self.joined_at.is_none()) {
+                    if !self.can_join(lock, budget) {
+                        // The session is about to give up, and could not afford to leave again.
+                        *position = position.of(Waiting::Leaves);
+                        return;
+                    }
                     self.on_join(sent, lock, &wait);
                 }
                 let millis = (lock.give_up_at().nanos_since(sent) / MILLI + 1).min(PLACE_MS) as u16;
@@ -178,7 +187,8 @@ impl Waiter {
         standing: Standing,
     ) {
         let Some(wait) = lock.queued_wait() else { return };
-        if wait.token != id.token || self.joined_at.is_none_or(|joined_at| id.sent < joined_at) {
+        let is_stale = wait.token != id.token || self.joined_at.is_none_or(|at| id.sent < at);
+        if is_stale || self.has_turn {
             return;
         }
         let (is_peek, majority) = (id.kind == Kind::Peek, lock.config().quorum().majority());
@@ -200,34 +210,35 @@ impl Waiter {
             self.doubted.insert(id.node);
         }
         match standing {
+            Standing::Turn if is_peek && self.needs_confirmation(now, lock, budget) => {
+                self.peek_at = now;
+            }
             Standing::Turn if is_peek || self.turn.len() >= majority => {
-                return self.take_turn(now, lock);
+                return self.take_turn(now, lock, budget);
             }
             Standing::Join if is_peek && self.can_join(lock, budget) => {
                 return self.join_again(lock, budget);
             }
             // Other nodes may be about to say the same.
             Standing::Turn if self.peek_at < Instant::MAX => {}
-            Standing::Turn | Standing::Join => self.plan_peek(id.sent, now, lock, budget, 0, None),
+            Standing::Turn | Standing::Join => {
+                let others_answer_at = now.plus_nanos(self.pace.round_trip_nanos);
+                self.plan_peek(others_answer_at, now, lock, budget, 0, None);
+            }
             Standing::Behind { ahead, remaining } => {
                 if self.pace.observe(now, ahead) {
-                    (self.doubted, self.turns) = (NodeSet::EMPTY, 0);
+                    self.turns = 0;
                 }
                 self.plan_peek(id.sent, now, lock, budget, ahead, remaining.map(nanos));
             }
         }
-        // Peeks find a free key, too. An application that counts attempts also counts on their times.
+        // Peeks find a free key, too. An application that counts attempts counts on their times.
         if self.placed.len() >= majority
             && self.turn.len() < majority
             && !lock.config().retry().is_counted()
         {
-            let last_attempt =
-                wait.give_up_at.minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI);
-            lock.set_retry_at(if self.peek_at < Instant::MAX {
-                Instant::MAX
-            } else {
-                last_attempt
-            });
+            let will_peek = self.peek_at < Instant::MAX;
+            lock.set_retry_at(if will_peek { Instant::MAX } else { self.last_attempt_at(lock) });
         }
     }
 
@@ -274,6 +285,7 @@ impl Waiter {
         }
         (self.joined_at, self.has_position, self.peek_at) = (Some(now), true, Instant::MAX);
         (self.placed, self.turn, self.watched) = (NodeSet::EMPTY, NodeSet::EMPTY, NodeSet::EMPTY);
+        self.has_turn = false;
         // The answers tell whether the next attempt is of any use.
         let answered_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         if self.polls(lock) && !lock.config().retry().is_counted() && answered_at < wait.give_up_at
@@ -299,11 +311,16 @@ impl Waiter {
 
     /// Begins an attempt; after several in vain, later and later. Nodes say `Turn` for as long as
     /// something else fails the attempts, such as a holder with other nodes (R20).
-    fn take_turn(&mut self, now: Instant, lock: &mut Lock) {
-        let delay = if self.turns < 2 { 0 } else { (5 * MILLI) << self.turns.min(6) };
-        (self.turns, self.peek_at) = (self.turns.saturating_add(1), Instant::MAX);
-        // Later answers to the same releases do not move the attempt.
-        self.joined_at = self.joined_at.map(|_| now.plus_nanos(1));
+    fn take_turn(&mut self, now: Instant, lock: &mut Lock, budget: &Budget) {
+        let nodes = lock.config().quorum().nodes().len();
+        let rest = self.last_attempt_at(lock).nanos_since(now);
+        // The attempts that a budget allows have to last until the end of the wait.
+        let even =
+            budget.spare(nodes).map_or(0, |it| rest / (u64::from(it) / (2 * nodes as u64) + 1));
+        let backoff = (5 * MILLI) << self.turns.min(6);
+        let delay = if self.turns < 2 { 0 } else { backoff.max(even).min(rest) };
+        (self.turns, self.has_turn) = (self.turns.saturating_add(1), true);
+        self.peek_at = Instant::MAX;
         lock.set_retry_at(now.plus_nanos(delay));
     }
 
@@ -318,8 +335,7 @@ impl Waiter {
         free_in: Option<u64>,
     ) {
         let peeks = self.peeks(now, lock, budget);
-        // The last peek leaves time for an attempt.
-        let last = lock.give_up_at().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI);
+        let last = self.last_attempt_at(lock);
         let mut at =
             sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, last.nanos_since(sent)));
         if let Some(free_in) = free_in.filter(|_| ahead == 0) {
@@ -328,6 +344,22 @@ impl Waiter {
         }
         let at = if sent < last { at.min(last) } else { at };
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
+    }
+
+    /// Whether to ask a second node before an attempt: the turn comes as a surprise, or the budget
+    /// may allow no further attempt.
+    fn needs_confirmation(&self, now: Instant, lock: &Lock, budget: &Budget) -> bool {
+        let nodes = lock.config().quorum().nodes().len();
+        let is_last = budget.spare(nodes).is_some_and(|spare| spare as usize <= 3 * nodes);
+        (is_last || !self.pace.is_near())
+            && self.turn.len() < nodes.min(2)
+            && self.peeks(now, lock, budget) != Some(0)
+            && now < self.last_attempt_at(lock)
+    }
+
+    /// The latest time at which a peek, an attempt and a seal still fit into the wait.
+    fn last_attempt_at(&self, lock: &Lock) -> Instant {
+        lock.give_up_at().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI)
     }
 
     /// Whether too few nodes would notify this waiter.
@@ -342,7 +374,7 @@ impl Waiter {
         nodes.minus(NodeSet::first(self.cursor.into())).iter().chain(nodes).next()
     }
 
-    /// How many peeks the budget allows, besides the renewals until the end of the wait and an attempt.
+    /// How many peeks the budget allows, besides an attempt and the renewals of the whole wait.
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
         let uncovered =
@@ -357,8 +389,8 @@ impl Waiter {
         budget.spare(nodes).is_none_or(|spare| spare as usize >= nodes)
     }
 
-    /// When to join again so that the place does not lapse, unless an attempt or the end of the wait
-    /// comes in time.
+    /// When to join again so that the place does not lapse, unless an attempt or the end of the
+    /// wait comes in time.
     fn renew_at(&self, lock: &Lock, budget: &Budget, wait: &QueuedWait) -> Instant {
         let Some(lapses_at) = self.joined_at.map(|at| at.plus_nanos(PLACE_NANOS)) else {
             return Instant::MAX;

@@ -123,7 +123,7 @@ impl Dialect {
         Hints {
             holder,
             may_have_had_token,
-            node_millis: node_time(value).filter(|_| standing.is_none()),
+            node_millis: node_time(value).filter(|_| matches!(op, Op::Acquire { .. })),
             standing,
         }
     }
