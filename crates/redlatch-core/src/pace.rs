@@ -9,8 +9,6 @@ const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
 const MIN_PAUSE_NANOS: u64 = MILLI;
 /// A poller with a budget cannot afford to follow quicker turns.
 const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
-/// So many peeks are kept to last until the end of the wait.
-const LAST_PEEKS: u32 = 2;
 
 /// A poller's estimate of how fast its queue moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,16 +22,19 @@ pub(crate) struct Pace {
     observed_at: Instant,
     /// How long each of the latest holders took.
     turn_nanos: u64,
+    /// A reader comes in with the readers ahead of it, so its turn can be near however many wait.
+    is_reader: bool,
 }
 
 impl Pace {
-    pub(crate) const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant, is_reader: bool) -> Self {
         Self {
             round_trip_nanos: 0,
             fewest_ahead: u32::MAX,
             moved_at: now,
             observed_at: now,
             turn_nanos: 0,
+            is_reader,
         }
     }
 
@@ -51,7 +52,7 @@ impl Pace {
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
-                before => (now.nanos_since(self.moved_at) / turns).min(before.saturating_mul(3)),
+                before => (now.nanos_since(self.moved_at) / turns).min(before.saturating_mul(2)),
             };
         }
         // Waiters that come together reach a node in any order, so the first counts are too low.
@@ -64,7 +65,7 @@ impl Pace {
 
     /// Whether so few waiters were ahead that its turn may have come since.
     pub(crate) const fn is_near(&self) -> bool {
-        self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
+        self.is_reader || self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
     }
 
     /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of
@@ -82,12 +83,14 @@ impl Pace {
         let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
         let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
         // Half of the time until its turn. However slow the holders were, the next may be quick.
-        let pause =
-            (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + 2 * ahead * round_trip);
-        // The last attempt follows the last peek.
-        let even = peeks.map_or(0, |peeks| rest_nanos / (u64::from(peeks) + 1));
-        // The longer a holder has kept the lock, the more it looks as if it will for the whole wait.
-        let is_short = peeks.is_some_and(|peeks| peeks <= LAST_PEEKS);
-        pause.max(if is_short { even } else { even.min(standstill / 2) }).max(MIN_PAUSE_NANOS)
+        let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
+        let pause = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + quickest);
+        let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
+        // The longer a holder has kept the lock, the more it looks as if it will for the whole
+        // wait. Then the peeks are spread evenly, with the last attempt after them.
+        let even = rest_nanos / (u64::from(peeks) + 1);
+        // Whatever the queue does, pauses that triple from here on reach the end of the wait.
+        let least = rest_nanos / 3_u64.saturating_pow(peeks);
+        pause.max(even.min(standstill / 2)).max(least)
     }
 }

@@ -90,7 +90,7 @@ impl Waiter {
             peek: None,
             turns: 0,
             has_turn: false,
-            pace: Pace::new(now),
+            pace: Pace::new(now, lock.config().is_shared()),
         }
     }
 

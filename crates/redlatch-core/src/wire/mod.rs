@@ -120,12 +120,14 @@ impl Dialect {
             }
             (_, _) => None,
         };
-        Hints {
-            holder,
-            may_have_had_token,
-            node_millis: node_time(value).filter(|_| matches!(op, Op::Acquire { .. })),
-            standing,
-        }
+        let node_millis = match (op, *value) {
+            (
+                Op::Acquire { .. },
+                Array(&[Int(REJECTED), _, _, _] | &[Int(REJECTED), _, _, _, Int(_)]),
+            ) => node_time(value),
+            (_, _) => None,
+        };
+        Hints { holder, may_have_had_token, node_millis, standing }
     }
 
     /// Whether `op` is carried out by a script.

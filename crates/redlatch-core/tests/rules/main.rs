@@ -7,6 +7,7 @@ mod fence;
 mod hold;
 mod late;
 mod lists;
+mod poller;
 mod queue;
 mod release;
 mod retry;

@@ -2,11 +2,11 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
-    INSPECT, INSPECT_SEVERAL, Keys, RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, Script,
-    Value, Wire, WireError, all_scripts, encode_declare_fresh,
+    INSPECT, INSPECT_SEVERAL, Keys, PEEK, RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL,
+    Script, Value, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{
-    Config, Fence, Instant, Lock, Op, Proposal, QueuePosition, Quorum, Token, Ttl,
+    Config, Fence, Instant, Lock, Op, Proposal, QueuePosition, Quorum, Token, Ttl, Waiting,
 };
 
 use crate::{
@@ -25,6 +25,7 @@ fn text(args: &[&[u8]]) -> String {
         (SEAL, "SEAL"),
         (EXTEND, "EXTEND"),
         (RELEASE, "RELEASE"),
+        (PEEK, "PEEK"),
         (INSPECT, "INSPECT"),
         (ACQUIRE_SEVERAL, "ACQUIRE_SEVERAL"),
         (SEAL_SEVERAL, "SEAL_SEVERAL"),
@@ -69,7 +70,8 @@ fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
     for script in all_scripts() {
         assert!(!script.text.contains("--") && !script.text.contains("\n "), "{}", script.text);
     }
-    assert!(RELEASE.text.contains("redis.call('SET', KEYS[1], waiter .. '00000000', 'PX', 500)"));
+    assert!(RELEASE.text.contains("held = waiter .. '00000000'"));
+    assert!(RELEASE.text.contains("redis.call('SET', KEYS[1], held, 'PX', 500)"));
 }
 
 /// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a
@@ -89,6 +91,27 @@ fn scripts_for_one_key_name_it_literally() {
     let (one, several) = SCRIPTS[..10].split_at(5);
     assert!(one.iter().chain([&redlatch_core::wire::SHARED]).all(has_fixed_keys));
     assert!(!several.iter().any(has_fixed_keys), "they cannot");
+}
+
+#[test]
+fn a_release_says_how_its_client_waits() {
+    for (waiting, script, arguments) in [
+        (Waiting::Polls(6_000), "RELEASE", "p6000/1700"),
+        (Waiting::Polls(0), "RELEASE", "p1/1700"),
+        // Released scripts read only the last argument.
+        (Waiting::Listens(250), "RELEASE", "l250/1700 1700"),
+        (Waiting::Outside(250), "RELEASE", "o250/1700"),
+        (Waiting::Leaves, "RELEASE", "x1/1700"),
+        (Waiting::Peeks, "PEEK", "1700"),
+    ] {
+        let position = Some(QueuePosition::since_millis(1_700).of(waiting));
+        let op = Op::Release { token: TOKEN, position };
+        let expected = format!("EVALSHA {script} 2 r redlatch:queue:{{r}} TOKEN {arguments}");
+        assert_eq!(encoded(&[b"r"], Dialect::SCRIPTS, &op, Form::Sha1), expected);
+        // This name has no queue.
+        let plain = encoded(&[b"a}b"], Dialect::SCRIPTS, &op, Form::Sha1);
+        assert_eq!(plain, "EVALSHA RELEASE 1 a}b TOKEN 1");
+    }
 }
 
 /// Names, how nodes are spoken to, an operation, and what is sent after the command's name.

@@ -1,8 +1,10 @@
 //! The details of an answer that show other lists of nodes, and one server with two names (R20).
 
+use std::time::Duration;
+
 use redlatch_core::lists::same_server;
 use redlatch_core::wire::{Answer, Compare, Dialect, Value};
-use redlatch_core::{Op, Reply};
+use redlatch_core::{Op, Reply, Standing};
 
 use crate::{acquire, acquire_fenced, extend, release, seal};
 use Value::{Array, Bytes, Error, Int, Nil};
@@ -31,6 +33,22 @@ fn an_answer_to_an_acquire_tells_the_holder_or_whether_the_node_may_have_had_the
             assert_ne!(dialect.decode(&op, &value), Answer::Reply(Reply::Unknown), "{value:?}");
         }
     }
+}
+
+#[test]
+fn the_answer_to_a_poller_tells_where_it_stands() {
+    let remaining = Some(Duration::from_millis(250));
+    for (standing, left, expected) in [
+        (-1, 250, Standing::Turn),
+        (-2, -1, Standing::Join),
+        (7, 250, Standing::Behind { ahead: 7, remaining }),
+        (0, -1, Standing::Behind { ahead: 0, remaining: None }),
+    ] {
+        let value = Array(&[Int(1), Int(standing), Int(left)]);
+        let hints = Dialect::SCRIPTS.hints(&release(), &value);
+        assert_eq!((hints.standing, hints.node_millis), (Some(expected), None));
+    }
+    assert_eq!(Dialect::SCRIPTS.hints(&acquire(), &REJECTION).node_millis, Some(1_790_000_000_000));
 }
 
 #[test]

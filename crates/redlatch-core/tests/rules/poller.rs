@@ -1,0 +1,75 @@
+//! R18: a session without notifications joins the queues, and asks where it stands.
+
+use redlatch_core::{
+    Command, Hints, NodeList, Op, Proposal, QueuePosition, Retry, Session, Standing, Waiting,
+};
+
+use crate::support::*;
+
+const BEHIND: Standing = Standing::Behind { ahead: 0, remaining: None };
+
+/// A session whose first attempt two nodes with these clocks have rejected, and its releases.
+fn rejected(own_millis: u64, clocks: [Option<u64>; 2]) -> (Session, NodeList, Vec<Command>) {
+    let config = config(3).with_retry(Retry::within(millis(10_000)));
+    let (mut session, mut list) = (Session::new(config), NodeList::unchecked(config.quorum()));
+    let proposal = Proposal::from_unix_micros(own_millis * 1_000).ok();
+    session.acquire_on(ms(0), &list, Rig::NONCE, proposal).expect("a new session is idle");
+    for (command, clock) in drain(&mut session).into_iter().zip(clocks) {
+        let mut hints = Hints::default();
+        hints.node_millis = clock;
+        session.handle_answer(ms(10), &mut list, command.id, no(900), hints);
+    }
+    let releases = drain(&mut session);
+    (session, list, releases)
+}
+
+fn drain(session: &mut Session) -> Vec<Command> {
+    let commands = std::iter::from_fn(|| session.poll_command()).collect();
+    while session.poll_event().is_some() {}
+    commands
+}
+
+fn position(command: &Command) -> Option<QueuePosition> {
+    if let Op::Release { position, .. } = command.op { position } else { None }
+}
+
+#[test]
+fn a_poller_joins_all_queues_at_the_median_of_three_clocks() {
+    const NOW: u64 = 1_790_000_000_000;
+    for (own, clocks, since) in [
+        (NOW, [Some(NOW - 900), Some(NOW + 900)], NOW),
+        (NOW - 60_000, [Some(NOW + 5), Some(NOW)], NOW),
+        (NOW + 60_000, [Some(NOW + 5), Some(NOW)], NOW + 5),
+        (NOW, [None, None], NOW),
+    ] {
+        let positions: Vec<_> = rejected(own, clocks).2.iter().map(position).collect();
+        let expected = QueuePosition::since_millis(since).of(Waiting::Polls(6_000));
+        assert_eq!(positions, [Some(expected); 3], "{clocks:?}");
+    }
+}
+
+#[test]
+fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
+    for (standing, expected) in [
+        (BEHIND, &[Some(Waiting::Peeks)][..]),
+        (Standing::Join, &[Some(Waiting::Polls(6_000)); 3]),
+        // An attempt.
+        (Standing::Turn, &[None; 3]),
+    ] {
+        let (mut session, mut list, mut commands) = rejected(1_790_000_000_000, [None; 2]);
+        for (now, standing) in [(ms(20), BEHIND), (ms(40), standing)] {
+            let mut hints = Hints::default();
+            hints.standing = Some(standing);
+            for command in commands {
+                session.handle_answer(now, &mut list, command.id, YES, hints);
+            }
+            commands = drain(&mut session);
+            if commands.is_empty() {
+                session.handle_timeout(session.poll_timeout().expect("it waits"));
+                commands = drain(&mut session);
+            }
+        }
+        let sent: Vec<_> = commands.iter().map(|it| position(it)?.waiting()).collect();
+        assert_eq!(sent, expected, "{standing:?}");
+    }
+}
