@@ -1,0 +1,308 @@
+//! One queue for every waiter (R18, R19), in virtual time: the shipped `Session` on model nodes.
+//! Run with `--nocapture` to see the figures.
+//!
+//! Left out: extensions, the restart guard, the time to connect, and the time that a node needs.
+
+mod world;
+
+use world::Kind::{Http, Listener, Poller, Released, Unreachable};
+use world::{Bug, Call, Fault, Group, Kind, MS, Scenario};
+
+const SEEDS: u64 = 20;
+const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
+
+/// Clients that come at once, wait for up to 10 s, and work for 20 ms.
+const fn writers(clients: u64, kind: Kind) -> Group {
+    Group {
+        kind,
+        clients,
+        is_reader: false,
+        start_ms: 100,
+        step_ms: 0,
+        wait_ms: 10_000,
+        delay_ms: None,
+        hold_ms: 20,
+        dies: false,
+    }
+}
+
+const fn readers(clients: u64, kind: Kind) -> Group {
+    Group { is_reader: true, ..writers(clients, kind) }
+}
+
+/// A writer that has the lock before the others come.
+const fn holder(hold_ms: u64) -> Group {
+    Group { start_ms: 0, hold_ms, ..writers(1, Listener) }
+}
+
+const fn far(groups: &[Group]) -> Scenario<'_> {
+    Scenario { groups, nodes: 3, round_trip_us: 30_000, busy_ms: 0, fault: None, bug: None }
+}
+
+#[test]
+fn a_free_lock_costs_two_commands_for_each_node() {
+    for (kind, nodes) in ALL_KINDS.into_iter().flat_map(|kind| [1, 3, 5].map(|it| (kind, it))) {
+        for group in [writers(1, kind), readers(1, kind)] {
+            let calls = Scenario { nodes, ..far(&[group]) }.run(0).calls;
+            assert_eq!(calls[0].requests, 2 * nodes as u64, "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn fifty_waiters_that_come_at_once_are_served_quickly() {
+    for (kind, nodes, round_trip_us, max_hand_over_ms) in [
+        (Http, 3, 30_000, 85.0),
+        (Http, 1, 30_000, 85.0),
+        (Poller, 5, 30_000, 90.0),
+        (Http, 3, 200, 15.0),
+        (Poller, 3, 30_000, 85.0),
+        (Poller, 3, 200, 5.0),
+        (Unreachable, 3, 30_000, 85.0),
+        (Listener, 3, 30_000, 65.0),
+        (Released, 3, 30_000, 65.0),
+    ] {
+        let groups = [writers(50, kind)];
+        let name = format!("50 {kind:?}, {nodes} nodes, {round_trip_us} µs");
+        let figures = measure(&name, Scenario { nodes, round_trip_us, ..far(&groups) });
+        assert!(figures.is_flawless() && figures.hand_over_ms <= max_hand_over_ms);
+        assert!(figures.usual_requests <= 25);
+    }
+}
+
+#[test]
+fn forty_requests_serve_a_short_queue_on_five_nodes_and_are_never_exceeded() {
+    let on_five = |groups| measure("5 nodes", Scenario { nodes: 5, ..far(groups) });
+    let [short, long] = [5, 50].map(|clients| [writers(clients, Http)]);
+    assert_eq!(on_five(&short).failed, 0);
+    assert!(on_five(&long).max_requests <= 40);
+}
+
+#[test]
+fn pollers_get_as_many_turns_as_listeners() {
+    for (poller, listener, hold_ms, round_trip_us) in [
+        (Http, Listener, 20, 30_000),
+        (Http, Listener, 300, 30_000),
+        (Http, Released, 20, 30_000),
+        (Unreachable, Listener, 20, 30_000),
+        (Poller, Listener, 300, 30_000),
+        (Poller, Listener, 20, 200),
+    ] {
+        let groups = [poller, listener].map(|kind| Group { hold_ms, ..writers(3, kind) });
+        let name = format!("{poller:?} and {listener:?}, {hold_ms} ms, {round_trip_us} µs");
+        let figures = measure(&name, Scenario { busy_ms: 10_000, round_trip_us, ..far(&groups) });
+        let share = figures.grants[0] as f64 / figures.grants[1] as f64;
+        println!("  a poller has {share:.2} of a listener's turns");
+        assert!(figures.is_flawless() && share >= 0.8);
+    }
+}
+
+#[test]
+fn a_poller_gets_the_lock_soon_after_a_long_hold_or_waits_to_the_end() {
+    for (kind, hold_ms, wait_ms, max_ms) in [
+        (Http, 2_000, 10_000, 1_100),
+        (Http, 5_000, 10_000, 1_100),
+        (Http, 9_000, 10_000, 1_100),
+        (Http, 50_000, 60_000, 3_000),
+        (Poller, 9_000, 10_000, 500),
+        (Poller, 50_000, 60_000, 500),
+    ] {
+        let waiter = Group { wait_ms, ..writers(1, kind) };
+        let figures = measure(&format!("{kind:?}, {hold_ms} ms"), far(&[holder(hold_ms), waiter]));
+        assert!(figures.is_flawless() && figures.max_hand_over_ms <= max_ms);
+        let figures = measure("  in vain", far(&[holder(wait_ms + 1_000), waiter]));
+        assert!(figures.grants[1] == 0 && figures.early + figures.leftovers == 0);
+    }
+}
+
+#[test]
+fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
+    let dead = Group { dies: true, ..writers(1, Http) };
+    // A listener learns of a missed reservation only by its next attempt, up to a second later.
+    for (kind, max_ms) in [(Http, 1_000), (Poller, 1_000), (Listener, 1_600)] {
+        let groups = [holder(1_000), dead, Group { start_ms: 300, ..writers(1, kind) }];
+        let figures = measure(&format!("{kind:?} behind a dead poller"), far(&groups));
+        assert!(figures.failed == 0 && figures.max_hand_over_ms <= max_ms);
+        let canary =
+            measure("  canary", Scenario { bug: Some(Bug::PlacesNeverLapse), ..far(&groups) });
+        assert!(canary.failed > 0);
+
+        // It has died at 150 ms, and the readers that come from 6.2 s on try only once.
+        let reading = Group { is_reader: true, ..holder(9_000) };
+        let once = Group { start_ms: 6_200, wait_ms: 0, ..readers(1, kind) };
+        assert!(measure("  a reader after 6 s", far(&[reading, dead, once])).failed == 0);
+        let waiting = Group { start_ms: 300, ..readers(1, kind) };
+        let figures = measure("  a reader that waits", far(&[reading, dead, waiting]));
+        assert!(figures.failed == 0 && figures.max_wait_ms <= 7_000);
+    }
+    let living = Group { step_ms: 5, ..writers(40, Http) };
+    let groups = [holder(400), living, Group { clients: 5, step_ms: 40, ..dead }];
+    assert!(measure("40 pollers and 5 dead ones", far(&groups)).failed == 0);
+}
+
+#[test]
+fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
+    use Fault::{Down, Hang, OtherList, Reorder, Restart, Skew};
+    let mixed = ALL_KINDS.map(|kind| Group { step_ms: 50, ..writers(4, kind) });
+    let mixed = [&[holder(1_000), readers(2, Http), readers(2, Listener)][..], &mixed].concat();
+    // On five nodes, 40 requests leave ten peeks, which do not last through faults.
+    let unlimited: Vec<_> = mixed.iter().copied().filter(|group| group.kind != Http).collect();
+    let pollers = [holder(1_000), writers(20, Http)];
+    let one = [holder(5_000), writers(1, Http)];
+    for fault in [Down, Hang, Restart, Skew, Reorder, OtherList] {
+        for (name, groups, nodes) in [
+            ("mixed", &mixed[..], 3),
+            ("mixed", &unlimited, 5),
+            ("pollers", &pollers, 3),
+            ("one", &one, 3),
+        ] {
+            let scenario = Scenario { nodes, fault: Some(fault), ..far(groups) };
+            let figures = measure(&format!("{fault:?}, {name}, {nodes} nodes"), scenario);
+            // Vetoed attempts can use up a budget.
+            let max_failed = if fault == OtherList { figures.grants[1] / 100 } else { 0 };
+            assert!(figures.overlaps == 0 && figures.failed <= max_failed);
+        }
+    }
+}
+
+#[test]
+fn pollers_ask_as_before_where_nodes_run_released_scripts() {
+    for kind in [Http, Poller, Listener] {
+        let groups = [holder(2_000), writers(2, kind)];
+        let scenario = Scenario { fault: Some(Fault::ReleasedScripts), ..far(&groups) };
+        let figures = measure(&format!("released scripts, {kind:?}"), scenario);
+        assert!(figures.is_flawless() && figures.peeks == 0);
+    }
+}
+
+#[test]
+fn a_writer_keeps_its_place_and_later_readers_out_however_long_its_delay_is() {
+    for (kind, is_reader) in ALL_KINDS[..4].iter().flat_map(|it| [(*it, false), (*it, true)]) {
+        let groups = [
+            Group { is_reader, ..holder(20_000) },
+            Group { wait_ms: 60_000, delay_ms: Some(10_000), ..writers(1, kind) },
+            Group { start_ms: 500, step_ms: 1_900, wait_ms: 60_000, ..readers(10, Listener) },
+        ];
+        let figures = measure(&format!("{kind:?} with long delays, {is_reader}"), far(&groups));
+        assert!(figures.is_flawless());
+        if kind == Listener && is_reader {
+            let canary = Scenario { bug: Some(Bug::NoRenewal), ..far(&groups) };
+            assert!(measure("  canary", canary).passes > 0);
+        }
+    }
+}
+
+#[test]
+fn a_reader_comes_in_unless_a_live_writer_is_ahead() {
+    let reading = Group { is_reader: true, ..holder(5_000) };
+    for kind in [Http, Poller, Listener] {
+        let reader = Group { start_ms: 1_300, wait_ms: 0, ..readers(1, kind) };
+        let [once, impatient, patient] =
+            [0, 1_000, 10_000].map(|wait_ms| Group { wait_ms, ..writers(1, kind) });
+        for (name, groups, is_admitted) in [
+            (
+                "a writer tried once",
+                &[reader, reading, Group { start_ms: 1_200, ..once }][..],
+                true,
+            ),
+            ("a writer gave up", &[reader, reading, impatient], true),
+            ("a writer waits", &[reader, reading, patient], false),
+            ("one of two gave up", &[reader, reading, patient, impatient, once], false),
+        ] {
+            let figures = measure(&format!("{kind:?}: {name}"), far(groups));
+            assert!(figures.grants[0] == if is_admitted { SEEDS } else { 0 });
+            assert!(figures.overlaps + figures.passes + figures.leftovers == 0);
+        }
+        let groups = [writers(2, kind), readers(4, kind), writers(1, Listener), readers(1, Http)];
+        let scenario = Scenario { busy_ms: 5_000, ..far(&groups) };
+        assert!(measure(&format!("{kind:?}: readers and writers"), scenario).is_flawless());
+    }
+}
+
+#[test]
+fn the_invariants_catch_planted_bugs() {
+    let waiters = |kind, start_ms| Group { start_ms, step_ms: 1_000, ..writers(8, kind) };
+    let groups = [holder(8_000), waiters(Poller, 100), waiters(Listener, 600)];
+    let with = |bug, groups| measure(&format!("bug {bug:?}"), Scenario { bug, ..far(groups) });
+    assert!(with(None, &groups).is_flawless());
+    for bug in [Bug::ListenersFirst, Bug::OrderByArrival] {
+        assert!(with(Some(bug), &groups).passes > 0);
+    }
+    assert!(with(Some(Bug::AlwaysFree), &groups).overlaps > 0);
+    let in_vain = [holder(2_000), Group { wait_ms: 1_000, ..writers(1, Listener) }];
+    assert!(with(Some(Bug::NeverLeaves), &in_vain).leftovers > 0);
+}
+
+/// The sums and extremes of all seeds. Dead clients do not count.
+#[derive(Debug, Default)]
+struct Figures {
+    /// Of each group.
+    grants: Vec<u64>,
+    failed: u64,
+    /// Acquires that failed more than 200 ms before the end of their wait.
+    early: u64,
+    overlaps: u64,
+    passes: u64,
+    leftovers: u64,
+    peeks: u64,
+    hand_over_ms: f64,
+    max_hand_over_ms: u64,
+    max_wait_ms: u64,
+    /// Nine of ten calls over HTTP make no more.
+    usual_requests: u64,
+    max_requests: u64,
+}
+
+impl Figures {
+    fn is_flawless(&self) -> bool {
+        self.failed + self.overlaps + self.passes + self.leftovers == 0
+    }
+}
+
+/// Runs all seeds, and checks the costs that no scenario may exceed.
+fn measure(name: &str, scenario: Scenario<'_>) -> Figures {
+    let mut figures = Figures { grants: vec![0; scenario.groups.len()], ..Figures::default() };
+    let (mut hand_overs, mut requests) = (Vec::new(), Vec::new());
+    for seed in 0..SEEDS {
+        let outcome = scenario.run(seed);
+        for call in outcome.calls.iter().filter(|call| !scenario.groups[call.group].dies) {
+            let Call { group: number, began, granted, ended, peeks, .. } = *call;
+            let group = scenario.groups[number];
+            let waited_ms = (granted.or(ended).expect("it has ended") - began) / MS;
+            assert!(
+                is_affordable(&scenario, call, waited_ms),
+                "{name}, seed {seed}: {:?} made {} requests",
+                group.kind,
+                call.requests
+            );
+            figures.grants[number] += u64::from(granted.is_some());
+            figures.failed += u64::from(granted.is_none());
+            figures.early += u64::from(granted.is_none() && waited_ms + 200 < group.wait_ms);
+            figures.peeks += peeks;
+            figures.max_wait_ms = figures.max_wait_ms.max(waited_ms);
+            figures.max_requests = figures.max_requests.max(call.requests);
+            requests.extend((group.kind == Http).then_some(call.requests));
+        }
+        figures.overlaps += outcome.overlaps;
+        figures.passes += outcome.passes;
+        figures.leftovers += outcome.leftovers;
+        hand_overs.extend(outcome.hand_overs);
+    }
+    requests.sort_unstable();
+    figures.usual_requests = requests.get(requests.len() * 9 / 10).copied().unwrap_or(0);
+    let mean = hand_overs.iter().sum::<u64>() / hand_overs.len().max(1) as u64;
+    figures.hand_over_ms = (mean / 100_000) as f64 / 10.0;
+    figures.max_hand_over_ms = hand_overs.iter().max().map_or(0, |max| max / MS);
+    println!("{name}: {figures:?}");
+    figures
+}
+
+fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
+    let (group, nodes) = (scenario.groups[call.group], scenario.nodes as u64);
+    // Without a budget, a waiter still does not spin.
+    let is_calm = call.requests <= nodes * (20 + waited_ms / 30);
+    match group.kind {
+        Http => call.requests <= if group.wait_ms <= 10_000 { 40 } else { 25 * nodes },
+        Poller | Unreachable | Listener | Released => is_calm,
+    }
+}

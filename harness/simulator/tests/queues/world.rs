@@ -1,0 +1,503 @@
+//! A driver for the clients of one lock, the nodes that they ask, and the invariants.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use redlatch_core::{
+    Command, CommandId, Config, Event, Hints, Instant, NodeId, NodeList, Op, Proposal,
+    QueuePosition, Quorum, Reply, Retry, Session, Token, Ttl, Waiting,
+};
+use redlatch_node::{Cell, Key, Nonce, Notified, Readers, correct_proposal, no_listener};
+use redlatch_simulator::sim::{Schedule, dice::Dice};
+
+pub(crate) const MS: u64 = 1_000_000;
+const EPOCH_MS: u64 = 1_790_000_000_000;
+const MAX_NODES: usize = 5;
+/// A run that needs more events spins.
+const MAX_EVENTS: usize = 1_000_000;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Scenario<'a> {
+    pub(crate) groups: &'a [Group],
+    pub(crate) nodes: usize,
+    /// Each message takes half of it, give or take 30 %.
+    pub(crate) round_trip_us: u64,
+    /// Until then, a client acquires again as soon as it is done.
+    pub(crate) busy_ms: u64,
+    pub(crate) fault: Option<Fault>,
+    pub(crate) bug: Option<Bug>,
+}
+
+/// Clients that behave alike.
+#[derive(Clone, Copy)]
+pub(crate) struct Group {
+    pub(crate) kind: Kind,
+    pub(crate) clients: u64,
+    pub(crate) is_reader: bool,
+    /// When the first client begins, and how much later each further one does.
+    pub(crate) start_ms: u64,
+    pub(crate) step_ms: u64,
+    pub(crate) wait_ms: u64,
+    /// Replaces the default delays between attempts.
+    pub(crate) delay_ms: Option<u64>,
+    pub(crate) hold_ms: u64,
+    /// It stops without a word as soon as it is in the queues.
+    pub(crate) dies: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Kind {
+    /// A poller with the attempts and the budget of the edge driver.
+    Http,
+    /// A poller without a budget, as on a cluster.
+    Poller,
+    /// It subscribes when it first has to wait.
+    Listener,
+    /// A listener that the nodes take for a poller.
+    Unreachable,
+    /// A listener with a driver for `Session::acquire`.
+    Released,
+}
+
+/// Unless it says otherwise, a fault concerns the first node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fault {
+    Down,
+    /// It stops answering after 300 ms.
+    Hang,
+    /// It restarts empty after 300 ms, and so lacks the holder's key.
+    Restart,
+    /// The clocks of the nodes are 2 s apart.
+    Skew,
+    /// All messages may overtake each other, and some are late.
+    Reorder,
+    /// For 3 s, it has the key of a client with other nodes (R20).
+    OtherList,
+    /// All nodes run the scripts of an earlier release.
+    ReleasedScripts,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Bug {
+    ListenersFirst,
+    OrderByArrival,
+    PlacesNeverLapse,
+    /// The driver joins the queues only once after each attempt.
+    NoRenewal,
+    /// The driver does not send the release that ends a wait.
+    NeverLeaves,
+    /// Nodes forget the key before each acquire.
+    AlwaysFree,
+}
+
+/// One acquire, the work under the lock, and the release. Times are in ns.
+pub(crate) struct Call {
+    pub(crate) group: usize,
+    pub(crate) began: u64,
+    pub(crate) granted: Option<u64>,
+    /// When it released the lock, gave up, or died.
+    pub(crate) ended: Option<u64>,
+    pub(crate) requests: u64,
+    pub(crate) peeks: u64,
+    client: usize,
+    nonce: Nonce,
+    session: Session,
+    timer: u64,
+    /// The latest release with which it has joined each node's queue.
+    joins: [Option<Op>; MAX_NODES],
+    /// Since when it is in the queues of a majority.
+    queued: Option<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) calls: Vec<Call>,
+    /// The times from a release to the next grant.
+    pub(crate) hand_overs: Vec<u64>,
+    /// Grants beside a holder, unless both are readers.
+    pub(crate) overlaps: u64,
+    /// Grants to a call that began when a waiter was in the queues, unless both are readers.
+    pub(crate) passes: u64,
+    /// Keys and waiters that the nodes have after the last command.
+    pub(crate) leftovers: u64,
+}
+
+impl Scenario<'_> {
+    pub(crate) fn run(&self, seed: u64) -> Outcome {
+        let mut world = World {
+            scenario: *self,
+            quorum: Quorum::of(self.nodes).expect("1 to 5 nodes"),
+            dice: Dice::new(seed),
+            schedule: Schedule::default(),
+            nodes: Default::default(),
+            clients: Vec::new(),
+            outcome: Outcome::default(),
+            released: None,
+            last_command: 0,
+        };
+        for (number, group) in self.groups.iter().enumerate() {
+            for index in 0..group.clients {
+                let at = (group.start_ms + index * group.step_ms) * MS + world.dice.between(0, MS);
+                world.schedule.add(at, (world.clients.len(), Due::Begin));
+                world.add_client(number);
+            }
+        }
+        if self.fault == Some(Fault::OtherList) {
+            let mut nonce = [0; 16];
+            list(world.quorum, "other").mark(&mut nonce);
+            let key = Key { token: Token::new(nonce, 1), expires_at: EPOCH_MS + 3_000 };
+            world.nodes[0].0.key = Some(key);
+        }
+        world.schedule.add(300 * MS, (0, Due::Fault));
+        for _ in 0..MAX_EVENTS {
+            let Some((number, due)) = world.schedule.advance() else { return world.end(seed) };
+            world.handle(number, due);
+        }
+        panic!("seed {seed}: a session spins");
+    }
+}
+
+enum Due {
+    /// A client, whose number comes in place of a call's, acquires.
+    Begin,
+    Fault,
+    Command(Command),
+    Answer(CommandId, Reply, Hints),
+    Notification(NodeId),
+    Subscribed,
+    Timer,
+    Done,
+}
+
+struct Client {
+    group: usize,
+    list: NodeList,
+    /// The first half of its nonces.
+    id: [u8; 8],
+    is_subscribed: bool,
+    /// When the latest message to and from each node arrives: connections keep their order.
+    arrivals: [[u64; 2]; MAX_NODES],
+}
+
+struct World<'a> {
+    scenario: Scenario<'a>,
+    quorum: Quorum,
+    dice: Dice,
+    /// Each event with the number of its call.
+    schedule: Schedule<(usize, Due)>,
+    nodes: [(Cell<64>, Readers<32>); MAX_NODES],
+    clients: Vec<Client>,
+    outcome: Outcome,
+    /// When the lock was released, if it was not granted since.
+    released: Option<u64>,
+    last_command: u64,
+}
+
+impl World<'_> {
+    fn handle(&mut self, number: usize, due: Due) {
+        match due {
+            Due::Begin => self.acquire(number),
+            Due::Fault if self.scenario.fault == Some(Fault::Restart) => {
+                self.nodes[0] = Default::default();
+            }
+            Due::Command(command) => self.run_command(number, command),
+            Due::Answer(id, reply, hints) => self.input(number, |session, list, now| {
+                session.handle_answer(now, list, id, reply, hints);
+            }),
+            Due::Notification(node) => {
+                self.input(number, |session, _, now| session.handle_notification(now, node));
+            }
+            Due::Subscribed => {
+                self.clients[self.outcome.calls[number].client].is_subscribed = true;
+                let nodes = self.quorum.nodes();
+                self.input(number, |session, _, now| session.handle_listening(now, nodes));
+            }
+            Due::Timer if self.outcome.calls[number].timer == self.schedule.now() => {
+                self.outcome.calls[number].timer = u64::MAX;
+                self.input(number, |session, _, now| session.handle_timeout(now));
+            }
+            Due::Timer | Due::Fault => {}
+            Due::Done => {
+                self.released = Some(self.schedule.now());
+                self.input(number, |session, _, now| session.release(now).expect("it is held"));
+                self.finish(number);
+            }
+        }
+    }
+
+    fn end(mut self, seed: u64) -> Outcome {
+        for (number, call) in self.outcome.calls.iter().enumerate() {
+            let is_over = call.ended.is_some() && call.session.is_over();
+            assert!(is_over || self.is_dead(number), "seed {seed}: call {number} never ended");
+        }
+        for (index, (cell, _)) in self.nodes.iter().enumerate() {
+            let wall = self.wall(index, self.last_command);
+            self.outcome.leftovers += cell.queue.len(wall) as u64;
+            self.outcome.leftovers += u64::from(cell.owner(wall).is_some());
+        }
+        self.outcome
+    }
+
+    // The clients.
+
+    fn add_client(&mut self, group: usize) {
+        let list = list(self.quorum, "node");
+        let mut id = self.dice.next().to_be_bytes();
+        list.mark(&mut id);
+        let arrivals = Default::default();
+        self.clients.push(Client { group, list, id, is_subscribed: false, arrivals });
+    }
+
+    fn acquire(&mut self, client: usize) {
+        let (began, number) = (self.schedule.now(), self.outcome.calls.len());
+        let Client { group, id, is_subscribed, .. } = self.clients[client];
+        let mut nonce = u128::from(self.dice.next()).to_be_bytes();
+        nonce[..8].copy_from_slice(&id);
+        self.outcome.calls.push(Call {
+            group,
+            began,
+            granted: None,
+            ended: None,
+            requests: 0,
+            peeks: 0,
+            client,
+            nonce,
+            session: session(self.quorum, &self.scenario.groups[group]),
+            timer: u64::MAX,
+            joins: [None; MAX_NODES],
+            queued: None,
+        });
+        let is_released = self.group(number).kind == Kind::Released;
+        let proposal = Proposal::from_unix_micros(EPOCH_MS * 1_000 + began / 1_000).ok();
+        self.input(number, |session, list, now| {
+            let begun = if is_released {
+                let since = QueuePosition::since_millis(EPOCH_MS + began / MS);
+                session.set_queue_position(Some(since));
+                session.acquire(now, nonce, proposal)
+            } else {
+                session.acquire_on(now, list, nonce, proposal)
+            };
+            begun.expect("a new session is idle");
+        });
+        if matches!(self.group(number).kind, Kind::Listener | Kind::Unreachable) {
+            let delay = if is_subscribed { 0 } else { 2_000 * self.scenario.round_trip_us };
+            self.schedule.add(began + delay, (number, Due::Subscribed));
+        }
+    }
+
+    fn input(&mut self, number: usize, input: impl FnOnce(&mut Session, &mut NodeList, Instant)) {
+        if self.is_dead(number) {
+            return;
+        }
+        let (now, call) = (self.schedule.now(), &mut self.outcome.calls[number]);
+        input(&mut call.session, &mut self.clients[call.client].list, Instant::from_nanos(now));
+        // An event can end the acquire, which takes further commands.
+        loop {
+            while let Some(command) = self.outcome.calls[number].session.poll_command() {
+                let call = &mut self.outcome.calls[number];
+                call.requests += 1;
+                let is_peek = waiting(&command.op) == Some(Waiting::Peeks);
+                call.peeks += u64::from(is_peek);
+                let kind = self.scenario.groups[call.group].kind;
+                let listens = kind == Kind::Listener && self.clients[call.client].is_subscribed;
+                assert!(!(is_peek && (listens || kind == Kind::Released)), "a listener peeks");
+                self.send(number, command.id.node(), Due::Command(command));
+            }
+            let Some(event) = self.outcome.calls[number].session.poll_event() else { break };
+            match event {
+                Event::Granted(_) => self.grant(number),
+                Event::Failed { .. } => self.finish(number),
+                Event::Lost { .. } => panic!("the work is shorter than the ttl"),
+                Event::Retrying { .. }
+                | Event::Released(_)
+                | Event::Extended(_)
+                | Event::AtRisk { .. } => {}
+            }
+        }
+        let call = &mut self.outcome.calls[number];
+        let timeout = call.session.poll_timeout().map(Instant::as_nanos);
+        if let Some(at) = timeout.filter(|at| *at < call.timer) {
+            call.timer = at.max(now);
+            self.schedule.add(at, (number, Due::Timer));
+        }
+    }
+
+    fn grant(&mut self, number: usize) {
+        let (now, group) = (self.schedule.now(), self.group(number));
+        let began = self.outcome.calls[number].began;
+        for other in &self.outcome.calls {
+            let shares = group.is_reader && self.scenario.groups[other.group].is_reader;
+            if other.ended.is_none() && !shares {
+                // Positions are whole milliseconds.
+                let was_first = other.queued.is_some_and(|queued| queued + 2 * MS < began);
+                self.outcome.overlaps += u64::from(other.granted.is_some());
+                self.outcome.passes += u64::from(other.granted.is_none() && was_first);
+            }
+        }
+        self.outcome.hand_overs.extend(self.released.take().map(|released| now - released));
+        self.outcome.calls[number].granted = Some(now);
+        self.schedule.add(now + group.hold_ms * MS, (number, Due::Done));
+    }
+
+    fn finish(&mut self, number: usize) {
+        let (now, call) = (self.schedule.now(), &mut self.outcome.calls[number]);
+        call.ended = Some(now);
+        if now < self.scenario.busy_ms * MS {
+            self.schedule.add(now, (call.client, Due::Begin));
+        }
+    }
+
+    fn group(&self, number: usize) -> Group {
+        self.scenario.groups[self.outcome.calls[number].group]
+    }
+
+    fn is_dead(&self, number: usize) -> bool {
+        self.group(number).dies && self.outcome.calls[number].queued.is_some()
+    }
+
+    // The network and the nodes.
+
+    fn send(&mut self, number: usize, node: NodeId, due: Due) {
+        let (now, round_trip) = (self.schedule.now(), self.scenario.round_trip_us * 1_000);
+        let mut at = now + self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100);
+        let arrivals = &mut self.clients[self.outcome.calls[number].client].arrivals[node.index()];
+        let latest = &mut arrivals[usize::from(matches!(due, Due::Command(_)))];
+        if self.scenario.fault != Some(Fault::Reorder) {
+            at = at.max(*latest);
+        } else if self.dice.chance(50) {
+            at += 2 * round_trip;
+        }
+        *latest = at;
+        self.schedule.add(at, (number, due));
+    }
+
+    fn wall(&self, node: usize, now: u64) -> u64 {
+        let skew = if self.scenario.fault == Some(Fault::Skew) { 2_000 * node as u64 } else { 0 };
+        EPOCH_MS + now / MS + skew
+    }
+
+    fn run_command(&mut self, number: usize, Command { id, op, .. }: Command) {
+        let (now, node, fault) = (self.schedule.now(), id.node(), self.scenario.fault);
+        let is_down = node.index() == 0 && fault == Some(Fault::Down);
+        if node.index() == 0 && fault == Some(Fault::Hang) && now > 300 * MS {
+            return;
+        }
+        let wall = self.wall(node.index(), now);
+        let op = self.as_run(number, node, wall, op);
+        let Some(op) = op.filter(|_| !is_down) else {
+            return self.send(number, node, Due::Answer(id, Reply::Unknown, Hints::default()));
+        };
+        self.plant_in_node(node, wall, &op);
+        let (cell, readers) = &mut self.nodes[node.index()];
+        let (owner, mut notified) = (cell.owner(wall), Vec::new());
+        let reply = readers.apply(cell, wall, &op, &mut |nonce| {
+            notified.extend(self.outcome.calls.iter().rposition(|call| call.nonce == *nonce));
+            Notified::Delivered
+        });
+        let mut hints = Hints::default();
+        hints.standing = readers.standing(cell, wall, &op);
+        if let (Op::Acquire { .. }, Reply::Rejected { .. }) = (op, reply) {
+            let holder = owner.filter(|owner| *owner != Token::READERS);
+            hints.holder =
+                holder.and_then(|it| it.nonce().first_chunk().copied()).map(u32::from_be_bytes);
+            hints.node_millis = Some(wall);
+        }
+        self.last_command = now;
+        self.note_join(number, node, op);
+        notified.into_iter().for_each(|waiter| self.send(waiter, node, Due::Notification(node)));
+        self.send(number, node, Due::Answer(id, reply, hints));
+    }
+
+    /// The operation as the node understands it. `None` if a planted bug drops it.
+    fn as_run(&self, number: usize, node: NodeId, wall: u64, op: Op) -> Option<Op> {
+        let Op::Release { token, position } = op else { return Some(correct_proposal(wall, op)) };
+        let (Scenario { fault, bug, .. }, call) = (self.scenario, &self.outcome.calls[number]);
+        let is_renewal = call.joins[node.index()].is_some_and(|join| join.token() == token);
+        let is_dropped = if is_join(&op) {
+            bug == Some(Bug::NoRenewal) && is_renewal
+        } else {
+            bug == Some(Bug::NeverLeaves) && call.ended.is_some() && call.granted.is_none()
+        };
+        let position = position.and_then(|position| {
+            let at = QueuePosition::since_millis;
+            let (since, Some(waiting)) = (position.as_millis(), position.waiting()) else {
+                return Some(position);
+            };
+            let listens = matches!(waiting, Waiting::Listens(_));
+            if fault == Some(Fault::ReleasedScripts) {
+                return listens.then_some(at(since));
+            }
+            let since = match bug {
+                Some(Bug::ListenersFirst) if !listens => since + 3_600_000,
+                Some(Bug::OrderByArrival) => wall,
+                Some(_) | None => since,
+            };
+            Some(at(since).of(match (waiting, self.group(number).kind) {
+                (Waiting::Listens(millis), Kind::Unreachable) => Waiting::Polls(millis),
+                (_, _) => waiting,
+            }))
+        });
+        (!is_dropped).then_some(Op::Release { token, position })
+    }
+
+    fn plant_in_node(&mut self, node: NodeId, wall: u64, op: &Op) {
+        if self.scenario.bug == Some(Bug::AlwaysFree) && matches!(op, Op::Acquire { .. }) {
+            self.nodes[node.index()].0.key = None;
+        }
+        if self.scenario.bug == Some(Bug::PlacesNeverLapse) {
+            let (cell, readers) = &mut self.nodes[node.index()];
+            let dead = self.outcome.calls.iter().filter(|it| self.scenario.groups[it.group].dies);
+            for join in dead.filter_map(|call| call.joins[node.index()]) {
+                readers.apply(cell, wall, &join, &mut no_listener);
+            }
+        }
+    }
+
+    fn note_join(&mut self, number: usize, node: NodeId, op: Op) {
+        let (now, dies) = (self.schedule.now(), self.group(number).dies);
+        let call = &mut self.outcome.calls[number];
+        if is_join(&op) {
+            call.joins[node.index()] = Some(op);
+        }
+        if call.queued.is_none() && call.joins.iter().flatten().count() >= self.quorum.majority() {
+            call.queued = Some(now);
+            call.ended = call.ended.or(dies.then_some(now));
+        }
+    }
+}
+
+fn list(quorum: Quorum, name: &str) -> NodeList {
+    let addresses: Vec<_> = quorum.nodes().iter().map(|it| format!("{name}-{it:?}")).collect();
+    NodeList::new(quorum, addresses.iter().map(String::as_bytes))
+}
+
+fn session(quorum: Quorum, group: &Group) -> Session {
+    let (wait, nodes) = (Duration::from_millis(group.wait_ms), quorum.nodes().len() as u32);
+    let (mut retry, mut max_commands) = (Retry::within(wait), u32::MAX);
+    if wait.is_zero() {
+        retry = Retry::never();
+    } else if group.kind == Kind::Http {
+        // As the edge driver spreads its requests.
+        let attempts = ((40 - nodes) / (2 * nodes)).max(wait.as_secs().div_ceil(5) as u32);
+        let delay = wait / attempts;
+        retry = retry.with_max_attempts(NonZeroU32::new(attempts).expect("at least one"));
+        (retry, max_commands) =
+            (retry.with_delays(delay, delay), 40.max((2 * attempts + 1) * nodes));
+    } else if let Some(delay) = group.delay_ms.map(Duration::from_millis) {
+        retry = retry.with_delays(delay, delay);
+    }
+    let config = Config::new(quorum, Ttl::from_millis(120_000).expect("a ttl"));
+    let config = config.expect("a long ttl").with_retry(retry);
+    let mut session = Session::new(if group.is_reader { config.shared() } else { config });
+    session.set_max_commands(max_commands);
+    session
+}
+
+fn waiting(op: &Op) -> Option<Waiting> {
+    if let Op::Release { position, .. } = op { (*position)?.waiting() } else { None }
+}
+
+fn is_join(op: &Op) -> bool {
+    matches!(op, Op::Release { position: Some(_), .. })
+        && !matches!(waiting(op), Some(Waiting::Peeks | Waiting::Leaves))
+}
