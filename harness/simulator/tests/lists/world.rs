@@ -7,7 +7,7 @@ use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet, Op,
     QueuePosition, Quorum, Reply, Retry, Session, Ttl, lists::same_server,
 };
-use redlatch_node::{Cell, Nonce, Notified};
+use redlatch_node::{Cell, Nonce, Notified, Readers};
 use redlatch_simulator::sim::{Schedule, dice::Dice};
 
 const MS: u64 = 1_000_000;
@@ -52,7 +52,7 @@ pub(crate) enum Kind {
     Service,
     /// A process for each lock, as with the command.
     Process,
-    /// A client for each request, as over HTTP: it has no first wait, and does not queue.
+    /// A client for each request, as over HTTP: it has no first wait, and polls.
     Request,
 }
 
@@ -288,8 +288,8 @@ impl World<'_> {
         let wait = Duration::from_millis(wait_ms);
         let retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
         let mut session = Session::new(config.expect("a long ttl").with_retry(retry));
-        let queues = kind != Kind::Request && !wait.is_zero();
-        session.set_queue_position(queues.then(|| QueuePosition::since_millis(began / MS + 1)));
+        let listens = kind != Kind::Request && !wait.is_zero();
+        session.set_queue_position(listens.then(|| QueuePosition::since_millis(began / MS + 1)));
         let mut nonce = u128::from(self.dice.next()).to_be_bytes();
         nonce[..8].copy_from_slice(&self.clients[client].id);
         let number = self.calls.len();
@@ -463,7 +463,9 @@ impl World<'_> {
             waiter = self.calls.iter().rposition(|call| call.nonce == *nonce);
             Notified::Delivered
         });
+        hints.standing = Readers::<0>::default().standing(&node.cell, wall, &op);
         if let Some(owner) = owner.filter(|_| is_acquire) {
+            hints.node_millis = Some(wall);
             let head = owner.nonce().first_chunk().copied().map(u32::from_be_bytes);
             hints.holder = head.filter(|_| matches!(reply, Reply::Rejected { .. }));
             hints.may_have_had_token = owner == op.token();
