@@ -91,6 +91,8 @@ pub(crate) struct QueuedWait {
     pub(crate) token: Token,
     pub(crate) retry_at: Instant,
     pub(crate) give_up_at: Instant,
+    /// When a majority may be free, as its rejections said.
+    pub(crate) free_in: Option<Duration>,
 }
 
 /// The arguments of `acquire`, and what was learned since.
@@ -499,8 +501,13 @@ impl Lock {
 
     /// The wait for the next attempt, if the lock spends it in the queues.
     pub(crate) fn queued_wait(&self) -> Option<QueuedWait> {
-        let Phase::Waiting { retry_at, cleanup, .. } = &self.phase else { return None };
+        let Phase::Waiting { retry_at, cleanup, cause: Cause::Contended { retry_after }, .. } =
+            &self.phase
+        else {
+            return None;
+        };
         let wait = QueuedWait {
+            free_in: *retry_after,
             token: cleanup.token(),
             retry_at: *retry_at,
             give_up_at: self.give_up_at(),

@@ -19,7 +19,7 @@ use crate::pace::Pace;
 use crate::queue::{QueuePosition, Standing, Waiting};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
-use crate::wire::names::PLACE_MS;
+use crate::wire::names::{PLACE_MS, RESERVATION_MS};
 
 const MILLI: u64 = 1_000_000;
 const PLACE_NANOS: u64 = PLACE_MS * MILLI;
@@ -248,6 +248,9 @@ impl Waiter {
         if now >= self.renew_at(lock, budget, &wait) {
             return self.join_again(lock, budget);
         }
+        if let Some(at) = self.after_reservation(lock, &wait).filter(|at| *at < wait.retry_at) {
+            return lock.set_retry_at(at);
+        }
         if now < self.peek_at {
             return;
         }
@@ -344,6 +347,17 @@ impl Waiter {
         }
         let at = if sent < last { at.min(last) } else { at };
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
+    }
+
+    /// When a listener tries again that has met a reservation. If that is missed, no release follows
+    /// that would notify it.
+    fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
+        let free_in = nanos(wait.free_in?);
+        // Not together with all other listeners.
+        let jitter = u64::from(wait.token.nonce()[14]) * MILLI;
+        let is_needed = free_in <= RESERVATION_MS * MILLI && !self.polls(lock);
+        let at = self.joined_at?.plus_nanos(free_in).plus_nanos(jitter);
+        (is_needed && !lock.config().retry().is_counted()).then_some(at)
     }
 
     /// Whether to ask a second node before an attempt: the turn comes as a surprise, or the budget

@@ -119,7 +119,7 @@ fn a_poller_gets_the_lock_soon_after_a_long_hold_or_waits_to_the_end() {
 fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
     let dead = Group { dies: true, ..writers(1, Http) };
     // A listener learns of a missed reservation only by its next attempt, up to a second later.
-    for (kind, max_ms) in [(Http, 1_000), (Poller, 1_000), (Listener, 1_600)] {
+    for (kind, max_ms) in [(Http, 1_000), (Poller, 1_000), (Listener, 1_100)] {
         let groups = [holder(1_000), dead, Group { start_ms: 300, ..writers(1, kind) }];
         let figures = measure(&format!("{kind:?} behind a dead poller"), far(&groups));
         assert!(figures.failed == 0 && figures.max_hand_over_ms <= max_ms);
