@@ -95,6 +95,8 @@ fn a_taken_lock_costs_at_most_40_requests() {
         let world = World::of(nodes);
         let holder = world.client();
         let lock = world.run(holder.acquire("report", 3_600 * SECOND)).unwrap();
+        // The holder registers its list.
+        world.pass(SECOND);
         for node in 0..down {
             world.fault(node, Fault::Down);
         }

@@ -48,7 +48,9 @@ impl Nodes {
 
     /// A client that no fault of the proxies touches, not connected yet.
     pub(crate) fn bystander(&self) -> Redlatch {
-        Redlatch::new(self.servers.urls()).expect("a client")
+        // It has other addresses than those of the proxies, so any key of theirs would keep it out.
+        let builder = Redlatch::builder().accept_other_nodes();
+        self.servers.urls().iter().fold(builder, redlatch::Builder::node).build().expect("a client")
     }
 
     /// Injects a fault on every proxy.

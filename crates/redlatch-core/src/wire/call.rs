@@ -33,6 +33,8 @@ pub enum ScriptFailure {
     /// The node has no version of the script, and the user may not send it. That stays so until an
     /// operator loads the scripts.
     Missing,
+    /// The user may run no script, neither by its hash nor by its text.
+    Forbidden,
     /// The error is about something else.
     Other,
 }
@@ -81,7 +83,8 @@ impl ScriptCall {
         let is_open =
             |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
         let way = (first..ways(script)).chain(HASH..first).find(is_open);
-        way.map(|way| Self { way, failed }).ok_or(ScriptFailure::Missing)
+        let failure = if failed & NO_HASHES == 0 { ScriptFailure::Missing } else { ScriptFailure::Forbidden };
+        way.map(|way| Self { way, failed }).ok_or(failure)
     }
 
     /// The way to begin with on a node on which this one has worked.

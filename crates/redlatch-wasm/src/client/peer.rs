@@ -58,7 +58,7 @@ impl Peer {
                         "has no scripts (run `redlatch load-scripts`): {error}"
                     ))
                     .denied(),
-                    ScriptFailure::Other => error,
+                    ScriptFailure::Forbidden | ScriptFailure::Other => error,
                 },
             )?;
         }

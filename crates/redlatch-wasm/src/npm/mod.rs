@@ -298,7 +298,7 @@ impl Core {
     pub fn script_after(&self, call: u16, sha1: &[u8], error: &[u8]) -> i32 {
         match ScriptCall::from_bits(call).after(sha1, error) {
             Ok(call) => call.to_bits().into(),
-            Err(ScriptFailure::Other) => -1,
+            Err(ScriptFailure::Forbidden | ScriptFailure::Other) => -1,
             Err(ScriptFailure::Missing) => -2,
         }
     }

@@ -29,14 +29,14 @@ pub(crate) async fn run_script(
 /// The tries of one command.
 pub(crate) struct Call {
     way: ScriptCall,
-    /// The latest answer that said what the user may not do.
-    forbidden: Option<NodeError>,
+    /// Why a way has failed: the first answer that said what the user may not do, if there is one.
+    refusal: Option<NodeError>,
 }
 
 impl Call {
     pub(crate) fn to(node: &Node) -> Self {
         let way = ScriptCall::from_bits(node.script_call.load(Ordering::Relaxed));
-        Self { way, forbidden: None }
+        Self { way, refusal: None }
     }
 
     /// Whether commands are sent as they are encoded.
@@ -65,14 +65,12 @@ impl Call {
         if next == Err(ScriptFailure::Other) {
             return Err(error);
         }
-        let error = match self.forbidden.take() {
-            Some(forbidden) if error.kind != NodeErrorKind::Forbidden => forbidden,
-            Some(_) | None => error,
-        };
-        let Ok(way) = next else {
-            return Err(error.explained("has no scripts (run `redlatch load-scripts`)"));
-        };
-        (self.way, self.forbidden) = (way, Some(error));
+        let error = self.refusal.take().filter(|it| it.kind == NodeErrorKind::Forbidden).unwrap_or(error);
+        match next {
+            Ok(way) => (self.way, self.refusal) = (way, Some(error)),
+            Err(ScriptFailure::Missing) => return Err(error.explained("has no scripts (run `redlatch load-scripts`)")),
+            Err(ScriptFailure::Forbidden | ScriptFailure::Other) => return Err(error),
+        }
         Ok(())
     }
 
@@ -82,7 +80,7 @@ impl Call {
         node: &Node,
         command: impl FnOnce() -> Result<redis::Cmd, NodeError>,
     ) {
-        if self.forbidden.is_none() {
+        if self.refusal.is_none() {
             return;
         }
         node.script_call.store(self.way.remembered().to_bits(), Ordering::Relaxed);
@@ -110,7 +108,7 @@ impl Connection {
     /// Fails if the server runs no version of our scripts for this user. Writes nothing.
     pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
         let sha1 = redlatch_core::wire::EXTEND.sha1;
-        let mut call = Call { way: ScriptCall::HASH, forbidden: None };
+        let mut call = Call { way: ScriptCall::HASH, refusal: None };
         let command = without_keys("EVALSHA", sha1);
         while let Some(error) = self.error_of(call.adapt(command.clone())).await {
             match call.failed(&command, error) {
