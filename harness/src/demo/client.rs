@@ -15,7 +15,7 @@ use super::{LOCK, TTL};
 /// A client holds every 16th lock for too long.
 const PAUSE_EVERY: u32 = 16;
 
-/// Takes the lock again and again, until the time is over or something is wrong.
+/// Takes the lock again and again, until the time is over or the lock has two holders.
 pub(crate) async fn compete(
     number: u8,
     redlatch: Redlatch,
@@ -26,7 +26,7 @@ pub(crate) async fn compete(
     let options = Options::new(TTL).wait(3 * TTL).node_timeout(Duration::from_millis(50));
     let mut grants = 0;
     for acquire in 1.. {
-        if Instant::now() > stop_at || world.is_violated() {
+        if Instant::now() > stop_at || world.has_two_holders() {
             return;
         }
         world.ask(number, acquire);

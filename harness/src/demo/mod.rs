@@ -124,7 +124,7 @@ fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(ExitCode::from(code))
 }
 
-/// Lets clients compete while nodes fail, until the time is over or something is wrong.
+/// Lets clients compete while nodes fail, until the time is over or the lock has two holders.
 async fn play(seed: u64, cluster: &Arc<Cluster>, world: &Arc<World>) -> Result<(), Error> {
     let clients = (0..CLIENTS).map(|_| client(cluster)).collect::<Result<Vec<_>, _>>()?;
     clients[0].declare_fresh().await;
@@ -185,7 +185,7 @@ async fn fail_nodes(
         FaultKind::Crash { keep: Keep::Nothing },
     ];
     let mut node = 0;
-    while Instant::now() < stop_at && !world.is_violated() {
+    while Instant::now() < stop_at && !world.has_two_holders() {
         node = (node + rng.u8(1..NODES)) % NODES;
         let kind = kinds[rng.usize(..kinds.len())];
         let fault = world.begin_fault(Target::Node(node), kind);

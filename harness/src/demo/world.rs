@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use crate::check::Violation;
+use crate::check::{Invariant, Violation};
 use crate::embedded::Cluster;
 use crate::history::{History, Process, TokenName, What};
 use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
@@ -72,11 +72,16 @@ impl World {
         self.state().violation.is_some()
     }
 
+    pub(crate) fn has_two_holders(&self) -> bool {
+        self.state().violation.as_ref().is_some_and(is_two_holders)
+    }
+
     pub(crate) fn violate(&self, broken: Broken) {
         self.judge(&mut self.state(), None, [broken]);
     }
 
-    /// Keeps the first violation.
+    /// Keeps the first violation with two holders, or else the first one. Broken nodes often hand
+    /// out fences in the wrong order first, but two holders are what the demo is there to show.
     fn judge(
         &self,
         state: &mut State,
@@ -84,11 +89,9 @@ impl World {
         broken: impl IntoIterator<Item = Broken>,
     ) {
         let (time, client) = (self.now(), client.map(Into::into));
-        let mut broken = broken.into_iter();
-        let first = broken.next();
-        let violation =
-            first.map(|Broken { invariant, story }| Violation { invariant, time, client, story });
-        state.violation = state.violation.take().or(violation);
+        let violation = |Broken { invariant, story }| Violation { invariant, time, client, story };
+        let all = state.violation.take().into_iter().chain(broken.into_iter().map(violation));
+        state.violation = all.min_by_key(|violation| !is_two_holders(violation));
     }
 
     /// Records and prints the beginning of a fault. Returns its number.
@@ -267,4 +270,8 @@ impl World {
             ..Case::default()
         }
     }
+}
+
+fn is_two_holders(violation: &Violation) -> bool {
+    violation.invariant == Invariant::Mutex
 }
