@@ -141,12 +141,14 @@ fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
 
 #[test]
 fn a_failure_names_the_fault_and_quotes_the_client() {
-    let violation = |seed| run_toy("node-down", seed, &["all-nodes"]).case.violation;
-    let story = (1..=MAX_RUNS).find_map(violation).expect("no lock").story;
-    assert!(
-        story.contains("Faults: n") && story.contains(": crash") && story.contains(" failed at "),
-        "{story}"
-    );
+    // On a busy machine, another violation may come first, even before the fault.
+    let words = ["Faults: n", ": crash", " failed at "];
+    let mut seen = Vec::new();
+    let is_found = (1..=MAX_RUNS)
+        .flat_map(|seed| run_toy("node-down", seed, &["all-nodes"]).violations)
+        .inspect(|finding| seen.push(finding.story.clone()))
+        .any(|finding| words.iter().all(|word| finding.story.contains(word)));
+    assert!(is_found, "{seen:#?}");
 }
 
 #[test]

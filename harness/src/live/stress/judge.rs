@@ -11,7 +11,7 @@ use redlatch::Guard;
 use super::Finding;
 use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
 
-/// How many findings are kept; the rest are counted.
+/// How many findings are kept. The rest are counted, except for the first of each kind.
 const MAX_FINDINGS: usize = 20;
 
 pub(super) struct Judge {
@@ -101,7 +101,9 @@ impl Judge {
     pub(super) fn found(&self, what: &str, story: String) {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         findings.1 += 1;
-        if findings.0.len() < MAX_FINDINGS {
+        // Or many violations of one invariant would hide that of another.
+        let is_new_kind = findings.0.iter().all(|finding| finding.what != what);
+        if findings.0.len() < MAX_FINDINGS || is_new_kind {
             findings.0.push(Finding { what: what.to_owned(), story });
         }
     }
