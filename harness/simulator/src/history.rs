@@ -113,7 +113,7 @@ pub enum Asked {
     Extend,
     /// To give the lock up.
     Release,
-    /// To accept a connection, or something else that changes no lock.
+    /// To accept a connection, or something else that changes no lock, such as a poller's peek.
     Connect,
 }
 

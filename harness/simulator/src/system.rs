@@ -8,7 +8,7 @@ use std::hash::Hash;
 use redlatch_core::wire::{Dialect, KeyState};
 use redlatch_core::{
     Agreement, Command, CommandId, Config, Event, Instant, Lease, Lock, NodeId, Op, Proposal,
-    QueuePosition, Quorum, Reply, Tally, Token,
+    QueuePosition, Quorum, Reply, Tally, Token, Waiting,
 };
 use redlatch_node::{Cell, Nonce, Notify, WallMillis, correct_proposal};
 
@@ -99,6 +99,11 @@ pub trait Request: Copy + Debug {
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         let _ = now;
         self
+    }
+    /// Whether a poller joins the queue with it, or peeks.
+    #[doc(hidden)]
+    fn is_poll(&self) -> bool {
+        false
     }
 }
 
@@ -235,6 +240,9 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A
     /// node that keeps a queue notifies the waiter for whom it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
+    /// Adds hints to a request that it has just carried out, and that goes back with the reply.
+    #[doc(hidden)]
+    fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Forgets the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}
     /// The token in the key, if it has not expired.
@@ -291,12 +299,7 @@ pub struct CoreRequest {
 
 impl Request for CoreRequest {
     fn asked(&self) -> Asked {
-        match self.op {
-            Op::Acquire { .. } => Asked::Acquire,
-            Op::Seal { .. } => Asked::Seal,
-            Op::Extend { .. } => Asked::Extend,
-            Op::Release { .. } => Asked::Release,
-        }
+        asked(&self.op)
     }
 
     fn token(&self) -> Token {
@@ -306,6 +309,30 @@ impl Request for CoreRequest {
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         Self { op: correct_proposal(now, self.op), ..self }
     }
+
+    fn is_poll(&self) -> bool {
+        is_poll(&self.op)
+    }
+}
+
+pub(crate) fn asked(op: &Op) -> Asked {
+    match op {
+        Op::Acquire { .. } => Asked::Acquire,
+        Op::Seal { .. } => Asked::Seal,
+        Op::Extend { .. } => Asked::Extend,
+        // A peek deletes nothing, so it must not pass for the release that a client owes a node.
+        Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => Asked::Connect,
+        Op::Release { .. } => Asked::Release,
+    }
+}
+
+pub(crate) fn is_poll(op: &Op) -> bool {
+    matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
+}
+
+fn waiting(op: &Op) -> Option<Waiting> {
+    let Op::Release { position, .. } = op else { return None };
+    position.and_then(QueuePosition::waiting)
 }
 
 /// A [`Lock`], driven as its contract asks for: one input, then everything is drained.

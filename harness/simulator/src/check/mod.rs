@@ -104,6 +104,8 @@ struct ClientView {
     was_notified: bool,
     /// Whether the client handles a notification now.
     is_notified: bool,
+    /// When it last joined a queue as a poller, or peeked, since its latest attempt.
+    polled_at: Option<u64>,
     session: SessionView,
 }
 
@@ -144,6 +146,7 @@ impl Checker {
             earliest: 0,
             was_notified: false,
             is_notified: false,
+            polled_at: None,
             session: SessionView::default(),
         };
         Self {

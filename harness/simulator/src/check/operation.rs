@@ -9,6 +9,8 @@ use crate::sim::clock::TrueTime;
 
 /// Clocks are read in nanoseconds, but rounded somewhere.
 const SLACK: u64 = 1_000_000;
+/// For how long a node keeps the place of a poller (R18).
+const PLACE: u64 = 6_000_000_000;
 
 /// Bounds, by the checker's own arithmetic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -128,6 +130,7 @@ impl Checker {
         let due = reading + view.limits.ttl;
         view.operation = Operation::Acquiring { began: reading, attempts: 0, due };
         (view.acquire, view.earliest, view.was_notified) = (acquire, 0, false);
+        view.polled_at = None;
         view.session.begin_acquire();
     }
 
@@ -192,6 +195,14 @@ impl Checker {
         }
     }
 
+    /// The lock joins a queue as a poller, or peeks.
+    pub(crate) fn observe_poll(&mut self, client: usize, reading: u64, token: &Token) {
+        let view = &mut self.clients[client];
+        if view.promised_to == Some(*token) {
+            view.polled_at = Some(reading);
+        }
+    }
+
     /// The first acquire of a token begins an attempt.
     fn attempt(&mut self, client: usize, now: TrueTime, reading: u64, token: &Token) {
         let Limits { ttl, max_attempts, wait, .. } = self.clients[client].limits;
@@ -204,7 +215,7 @@ impl Checker {
         view.promised_to = Some(*token);
         view.session.is_waiting = false;
         (view.promises, view.rejected) = ([0; MAX_NODES], [0; MAX_NODES]);
-        view.sealed = false;
+        (view.sealed, view.polled_at) = (false, None);
         // An attempt also begins early when the client has subscribed to a majority of the nodes.
         let is_notified = view.is_notified && reading + SLACK < view.earliest;
         let spins = is_notified && view.was_notified;
@@ -409,7 +420,7 @@ impl Checker {
     ) {
         self.check_session(client, now);
         let view = &self.clients[client];
-        let (operation, limits) = (view.operation, view.limits);
+        let (operation, limits, polled_at) = (view.operation, view.limits, view.polled_at);
         if let Some(wrong) = wrong_belief(reading, view.belief.map(|b| b.token), lease) {
             self.violate(Invariant::Api, now, Some(client), || format!("c{client} {wrong}"));
         }
@@ -427,7 +438,12 @@ impl Checker {
             // be now.
             Operation::Acquiring { began, .. } if limits.must_connect => {
                 let end = began.saturating_add(limits.wait).saturating_add(limits.ttl + SLACK);
-                end.min(reading + limits.max_delay)
+                end.min(reading + limits.max_delay.max(polled_at.map_or(0, |_| PLACE)))
+            }
+            // A poller makes no attempt until its turn, but has to ask before its place lapses.
+            Operation::Acquiring { began, due, .. } if polled_at.is_some() => {
+                let lapses_at = polled_at.map_or(0, |at| at + PLACE);
+                due.max(lapses_at.min(began.saturating_add(limits.wait))) + SLACK
             }
             Operation::Acquiring { due, .. } | Operation::Releasing { due, .. } => due + SLACK,
             Operation::Held { .. } => lease.map_or(0, |lease| lease.valid_until.as_nanos()),

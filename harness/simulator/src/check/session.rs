@@ -73,17 +73,18 @@ impl Checker {
             && of.acquire == view.acquire
         {
             session.answering.insert(node);
-            // A node that only denies releases may accept.
+            // A node that only denies releases and peeks may accept.
             if !is_denied {
                 session.denied.remove(node);
-            } else if asked != Asked::Release {
+            } else if !matches!(asked, Asked::Release | Asked::Connect) {
                 session.denied.insert(node);
             }
         }
         let is_release = asked == Asked::Release;
         let is_done = matches!(answered, Answered::Accepted | Answered::Rejected) && is_taken;
         session.owed[node].take_if(|(token, _)| is_release && is_done && *token <= of);
-        if !is_release && answered == Answered::Accepted && session.released >= Some(of) {
+        let has_key = !is_release && asked != Asked::Connect && answered == Answered::Accepted;
+        if has_key && session.released >= Some(of) {
             // A client takes one of two answers, and nobody sees what it sends while it connects.
             let matters = !is_twice && !limits.must_connect && reading < sent + limits.ttl;
             session.late = Some(Late { node, token, matters });
@@ -112,7 +113,7 @@ impl Checker {
             }
         }
         // A fence that rises while it is sealed has to be sealed again, which nobody can foresee.
-        let is_limited = matches!(asked, Asked::Acquire | Asked::Release);
+        let is_limited = matches!(asked, Asked::Acquire | Asked::Release | Asked::Connect);
         if !is_limited || of.acquire != view.acquire {
             return;
         }

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use redlatch_core::{Instant, Op, Reply, Token};
+use redlatch_core::wire::names::{JOIN, TURN};
+use redlatch_core::{Instant, Op, Reply, Standing, Token};
 use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 
 use super::machine::{self, Machine};
@@ -118,7 +119,8 @@ impl Connections {
             (_, Reply::Unknown) if is_stopped => b"-ERR the script was stopped\r\n".to_vec(),
             (Kind::Lock(op), reply) => {
                 let tells_time = command.is_corrected || matches!(reply, Reply::Rejected { .. });
-                encode(&op, reply, command.time.filter(|_| tells_time)).encode()
+                let plain = || encode(&op, reply, command.time.filter(|_| tells_time));
+                command.standing.map_or_else(plain, encode_standing).encode()
             }
             (Kind::Connect(_), _) => connection.pending.front().cloned().unwrap_or_default(),
         };
@@ -175,7 +177,14 @@ impl Connection {
             self.pending.push_back(answer);
             out.send(
                 self.node,
-                Command { connection: self.number, number, kind, time: None, is_corrected: false },
+                Command {
+                    connection: self.number,
+                    number,
+                    kind,
+                    time: None,
+                    is_corrected: false,
+                    standing: None,
+                },
             );
         }
         self.input = rest.to_vec();
@@ -204,6 +213,16 @@ impl Connection {
             }
         }
     }
+}
+
+/// Returns the answer of a script to a poller.
+fn encode_standing(standing: Standing) -> Value {
+    let (place, left) = if let Standing::Behind { ahead, remaining } = standing {
+        (ahead.into(), remaining.map_or(-1, |left| left.as_millis() as i64))
+    } else {
+        (if standing == Standing::Turn { TURN } else { JOIN }, -1)
+    };
+    Value::Array([1, place, left].map(Value::Int).into())
 }
 
 /// The harness names tokens after the client and its acquire. The client has its own.

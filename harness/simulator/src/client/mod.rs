@@ -29,8 +29,8 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use redlatch::{Options, Redlatch};
-use redlatch_core::{Config, Instant, Lease, Op, Reply, Token};
-use redlatch_node::{Cell, Notify, WallMillis, correct_proposal};
+use redlatch_core::{Config, Instant, Lease, Op, Reply, Standing, Token};
+use redlatch_node::{Cell, Notify, Readers, WallMillis, correct_proposal};
 use tokio::runtime::Runtime;
 
 use self::application::Application;
@@ -40,6 +40,7 @@ use crate::history::Asked;
 use crate::plan::Plan;
 use crate::sim::dice::mix;
 use crate::sim::{Client, Environment, Input, Node, Outbox, Request, System};
+use crate::system::{asked, is_poll};
 
 /// Something that is wrong with clients on purpose: a harness has to find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +103,8 @@ pub struct Command {
     time: Option<WallMillis>,
     /// The node used its own time instead of the client's.
     is_corrected: bool,
+    /// Where the client stands on that node, if it polls.
+    standing: Option<Standing>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,10 +118,7 @@ enum Kind {
 impl Request for Command {
     fn asked(&self) -> Asked {
         match self.kind {
-            Kind::Lock(Op::Acquire { .. }) => Asked::Acquire,
-            Kind::Lock(Op::Seal { .. }) => Asked::Seal,
-            Kind::Lock(Op::Extend { .. }) => Asked::Extend,
-            Kind::Lock(Op::Release { .. }) => Asked::Release,
+            Kind::Lock(op) => asked(&op),
             Kind::Connect(_) => Asked::Connect,
         }
     }
@@ -149,6 +149,10 @@ impl Request for Command {
             Kind::Connect(_) => self,
         }
     }
+
+    fn is_poll(&self) -> bool {
+        matches!(&self.kind, Kind::Lock(op) if is_poll(op))
+    }
 }
 
 /// A node's side of one resource.
@@ -162,6 +166,12 @@ impl Node for NativeNode {
         match request.kind {
             Kind::Lock(op) => self.0.apply(now, &op, notify),
             Kind::Connect(_) => Reply::Accepted { fence: None },
+        }
+    }
+
+    fn add_hints(&self, now: WallMillis, request: &mut Command) {
+        if let Kind::Lock(op) = &request.kind {
+            request.standing = Readers::<0>::default().standing(&self.0, now, op);
         }
     }
 

@@ -288,6 +288,9 @@ impl<S: System> World<'_, S> {
         let reply =
             target.execute(now, resource, &message.request, quarantine, script, &mut notify);
         let after = &target.data.cells[resource];
+        if reply != Reply::Unknown {
+            after.add_hints(wall, &mut message.request);
+        }
         let (fence, is_changed) = (after.fence(), before != *after);
         let reserved = after.owner(wall).filter(is_reservation);
         let is_quarantine_new = target.data.guard != guard_before;

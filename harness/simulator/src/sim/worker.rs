@@ -378,6 +378,9 @@ impl<S: System> World<'_, S> {
         for (node, request) in &out.requests {
             let (node, asked, token) = (usize::from(*node), request.asked(), request.token());
             self.checker.observe_request(client, now, seen, (node, asked), &token, lease.as_ref());
+            if request.is_poll() {
+                self.checker.observe_poll(client, seen, &token);
+            }
             self.send(client, node, request);
         }
         let votes = self.clients[client].lock.votes();
