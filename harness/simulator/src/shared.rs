@@ -1,7 +1,7 @@
 //! Readers and writers as a system under test (R19).
 
 use redlatch_core::{Config, Fence, Op, Reply, Token};
-use redlatch_node::{Cell, Key, Notify, Readers, WallMillis};
+use redlatch_node::{Cell, Key, Notify, Readers, WallMillis, no_listener};
 
 use crate::system::{CoreRequest, Node, System};
 
@@ -45,6 +45,8 @@ pub(crate) enum SharedBug {
     FirstReleaseFrees,
     FirstReaderSetsExpiry,
     FenceOfItsOwn,
+    FenceOfWriter,
+    EachReaderRaises,
 }
 
 /// A cell with its readers.
@@ -74,6 +76,11 @@ impl Node for SharedCell {
         if bug == Some(SharedBug::JoinsWriter) {
             self.cell.key = read;
         }
+        let before = self.cell.fence;
+        let is_fenced = matches!(request.op, Op::Acquire { proposal: Some(_), .. });
+        if bug == Some(SharedBug::EachReaderRaises) && is_fenced && read.is_some() {
+            self.cell.fence += 1;
+        }
         let reply = self.readers.apply(&mut self.cell, now, &request.op, notify);
         match (bug, request.op, reply) {
             (Some(SharedBug::FirstReleaseFrees), Op::Release { .. }, _) if read.is_some() => {
@@ -84,6 +91,12 @@ impl Node for SharedCell {
             }
             (Some(SharedBug::FenceOfItsOwn), _, Reply::Accepted { fence: Some(_) }) => {
                 return Reply::Accepted { fence: Fence::new(1) };
+            }
+            (Some(SharedBug::FenceOfWriter), _, Reply::Accepted { .. })
+                if is_fenced && before > 0 =>
+            {
+                self.cell.fence = before;
+                return Reply::Accepted { fence: Fence::new(before) };
             }
             _ => {}
         }
@@ -116,7 +129,13 @@ impl Node for SharedCell {
     }
 
     fn drop_key(&mut self) {
-        (self.cell.key, self.readers) = Default::default();
+        self.cell.key = None;
+        // A reader's next command clears the readers. The mark on their fence stays, as in Redis.
+        let reader = self.readers.iter(0).next();
+        if let Some((Key { token, .. }, fence)) = reader.zip(Fence::new(1)) {
+            let _ =
+                self.readers.apply(&mut self.cell, 0, &Op::Seal { token, fence }, &mut no_listener);
+        }
     }
 
     fn drop_all(&mut self) {

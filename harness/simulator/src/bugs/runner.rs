@@ -4,13 +4,12 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use super::Planted;
 use super::registry::{BUGS, Place, PlantedBug, Seen};
 use crate::check::{Invariant, Invariants};
 use crate::model::{Bounds, Budget, Story, explore};
 use crate::plan::{Plan, Profile};
 use crate::sim::{Campaign, Counterexample, Failure, check_only};
-use crate::system::System;
+use crate::system::{ModelClient, ModelNode, Sessions, Shared, Shipped, System};
 
 /// The outcome of looking for a planted bug.
 #[derive(Clone, Debug)]
@@ -80,6 +79,7 @@ pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
 }
 
 fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
+    let shared = super::shared::find(bug.id);
     match bug.place {
         Place::Model(bounds) => {
             let mut bounds = bounds();
@@ -87,13 +87,17 @@ fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
             if !checked.contains(bug.found_by) {
                 bounds.invariants.retain(|invariant| *invariant != bug.found_by);
             }
-            model(&bug.system, &bounds, budget)
+            match shared {
+                Some(_) => model(&Shared { clients: Shipped, bug: shared }, &bounds, budget),
+                None => model(&bug.system, &bounds, budget),
+            }
         }
         Place::Simulator(profile, seeds) => {
             let jobs = budget.threads.map_or(0, NonZeroUsize::get);
             let campaign = Campaign { checked, jobs, ..Campaign::new(profile, seeds) };
-            if let Some(shared) = super::shared::with_bug(bug.id) {
-                return simulate(&shared, &campaign, profile);
+            if shared.is_some() {
+                let system = Shared { clients: Sessions::default(), bug: shared };
+                return simulate(&system, &campaign, profile);
             }
             match super::session::with_bug(bug.id) {
                 Some(sessions) => simulate(&sessions, &campaign, profile),
@@ -103,7 +107,11 @@ fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
     }
 }
 
-fn model(system: &Planted, bounds: &Bounds, budget: Budget) -> Verdict {
+fn model(
+    system: &impl System<Client: ModelClient, Node: ModelNode>,
+    bounds: &Bounds,
+    budget: Budget,
+) -> Verdict {
     let outcome = match explore(system, bounds, &budget) {
         Ok(outcome) => outcome,
         Err(error) => return Verdict::Unknown { why: error.to_string() },

@@ -1,29 +1,36 @@
 //! Shared locks with a planted bug.
 
 use super::Planted;
-use super::registry::{PlantedBug, SYNCHRONOUS, bug};
+use super::registry::{Place, PlantedBug, SYNCHRONOUS, bug};
 use crate::check::Invariant;
-use crate::session::Sessions;
-use crate::shared::{Shared, SharedBug};
+use crate::model::{only_readers, reader_and_writer};
+use crate::shared::SharedBug;
 
 #[rustfmt::skip]
-const BUGS: [(&str, &str, SharedBug, Invariant); 4] = {
+const BUGS: &[(&str, &str, SharedBug, Invariant, Place)] = {
     use Invariant::*;
+    use Place::Model;
     use SharedBug::*;
-    [
-        ("W1", "a reader takes the key of a writer", JoinsWriter, Mutex),
-        ("W2", "the first reader that leaves frees the key", FirstReleaseFrees, Mutex),
-        ("W3", "the key expires with its first reader", FirstReaderSetsExpiry, LeaseSound),
-        ("W4", "a reader does not learn the last fence", FenceOfItsOwn, FenceOrder),
+    &[
+        ("W1", "a reader takes the key of a writer", JoinsWriter, Mutex, SYNCHRONOUS),
+        ("W2", "the first reader that leaves frees the key", FirstReleaseFrees, Mutex, SYNCHRONOUS),
+        ("W3", "the key expires with its first reader",
+            FirstReaderSetsExpiry, LeaseSound, SYNCHRONOUS),
+        ("W4", "a reader does not learn the last fence", FenceOfItsOwn, FenceOrder, SYNCHRONOUS),
+        ("W5a", "a reader does not raise the number", FenceOfWriter, FenceOrder, SYNCHRONOUS),
+        ("W5b", "a reader does not raise the number",
+            FenceOfWriter, FenceUnique, Model(reader_and_writer)),
+        ("W6a", "each reader raises the number", EachReaderRaises, HoldOrder, SYNCHRONOUS),
+        ("W6b", "each reader raises the number", EachReaderRaises, HoldOrder, Model(only_readers)),
     ]
 };
 
-pub(super) fn bugs() -> [PlantedBug; 4] {
-    BUGS.map(|(id, text, _, found_by)| bug(id, text, Planted::NONE, found_by, SYNCHRONOUS))
+pub(super) fn bugs() -> Vec<PlantedBug> {
+    let planted = |&(id, text, _, found_by, place)| bug(id, text, Planted::NONE, found_by, place);
+    BUGS.iter().map(planted).collect()
 }
 
-/// Returns the readers and writers with the bug that has this id.
-pub(super) fn with_bug(id: &str) -> Option<Shared<Sessions>> {
-    let &(_, _, bug, _) = BUGS.iter().find(|(other, ..)| *other == id)?;
-    Some(Shared { clients: Sessions::default(), bug: Some(bug) })
+/// Returns the mistake that has this id.
+pub(super) fn find(id: &str) -> Option<SharedBug> {
+    BUGS.iter().find(|(other, ..)| *other == id).map(|&(_, _, bug, ..)| bug)
 }

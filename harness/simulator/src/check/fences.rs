@@ -69,6 +69,9 @@ impl Checker {
         let at = Duration::from_millis(self.latest_wall);
         let grant = Grant { at, client, fence, is_shared: lease.token.is_shared() };
         self.report(now, client, self.fences[resource].judge_unique(&grant));
+        if grant.is_shared && self.shares_fences[resource] {
+            self.check_readers(client, now, fence);
+        }
         // A node that has gone back to older data tells readers an older number.
         if !grant.is_shared || self.keeps_fences {
             let fences = &self.fences[resource];
@@ -88,6 +91,20 @@ impl Checker {
                     "c{client} was granted {token} with fence {fence}, but only {witnesses} of \
                      {count} nodes have a number as large"
                 )
+            });
+        }
+    }
+
+    /// I5 among readers: one with a larger fence would make a resource reject the others.
+    fn check_readers(&mut self, client: usize, now: TrueTime, fence: u64) {
+        let resource = self.clients[client].resource;
+        let other = self.clients.iter().enumerate().find_map(|(other, view)| {
+            let belief = view.belief.filter(|it| view.resource == resource && now < it.ends)?;
+            (belief.token.is_shared() && belief.fence != fence).then_some((other, belief.fence))
+        });
+        if let Some((other, theirs)) = other {
+            self.violate(Invariant::HoldOrder, now, Some(client), || {
+                format!("c{client} reads with fence {fence} while c{other} reads with {theirs}")
             });
         }
     }

@@ -66,16 +66,18 @@ invariants! {
     Mutex "mutex" needs [Retain Rate]
     "At most one client may hold a lock at a time."
 
-    /// I3: no fence is granted twice.
+    /// I3: no fence is granted twice, except to readers.
     FenceUnique "fence-unique" needs [OrderedFences]
     "No fence may be granted twice."
 
     /// I4: of two grants, one of which was over before the other was asked for, the later has the
-    /// larger fence. Where fences are not ordered, this holds for grants that are far apart.
+    /// larger fence; two readers may have the same. Where fences are not ordered, this holds for
+    /// grants that are far apart.
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 
-    /// I5: each holder has the largest fence granted so far.
+    /// I5: each holder has the largest fence granted so far. So readers that overlap have the same,
+    /// unless a reader had to seal its fence without some node.
     HoldOrder "hold-order" needs [Retain Rate OrderedFences]
     "The holder of a lock must have the largest fence granted so far."
 

@@ -96,6 +96,9 @@ struct ClientView {
     promises: [u64; MAX_NODES],
     /// When each last said that the key is gone.
     rejected: [u64; MAX_NODES],
+    /// From when the attempt of that token need not wait for all nodes: one has not accepted it, or
+    /// is late.
+    incomplete_at: u64,
     /// Whether a seal was sent for that token.
     sealed: bool,
     /// Before this the next attempt begins only if notifications begin it; 0 if none is to come.
@@ -121,6 +124,8 @@ pub struct Checker {
     accepted: Vec<Option<(u64, Token)>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
+    /// For each resource, whether readers that overlap must have the same fence.
+    shares_fences: Vec<bool>,
     /// The latest time that any node's clock has shown.
     latest_wall: u64,
     coverage: Coverage,
@@ -142,6 +147,7 @@ impl Checker {
             acquire: 0,
             promises: [0; MAX_NODES],
             rejected: [0; MAX_NODES],
+            incomplete_at: 0,
             sealed: false,
             earliest: 0,
             was_notified: false,
@@ -149,6 +155,7 @@ impl Checker {
             polled_at: None,
             session: SessionView::default(),
         };
+        let has_one_list = plan.shape.older.is_none_or(|older| older.nodes == plan.shape.nodes);
         Self {
             checked: asked.under(plan),
             mode: plan.shape.resource,
@@ -156,6 +163,7 @@ impl Checker {
             fences: (0..resources).map(Fences::new).collect(),
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
+            shares_fences: vec![has_one_list && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),
             violation: None,

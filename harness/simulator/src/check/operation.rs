@@ -25,6 +25,7 @@ pub(super) struct Limits {
     max_delay: u64,
     max_attempts: u32,
     wait: u64,
+    node_timeout: u64,
     /// How long a release may take.
     release: u64,
     max_hold: u64,
@@ -50,6 +51,7 @@ impl Limits {
                 + if must_connect { ttl } else { 0 },
             max_attempts: shape.retries.max_attempts.saturating_add(Retry::FREE_ATTEMPTS.into()),
             wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
+            node_timeout: nanos(shape.node_timeout_ms),
             release: nanos(shape.node_timeout_ms) * 2,
             max_hold: shape.renewal_ms.map_or(u64::MAX, nanos),
             nodes: shape.nodes.into(),
@@ -165,6 +167,11 @@ impl Checker {
         match handled {
             Handled::End => (view.operation, view.belief) = (Operation::SeenOver, None),
             Handled::Answer { answer, is_taken } => {
+                let is_of_attempt =
+                    answer.asked == Asked::Acquire && view.promised_to == Some(answer.token);
+                if is_of_attempt && answer.answered != Answered::Accepted {
+                    view.incomplete_at = reading;
+                }
                 self.note_answer(client, reading, answer, *is_taken);
             }
             Handled::Notification | Handled::Input => {}
@@ -190,7 +197,14 @@ impl Checker {
                     format!("c{client} sends releases for {token} while it says that it holds it")
                 });
             }
-            Asked::Seal => self.clients[client].sealed = true,
+            Asked::Seal => {
+                let view = &mut self.clients[client];
+                view.sealed = true;
+                // R19: the nodes that it lacks may have made the majority of other readers' fence.
+                if token.is_shared() && reading >= view.incomplete_at {
+                    self.shares_fences[view.resource] = false;
+                }
+            }
             Asked::Connect | Asked::Extend | Asked::Release => {}
         }
     }
@@ -213,6 +227,7 @@ impl Checker {
             return;
         }
         view.promised_to = Some(*token);
+        view.incomplete_at = reading + view.limits.node_timeout;
         view.session.is_waiting = false;
         (view.promises, view.rejected) = ([0; MAX_NODES], [0; MAX_NODES]);
         (view.sealed, view.polled_at) = (false, None);

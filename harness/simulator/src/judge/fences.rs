@@ -11,7 +11,7 @@ pub(crate) struct Grant {
     pub(crate) at: Duration,
     pub(crate) client: usize,
     pub(crate) fence: u64,
-    /// Readers may have the fence of the last writer, and those of each other (R19).
+    /// Readers may have the same fence, but never that of a writer (R19).
     pub(crate) is_shared: bool,
 }
 
@@ -21,18 +21,21 @@ pub(crate) struct Fences {
     resource: usize,
     /// Those of writers, sorted by fence.
     writers: Vec<Grant>,
+    /// The first reader of each fence, sorted by fence.
+    readers: Vec<Grant>,
     /// Each that was larger than all before it, in order of time.
     peaks: Vec<Grant>,
 }
 
 impl Fences {
     pub(crate) const fn new(resource: usize) -> Self {
-        Self { resource, writers: Vec::new(), peaks: Vec::new() }
+        Self { resource, writers: Vec::new(), readers: Vec::new(), peaks: Vec::new() }
     }
 
     pub(crate) fn insert(&mut self, grant: Grant) {
-        if let (Err(index), false) = (self.find(grant.fence), grant.is_shared) {
-            self.writers.insert(index, grant);
+        let grants = if grant.is_shared { &mut self.readers } else { &mut self.writers };
+        if let Err(index) = find(grants, grant.fence) {
+            grants.insert(index, grant);
         }
         if self.peaks.last().is_none_or(|peak| peak.fence < grant.fence) {
             self.peaks.push(grant);
@@ -46,15 +49,16 @@ impl Fences {
     /// Keeps only the largest of the old fences: one that repeats another is also below that.
     pub(super) fn forget_before(&mut self, time: Duration) {
         let Some(largest) = self.largest_before(time) else { return };
-        for grants in [&mut self.writers, &mut self.peaks] {
+        for grants in [&mut self.writers, &mut self.readers, &mut self.peaks] {
             grants.retain(|grant| grant.at >= time || grant.fence >= largest.fence);
         }
     }
 
     /// I3.
     pub(crate) fn judge_unique(&self, new: &Grant) -> Option<Broken> {
-        let same = self.find(new.fence).ok().filter(|_| !new.is_shared)?;
-        Some(self.broken(Invariant::FenceUnique, new, &self.writers[same], "already"))
+        let among = |grants: &[Grant]| find(grants, new.fence).ok().map(|index| grants[index]);
+        let same = among(&self.writers).or(among(&self.readers).filter(|_| !new.is_shared))?;
+        Some(self.broken(Invariant::FenceUnique, new, &same, "already"))
     }
 
     /// I4. `floor` is the largest fence from before `new` was asked for.
@@ -83,10 +87,6 @@ impl Fences {
         self.writers.len().max(self.peaks.len())
     }
 
-    fn find(&self, fence: u64) -> Result<usize, usize> {
-        self.writers.binary_search_by_key(&fence, |grant| grant.fence)
-    }
-
     fn broken(&self, invariant: Invariant, new: &Grant, old: &Grant, when: &str) -> Broken {
         let story = format!(
             "c{} was granted r{} with fence {}, but c{} had been granted fence {} {when}",
@@ -98,6 +98,11 @@ impl Fences {
 
 impl Grant {
     const fn may_follow(&self, earlier: &Self) -> bool {
-        self.fence > earlier.fence || self.is_shared && self.fence == earlier.fence
+        self.fence > earlier.fence
+            || self.is_shared && earlier.is_shared && self.fence == earlier.fence
     }
+}
+
+fn find(grants: &[Grant], fence: u64) -> Result<usize, usize> {
+    grants.binary_search_by_key(&fence, |grant| grant.fence)
 }

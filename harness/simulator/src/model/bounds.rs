@@ -279,7 +279,8 @@ impl Bounds {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
-            (Situation::Contended, has_rivals),
+            // Beside readers, only the first client writes.
+            (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
             (Situation::Sealed, self.fences.is_some() && has_rivals),
             (Situation::Extended, self.extensions > 0),

@@ -44,21 +44,41 @@ pub fn nightly() -> Vec<Bounds> {
 }
 
 /// Models for [`Shared`](crate::system::Shared): the first client writes, and the others read.
-/// Their fences are in order, but not unique.
 #[must_use]
 pub fn with_readers() -> Vec<Bounds> {
-    let order = |bounds| Bounds { invariants: vec![Invariant::FenceOrder], ..bounds };
-    let exclusion =
-        |bounds| Bounds { invariants: vec![Invariant::Witness, Invariant::Mutex], ..bounds };
-    let models = [
+    let exclusion = |bounds| Bounds {
+        invariants: vec![Invariant::Witness, Invariant::Mutex],
+        ..with_roles(bounds)
+    };
+    vec![
         exclusion(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
         exclusion(Bounds { extensions: 1, requests_twice: 1, ..Bounds::exclusion(1, 3) }),
-        order(Bounds::fencing(3, 2)),
-        order(Bounds::fencing(2, 3)),
-    ];
-    models
-        .map(|it| Bounds { reductions: Reductions { clients: false, ..it.reductions }, ..it })
-        .into()
+        reader_and_writer(),
+        with_roles(Bounds::fencing(2, 3)),
+        only_readers(),
+    ]
+}
+
+/// A reader's fence is never that of the writer, whatever clocks do.
+pub(crate) fn reader_and_writer() -> Bounds {
+    with_roles(Bounds::fencing(3, 2))
+}
+
+/// Two readers agree on a fence, although no two nodes have the same number.
+pub(crate) fn only_readers() -> Bounds {
+    with_roles(Bounds {
+        acquires: [0, 1, 1],
+        fences: Some(Fences { initial: [5, 3, 1, 0, 0], ..Fences::COUNTED }),
+        validity_ticks: 1,
+        cancels: false,
+        invariants: vec![Invariant::FenceOrder, Invariant::HoldOrder],
+        ..Bounds::exclusion(3, 3)
+    })
+}
+
+/// A reader and a writer are not interchangeable.
+fn with_roles(bounds: Bounds) -> Bounds {
+    Bounds { reductions: Reductions { clients: false, ..bounds.reductions }, ..bounds }
 }
 
 /// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives

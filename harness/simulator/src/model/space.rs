@@ -30,6 +30,10 @@ pub(crate) struct Space<M, C> {
     /// A node that no client has used.
     cell: C,
     is_timed: bool,
+    is_reader: [bool; MAX_CLIENTS],
+    /// Whether all nodes accept each reader that is granted the lock. Readers that overlap then
+    /// have the same fence (R19).
+    shares_fences: bool,
     /// Each an order of the clients.
     namings: Vec<[u8; MAX_CLIENTS]>,
     clients: Interner<Box<[u64]>, ClientEntry<M>>,
@@ -43,14 +47,22 @@ pub(crate) struct Space<M, C> {
 pub(crate) struct State {
     pub(crate) nodes: [u32; MAX_NODES],
     pub(crate) clients: [u32; MAX_CLIENTS],
-    /// The largest fence that had been granted when each client's `acquire` began.
+    /// The number that each client's fence has to exceed, by the grants before its `acquire`.
     floors: [u32; MAX_CLIENTS],
-    /// The fences granted, largest first.
-    pub(crate) granted: [u32; MAX_GRANTS],
+    /// The fences granted to writers, largest first.
+    granted: [u32; MAX_GRANTS],
+    /// The latest fence granted to each reader.
+    read: [u32; MAX_CLIENTS],
     crashes: u8,
     requests_twice: u8,
     replies_twice: u8,
     unknowns: u8,
+}
+
+impl State {
+    pub(crate) fn largest_fence(&self) -> u32 {
+        self.read.into_iter().fold(self.granted[0], u32::max)
+    }
 }
 
 /// A client, with all that was worked out about it.
@@ -155,8 +167,16 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 _ => {}
             }
         }
+        let rules = Rules::new(system, bounds)?;
+        let mut is_reader = [false; MAX_CLIENTS];
+        for (client, is_reader) in is_reader.iter_mut().enumerate().take(bounds.clients) {
+            *is_reader = system.configure(client, bounds.config(client)?).is_shared();
+        }
+        let has_writer = (0..bounds.clients).any(|it| !is_reader[it] && bounds.acquires[it] > 0);
         Ok(Self {
-            rules: Rules::new(system, bounds)?,
+            rules,
+            is_reader,
+            shares_fences: !has_writer && bounds.crashes + bounds.unknowns == 0,
             cell: system.node(),
             is_timed: bounds.time != Time::Untimed,
             bounds: bounds.clone(),
@@ -175,6 +195,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             clients: [0; MAX_CLIENTS],
             floors: [0; MAX_CLIENTS],
             granted: [0; MAX_GRANTS],
+            read: [0; MAX_CLIENTS],
             crashes: bounds.crashes,
             requests_twice: bounds.requests_twice,
             replies_twice: bounds.replies_twice,
@@ -300,7 +321,10 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             least = least.min(blocks[..nodes].iter().fold(rest, |hash, block| mix(hash, *block)));
         }
         let left = [state.crashes, state.requests_twice, state.replies_twice, state.unknowns];
-        let hash = mix(least, u32::from_le_bytes(left).into());
+        let mut hash = mix(least, u32::from_le_bytes(left).into());
+        if state.read != [0; MAX_CLIENTS] {
+            hash = mix(hash, digest(&state.read.map(u64::from)));
+        }
         state
             .granted
             .iter()
@@ -321,7 +345,10 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 let mut next = *state;
                 next.clients[client] = step.next;
                 if step.act == Act::Acquire && self.remembers(Invariant::FenceOrder) {
-                    next.floors[client] = state.granted[0];
+                    // A reader may have the fence of other readers.
+                    let shared = u32::from(self.is_reader[client]);
+                    next.floors[client] =
+                        state.largest_fence().saturating_sub(shared).max(state.granted[0]);
                 }
                 let broken = self.check_effects(&mut next, client, &step.effects, memo);
                 let step = index as u16;
@@ -540,15 +567,16 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         let fence = narrow(lease.fence?.get());
         state.floors[client] = 0;
         let unique = self.remembers(Invariant::FenceUnique);
-        if unique && state.granted.contains(&fence) {
+        let is_shared = lease.token.is_shared();
+        if unique && (state.granted.contains(&fence) || !is_shared && state.read.contains(&fence)) {
             return Some(Invariant::FenceUnique);
         }
-        if self.remembers(Invariant::FenceOrder)
-            && fence + u32::from(lease.token.is_shared()) <= floor
-        {
+        if self.remembers(Invariant::FenceOrder) && fence <= floor {
             return Some(Invariant::FenceOrder);
         }
-        if unique {
+        if is_shared {
+            state.read[client] = fence;
+        } else if unique {
             // Full only if a client was granted the lock more often than it asked.
             state.granted[MAX_GRANTS - 1] = fence;
             state.granted.sort_unstable_by(|a, b| b.cmp(a));
@@ -577,7 +605,12 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             if self.demands(Invariant::Witness) && !backed() {
                 return Some(Invariant::Witness);
             }
-            if self.remembers(Invariant::HoldOrder) && belief.fence < state.granted[0] {
+            let is_overtaken = || match belief.token.is_shared() {
+                true if self.shares_fences => beliefs().any(|other| other.fence > belief.fence),
+                true => belief.fence <= state.granted[0],
+                false => belief.fence < state.largest_fence(),
+            };
+            if self.remembers(Invariant::HoldOrder) && is_overtaken() {
                 return Some(Invariant::HoldOrder);
             }
         }

@@ -415,7 +415,7 @@ fn end<M: ModelClient, C: ModelNode>(
         .filter_map(|(client, number)| Some((client, space.client(*number).belief?.token)))
         .collect();
     let (majority, count) = (space.bounds.majority(), space.bounds.nodes);
-    let largest = state.granted[0];
+    let largest = state.largest_fence();
     match (broken, granted) {
         (Invariant::Witness, _) => {
             let granted = granted.map(|(client, token, _)| (client, token));
@@ -440,6 +440,9 @@ fn end<M: ModelClient, C: ModelNode>(
         (Invariant::FenceOrder, Some((client, _, fence))) => format!(
             "c{client} is granted fence {fence}, but fence {largest} was granted before it asked"
         ),
+        (Invariant::HoldOrder, _) if believers.iter().all(|(_, token)| token.is_shared()) => {
+            format!("a client reads with another fence than {largest}, which was granted")
+        }
         (Invariant::HoldOrder, _) => {
             format!("a client holds the lock with a lower fence than {largest}, which was granted")
         }

@@ -57,6 +57,13 @@ fn bugs_that_lose_the_lock_are_found_by_the_model() {
 }
 
 #[test]
+fn bugs_of_readers_are_found_by_the_model() {
+    for id in ["W5b", "W6b"] {
+        is_found(id);
+    }
+}
+
+#[test]
 fn there_is_no_verdict_on_a_bug_that_does_not_exist() {
     assert!(run_one("M99", Budget::default()).is_none());
 }
