@@ -3,8 +3,8 @@
 
 use redlatch_core::wire::KeyState;
 use redlatch_core::{
-    Agreement, Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Quorum,
-    Reply, Response, Session, Tally,
+    Agreement, Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeList, NodeSet,
+    Quorum, Reply, Response, Session, Tally,
 };
 use redlatch_node::{Cell, Nonce};
 
@@ -71,6 +71,8 @@ pub struct SessionClient {
     config: Config,
     bug: SessionBug,
     max_commands: u32,
+    /// Whether it listens to notifications, if its sessions get hints and decide how they wait.
+    listens: Option<bool>,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
     now: Instant,
     /// That of the latest acquire comes last.
@@ -100,6 +102,7 @@ impl SessionClient {
             config: *config,
             bug,
             max_commands: u32::MAX,
+            listens: None,
             now: Instant::ZERO,
             sessions: Vec::new(),
             is_busy: false,
@@ -229,7 +232,15 @@ impl Client for SessionClient {
             }
             Input::Timeout => None,
         };
+        // A checked list would overwrite the part of a nonce that names its client.
+        let (listens, mut list) = (self.listens, NodeList::unchecked(self.config.quorum()));
         self.drive(now, target, out, |Driven { session, .. }| match input {
+            Input::Acquire { nonce, proposal, .. } if listens.is_some() => {
+                session.acquire_on(now, &list, nonce, proposal).unwrap_or(());
+                if listens == Some(true) {
+                    session.handle_listening(now, session.config().quorum().nodes());
+                }
+            }
             Input::Acquire { nonce, proposal, position } => {
                 session.set_queue_position(position);
                 session.acquire(now, nonce, proposal).unwrap_or(());
@@ -238,7 +249,9 @@ impl Client for SessionClient {
             Input::Release => session.release(now).unwrap_or(()),
             Input::Reply { request: request @ CoreRequest { id: Some(id), .. }, reply, .. } => {
                 let is_spoiled = bug == SessionBug::OneRelease && request.asked() == Asked::Release;
-                if reply != Reply::Unknown {
+                if let Some(hints) = request.hints.filter(|_| listens.is_some()) {
+                    session.handle_answer(now, &mut list, id, reply, hints);
+                } else if reply != Reply::Unknown {
                     session.handle_reply(now, id, reply);
                 } else if is_spoiled {
                     session.handle_reply(now, id, Reply::Accepted { fence: None });
@@ -287,6 +300,10 @@ impl Client for SessionClient {
     fn set_max_commands(&mut self, max_commands: u32) -> bool {
         self.max_commands = max_commands;
         true
+    }
+
+    fn set_waiting(&mut self, listens: bool) {
+        self.listens = Some(listens);
     }
 
     fn votes(&self) -> Option<Tally> {

@@ -3,7 +3,7 @@
 use redlatch_core::{Config, Fence, Op, Reply, Token};
 use redlatch_node::{Cell, Key, Notify, Readers, WallMillis, no_listener};
 
-use crate::system::{CoreRequest, Node, System};
+use crate::system::{CoreRequest, Node, Request, System};
 
 /// The clients of a system, of which every third writes and the others read.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +47,7 @@ pub(crate) enum SharedBug {
     FenceOfItsOwn,
     FenceOfWriter,
     EachReaderRaises,
+    PollDeletes,
 }
 
 /// A cell with its readers.
@@ -76,6 +77,9 @@ impl Node for SharedCell {
         if bug == Some(SharedBug::JoinsWriter) {
             self.cell.key = read;
         }
+        if self.bug == Some(SharedBug::PollDeletes) && request.is_poll() {
+            self.cell.key = None;
+        }
         let before = self.cell.fence;
         let is_fenced = matches!(request.op, Op::Acquire { proposal: Some(_), .. });
         if bug == Some(SharedBug::EachReaderRaises) && is_fenced && read.is_some() {
@@ -101,6 +105,10 @@ impl Node for SharedCell {
             _ => {}
         }
         reply
+    }
+
+    fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
+        request.add_hints(now, &self.cell, &self.readers);
     }
 
     fn expire_fence(&mut self, now: WallMillis) {

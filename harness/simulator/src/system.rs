@@ -7,10 +7,10 @@ use std::hash::Hash;
 
 use redlatch_core::wire::{Dialect, KeyState};
 use redlatch_core::{
-    Agreement, Command, CommandId, Config, Event, Instant, Lease, Lock, NodeId, Op, Proposal,
-    QueuePosition, Quorum, Reply, Tally, Token, Waiting,
+    Agreement, Command, CommandId, Config, Event, Hints, Instant, Lease, Lock, NodeId, Op,
+    Proposal, QueuePosition, Quorum, Reply, Tally, Token, Waiting,
 };
-use redlatch_node::{Cell, Nonce, Notify, WallMillis, correct_proposal};
+use redlatch_node::{Cell, Nonce, Notify, Readers, WallMillis, correct_proposal};
 
 use crate::history::Asked;
 use crate::plan::Plan;
@@ -143,6 +143,10 @@ pub trait Client: Debug {
         let _ = max_commands;
         false
     }
+    /// Leaves it to the client how it waits in the queues: with notifications if it `listens`, or
+    /// else as a poller.
+    #[doc(hidden)]
+    fn set_waiting(&mut self, _listens: bool) {}
     /// The answers of the nodes with which the client explains its latest event, if it explains
     /// events.
     fn votes(&self) -> Option<Tally> {
@@ -295,6 +299,26 @@ pub struct CoreRequest {
     /// The id for the reply; `None` if the client does not wait for one.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
+    /// Those of the node that has carried it out.
+    pub(crate) hints: Option<Hints>,
+}
+
+impl CoreRequest {
+    pub(crate) const fn new(id: Option<CommandId>, op: Op) -> Self {
+        Self { id, op, hints: None }
+    }
+
+    pub(crate) fn add_hints<const R: usize, const W: usize>(
+        &mut self,
+        now: WallMillis,
+        cell: &Cell<W>,
+        readers: &Readers<R>,
+    ) {
+        let mut hints = Hints::default();
+        hints.node_millis = matches!(self.op, Op::Acquire { .. }).then_some(now);
+        hints.standing = readers.standing(cell, now, &self.op);
+        self.hints = Some(hints);
+    }
 }
 
 impl Request for CoreRequest {
@@ -400,7 +424,7 @@ impl Client for CoreClient {
 
 impl Outbox<CoreRequest> {
     pub(crate) fn command(&mut self, command: &Command) {
-        let request = CoreRequest { id: Some(command.id), op: command.op };
+        let request = CoreRequest::new(Some(command.id), command.op);
         self.send(command.id.node().index(), request);
     }
 }
@@ -410,6 +434,10 @@ impl<const W: usize> Node for Cell<W> {
 
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
         self.apply(now, &request.op, notify)
+    }
+
+    fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
+        request.add_hints(now, self, &Readers::<0>::default());
     }
 
     fn expire_fence(&mut self, now: WallMillis) {

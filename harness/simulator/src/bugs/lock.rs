@@ -495,7 +495,7 @@ impl Client for PlantedLock {
         let first = self.round.first().copied();
         let lock_time = self.spoil_clock(now);
         match input {
-            Input::Reply { request: CoreRequest { id: Some(id), op }, reply, .. } => {
+            Input::Reply { request: CoreRequest { id: Some(id), op, .. }, reply, .. } => {
                 self.handle_reply(lock_time, id, &op, reply);
             }
             Input::Notification { node, .. } => {
@@ -509,7 +509,7 @@ impl Client for PlantedLock {
             | Input::Timeout => self.client.feed(lock_time, input),
         }
         while let Some(command) = self.lock().poll_command() {
-            self.asked = Some(CoreRequest { id: None, op: command.op }.asked());
+            self.asked = Some(CoreRequest::new(None, command.op).asked());
             if let Some(command) = self.spoil_command(now, command) {
                 out.command(&command);
             }

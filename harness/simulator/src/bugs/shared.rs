@@ -3,7 +3,7 @@
 use super::Planted;
 use super::registry::{Place, PlantedBug, SYNCHRONOUS, bug};
 use crate::check::Invariant;
-use crate::model::{only_readers, reader_and_writer};
+use crate::model::{only_readers, poller_and_reader, reader_and_writer};
 use crate::shared::SharedBug;
 
 #[rustfmt::skip]
@@ -22,6 +22,9 @@ const BUGS: &[(&str, &str, SharedBug, Invariant, Place)] = {
             FenceOfWriter, FenceUnique, Model(reader_and_writer)),
         ("W6a", "each reader raises the number", EachReaderRaises, HoldOrder, SYNCHRONOUS),
         ("W6b", "each reader raises the number", EachReaderRaises, HoldOrder, Model(only_readers)),
+        ("W7a", "a poller that joins the queue deletes the key", PollDeletes, Witness, SYNCHRONOUS),
+        ("W7b", "a poller that joins the queue deletes the key",
+            PollDeletes, Witness, Model(poller_and_reader)),
     ]
 };
 

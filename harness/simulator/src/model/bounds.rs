@@ -60,6 +60,7 @@ pub struct Bounds {
     pub unknowns: u8,
     /// Whether waiters queue in the nodes, and are notified at any time (R18). All are in all
     /// queues from the beginning, and a release reserves a free key for any of them, or for none.
+    /// A client with several attempts is tried both as a listener and as a poller.
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,

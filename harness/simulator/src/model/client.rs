@@ -8,7 +8,7 @@ use redlatch_core::{
 
 use super::bounds::{Bounds, BoundsError, MARGIN_MS, MAX_CLIENTS, Reductions, TICK_NANOS, Time};
 use super::dissect::{CLIENT_EPOCH, Dissector, Frame};
-use super::node::PLACE;
+use super::node::{PLACE, POLLER};
 use crate::check::{Coverage, Situation};
 use crate::system::{CoreRequest, Input, ModelClient, Outbox, System};
 
@@ -22,6 +22,8 @@ pub(crate) struct Rules<M> {
     pub(crate) time: Time,
     cancels: bool,
     queues: bool,
+    /// Whether each client may wait as a poller: only one that tries again joins a queue.
+    may_poll: [bool; MAX_CLIENTS],
     past: u64,
     pub(crate) reductions: Reductions,
 }
@@ -75,7 +77,7 @@ pub(crate) struct Message {
 
 impl Message {
     pub(crate) const fn request(&self) -> CoreRequest {
-        CoreRequest { id: self.id, op: self.op }
+        CoreRequest::new(self.id, self.op)
     }
 
     /// Returns the client's input for `reply`.
@@ -141,6 +143,7 @@ impl<M: ModelClient> Rules<M> {
             time: bounds.time,
             cancels: bounds.cancels,
             queues: bounds.queues,
+            may_poll: bounds.tries.map(|tries| bounds.queues && tries > 1),
             // What is older than a promise is over. Only the time that a later proposal adds would
             // tell two such ages apart.
             past: (u64::from(bounds.validity_ticks) + MARGIN_MS + 1) * TICK_NANOS,
@@ -221,6 +224,11 @@ impl<M: ModelClient> ClientState<M> {
             next.app.stage = Stage::Acquiring;
             let nonce = nonce(self.client, next.app.acquires);
             let proposal = rules.proposals.map(|proposals| proposals[usize::from(self.client)]);
+            if rules.may_poll[usize::from(self.client)] {
+                let mut next = next.clone();
+                let effects = next.feed(Input::Acquire { nonce, proposal, position: Some(POLLER) });
+                steps.push((Act::Acquire, next, effects));
+            }
             let position = (rules.queues).then_some(PLACE);
             let effects = next.feed(Input::Acquire { nonce, proposal, position });
             steps.push((Act::Acquire, next, effects));
@@ -346,7 +354,7 @@ impl<M: ModelClient> ClientState<M> {
         let mut out = Outbox::new();
         self.lock.input(Instant::from_nanos(self.now), input, &mut out);
         let mut effects = Effects { is_visible: !out.is_empty(), ..Effects::default() };
-        for (node, CoreRequest { id, op }) in out.requests {
+        for (node, CoreRequest { id, op, .. }) in out.requests {
             match op {
                 Op::Acquire { .. } if self.app.stage == Stage::Waiting => {
                     self.app.stage = Stage::Acquiring;

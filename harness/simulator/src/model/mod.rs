@@ -55,5 +55,5 @@ pub use bounds::{
 pub use explore::{Budget, Outcome, explore, explore_shipped};
 pub use presets::{every_commit, nightly, with_readers};
 #[cfg(feature = "bugs")]
-pub(crate) use presets::{only_readers, reader_and_writer};
+pub(crate) use presets::{only_readers, poller_and_reader, reader_and_writer};
 pub use story::{STEP, Story};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::{Op, QueuePosition, Reply, Token};
+use redlatch_core::{Op, QueuePosition, Reply, Token, Waiting};
 
 use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, Frame, NODE_EPOCH};
@@ -11,6 +11,9 @@ use redlatch_node::{Nonce, Notified, WallMillis, is_reservation, no_listener, re
 
 /// All clients have waited equally long: the model chooses which one is notified first.
 pub(crate) const PLACE: QueuePosition = QueuePosition::since_millis(1);
+/// The position of a poller. It lapses on the node's next tick, which may come before or after any
+/// command.
+pub(crate) const POLLER: QueuePosition = PLACE.of(Waiting::Polls(0));
 
 /// A node. Its wall clock goes with true time while a key is guaranteed; then it stands still, and
 /// the key stays until the model takes it away: clocks may be slow without bound.
@@ -136,5 +139,5 @@ impl<C: ModelNode> NodeState<C> {
 
 /// A request to a node, which never looks at the id.
 const fn request(op: &Op) -> CoreRequest {
-    CoreRequest { id: None, op: *op }
+    CoreRequest::new(None, *op)
 }

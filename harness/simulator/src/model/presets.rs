@@ -25,6 +25,8 @@ pub fn every_commit() -> Vec<Bounds> {
         Bounds { queues: true, ..pair() },
         Bounds { queues: true, ..fence() },
         called(),
+        Bounds { tries: [2, 2, 1], cancels: false, ..called() },
+        Bounds { crashes: 1, ..called() },
         Bounds { fences: Some(Fences { initial: [5, 1, 1, 0, 0], ..Fences::COUNTED }), ..fence() },
         tidy(),
     ]
@@ -56,6 +58,7 @@ pub fn with_readers() -> Vec<Bounds> {
         reader_and_writer(),
         with_roles(Bounds::fencing(2, 3)),
         only_readers(),
+        poller_and_reader(),
     ]
 }
 
@@ -74,6 +77,11 @@ pub(crate) fn only_readers() -> Bounds {
         invariants: vec![Invariant::FenceOrder, Invariant::HoldOrder],
         ..Bounds::exclusion(3, 3)
     })
+}
+
+/// A writer that listens or polls while a reader holds the lock.
+pub(crate) fn poller_and_reader() -> Bounds {
+    with_roles(called())
 }
 
 /// A reader and a writer are not interchangeable.
@@ -96,7 +104,7 @@ fn everything() -> Bounds {
     }
 }
 
-/// A waiter that tries twice, and can be notified at any time, beside another client.
+/// A waiter that tries twice, and polls or can be notified at any time, beside a listener.
 fn called() -> Bounds {
     Bounds { queues: true, tries: [2, 1, 1], ..Bounds::exclusion(1, 2) }
 }

@@ -4,6 +4,7 @@ use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
 use crate::plan::{self, Plan, PlanError, ResourceMode, Retries, Shape};
+use crate::sim::dice::mix;
 use crate::sim::faults::setback;
 use crate::system::{Environment, System};
 
@@ -30,7 +31,9 @@ pub(super) struct Settings {
     pub(super) environment: Environment,
     pub(super) fenced: bool,
     pub(super) queues: bool,
-    pub(super) max_commands: Option<u32>,
+    /// One bit for each client that polls, if sessions decide how they wait.
+    pollers: Option<u64>,
+    max_commands: Option<u32>,
     pub(super) mode: ResourceMode,
     pub(super) sync: u64,
     pub(super) network: plan::Network,
@@ -66,8 +69,12 @@ impl Settings {
         let (delays, reserved) =
             if shape.queues { (5, MAX_GONE_WAITERS * RESERVATION) } else { (1, 0) };
         let retry = ms(shape.retries.delay_max_ms) * delays + node_timeout + think;
-        // Half of the clients without queues are behind HTTP, where each command costs something.
-        let max_commands = (!shape.queues && plan.seed % 4 >= 2).then_some(40);
+        // Half of the worlds with queues have pollers, and one in eight of these has no listener.
+        let pollers = (shape.queues && plan.seed % 4 >= 2)
+            .then(|| if plan.seed % 32 >= 30 { u64::MAX } else { mix(plan.seed) });
+        // Half of the pollers, and of the clients without queues, are behind HTTP, where each
+        // command costs something.
+        let max_commands = (plan.seed % 4 >= if shape.queues { 3 } else { 2 }).then_some(40);
         Ok(Self {
             seed: plan.seed,
             resources: shape.resources.into(),
@@ -81,6 +88,7 @@ impl Settings {
                 .map(|guard| u64::from(guard) * environment.quarantine_percent / 100),
             fenced: shape.fenced,
             queues: shape.queues,
+            pollers,
             max_commands,
             mode: if shape.fenced { shape.resource } else { ResourceMode::Unfenced },
             environment,
@@ -103,6 +111,15 @@ impl Settings {
 
     pub(super) const fn config(&self, client: usize) -> &Config {
         &self.configs[client % 2]
+    }
+
+    /// Whether the client listens to notifications, if its sessions decide how they wait.
+    pub(super) fn listens(&self, client: usize) -> Option<bool> {
+        self.pollers.map(|pollers| pollers >> client & 1 == 0)
+    }
+
+    pub(super) fn max_commands(&self, client: usize) -> Option<u32> {
+        self.max_commands.filter(|_| self.listens(client) != Some(true))
     }
 }
 

@@ -189,7 +189,10 @@ impl<S: System> World<'_, S> {
     pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
         let config = self.system.configure(client, *self.settings.config(client));
         let mut lock = self.system.client(&config);
-        if let Some(max_commands) = self.settings.max_commands
+        if let Some(listens) = self.settings.listens(client) {
+            lock.set_waiting(listens);
+        }
+        if let Some(max_commands) = self.settings.max_commands(client)
             && lock.set_max_commands(max_commands)
         {
             self.checker.limit_cost(client, max_commands);

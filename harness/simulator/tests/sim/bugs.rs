@@ -57,8 +57,8 @@ fn bugs_that_lose_the_lock_are_found_by_the_model() {
 }
 
 #[test]
-fn bugs_of_readers_are_found_by_the_model() {
-    for id in ["W5b", "W6b"] {
+fn bugs_of_readers_and_pollers_are_found_by_the_model() {
+    for id in ["W5b", "W6b", "W7b"] {
         is_found(id);
     }
 }
