@@ -136,6 +136,10 @@ def larger(a, b):
     return If(a > b, a, b)
 
 
+def may_follow(earlier, its_fence, later, fence):
+    return If(And(is_reader(earlier), is_reader(later)), fence >= its_fence, fence > its_fence)
+
+
 # The step concerns this token, node and majority.
 T, N, Q = Const("T", Token), Const("N", Node), Const("Q", Majority)
 
@@ -267,7 +271,7 @@ class MutualExclusion(Proof):
 
 
 class Fences(Proof):
-    """A fence is higher than all that were granted before it was asked for, whatever clients' clocks do. A reader's may be as high."""
+    """A fence is higher than all that were granted before it was asked for, whatever clients' clocks do. Only readers share one."""
 
     # Fences are times on the nodes' clocks. How long after its time a number is remembered, by how
     # much a clock is set back at most, and how far a client's proposal may be from the node's time.
@@ -280,6 +284,8 @@ class Fences(Proof):
             self.key = Function("key" + mark, Node, Token)
             self.stored = Function("stored" + mark, Node, number)  # 0 if forgotten
             self.highest = Function("highest" + mark, Node, number)  # ever
+            self.is_of_readers = Function("is_of_readers" + mark, Node, truth)  # a reader stored the latest number
+            self.is_in = Function("is_in" + mark, Token, Node, truth)  # no writer has come since the node accepted this reader
             self.clock = Function("clock" + mark, Node, number)
             self.latest = Function("latest" + mark, Node, number)  # the latest that the clock has ever shown
             self.answered = Function("answered" + mark, Token, Node, number, truth)
@@ -299,13 +305,13 @@ class Fences(Proof):
     def beginning(self, s):
         m = self.m
         nothing = And(s.key(n) == free, s.stored(n) == 0, s.highest(n) == 0, s.latest(n) == s.clock(n), s.clock(n) > 0)
-        return [ForAll([n], nothing), ForAll([t, n, m, u], And(Not(s.answered(t, n, m)), Not(s.begun(t)), Not(s.granted(t, m)), Not(s.before(t, m, u))))]
+        return [ForAll([n], nothing), ForAll([t, n, m, u], And(Not(s.answered(t, n, m)), Not(s.is_in(t, n)), Not(s.begun(t)), Not(s.granted(t, m)), Not(s.before(t, m, u))))]
 
     def promise(self, s):
         m, k = self.m, self.k
         return {
-            "no two writers have one fence": ForAll([t, u, m], Implies(And(is_writer(t), is_writer(u), s.granted(t, m), s.granted(u, m)), t == u)),
-            "later locks have higher fences": ForAll([t, m, u, k], Implies(And(s.before(t, m, u), s.granted(u, k)), If(is_reader(u), k >= m, k > m))),
+            "no other lock has a writer's fence": ForAll([t, u, m], Implies(And(is_writer(t), s.granted(t, m), s.granted(u, m)), t == u)),
+            "later locks have higher fences": ForAll([t, m, u, k], Implies(And(s.before(t, m, u), s.granted(u, k)), may_follow(t, m, u, k))),
         }
 
     def invariant(self, s):
@@ -313,13 +319,17 @@ class Fences(Proof):
         voted = member(n, s.voters(t, m))
         return {
             "no answer is above the highest": ForAll([t, n, m], Implies(s.answered(t, n, m), m <= s.highest(n))),
-            "on one node a number is one writer's": ForAll([t, u, n, m], Implies(And(is_writer(t), is_writer(u), s.answered(t, n, m), s.answered(u, n, m)), t == u)),
+            "on one node a number is one writer's": ForAll([t, u, n, m], Implies(And(is_writer(t), s.answered(t, n, m), s.answered(u, n, m)), t == u)),
             "the highest is the owner's": ForAll([t, n], Implies(And(s.answered(t, n, s.highest(n)), is_client(s.key(n))), t == s.key(n))),
+            "a number of readers is above those of writers": ForAll([t, n, m], Implies(And(s.is_of_readers(n), is_writer(t), s.answered(t, n, m)), m < s.highest(n))),
+            "a node with a reader has a number of readers": ForAll([t, n], Implies(s.is_in(t, n), s.is_of_readers(n))),
+            "only clients get answers": ForAll([t, n, m], Implies(Or(s.answered(t, n, m), s.granted(t, m)), is_client(t))),
+            "no reader has the key alone": ForAll([n], Implies(is_client(s.key(n)), And(is_writer(s.key(n)), Not(s.is_of_readers(n))))),
             "who has not begun is nowhere": ForAll([t, n, m], Implies(Not(s.begun(t)), And(Not(s.answered(t, n, m)), Not(s.granted(t, m)), Or(Not(is_client(t)), s.key(n) != t)))),
             "a grant has a majority": ForAll([t, m, n], Implies(And(s.granted(t, m), voted), s.answered(t, n, m))),
             "what was before was granted": ForAll([t, m, u], Implies(s.before(t, m, u), s.granted(t, m))),
             "a later owner has raised the number": ForAll([t, m, u, n], Implies(And(s.before(t, m, u), voted, s.key(n) == u, is_client(u)), s.highest(n) > m)),
-            "a later token gets higher answers": ForAll([t, m, u, n, k], Implies(And(s.before(t, m, u), voted, s.answered(u, n, k)), If(is_reader(u), k >= m, k > m))),
+            "a later token gets higher answers": ForAll([t, m, u, n, k], Implies(And(s.before(t, m, u), voted, s.answered(u, n, k)), may_follow(t, m, u, k))),
             "a number is stored, or the clock is far past it": ForAll([n], Or(s.stored(n) == s.highest(n), And(s.stored(n) == 0, s.latest(n) > s.highest(n) + self.retention))),
             "no clock is far behind its latest time": ForAll([n], And(s.clock(n) <= s.latest(n), s.clock(n) >= s.latest(n) - self.set_back)),
         }
@@ -332,22 +342,13 @@ class Fences(Proof):
         asks = And(is_client(T), s.begun(T))
         reads = And(asks, is_reader(T), Not(is_client(s.key(N))), put(s.key, z.key, [N], readers), store, rest)
         near = s.clock(N) - self.tolerance <= V
-        return {
+        steps = {
             "a client asks for a lock": And(
                 is_client(T),
                 self.assume("tokens are never used again", Not(s.begun(T))),
                 put(s.begun, z.begun, [T], True),
                 ForAll([t, m, u], z.before(t, m, u) == Or(s.before(t, m, u), And(u == T, s.granted(t, m)))),
                 same(s, z, "key", "stored", "highest", "clock", "latest", "answered", "granted", "voters"),
-            ),
-            "a node accepts an acquire": And(
-                asks,
-                Not(is_client(s.key(N))),
-                self.assume("the number rises with each owner", s.stored(N) < V),
-                self.assume("a node takes no number that is far behind its clock", near),
-                put(s.key, z.key, [N], T),
-                store,
-                rest,
             ),
             "a node accepts a seal": And(
                 asks,
@@ -358,8 +359,12 @@ class Fences(Proof):
                 same(s, z, "key"),
                 rest,
             ),
-            "a node accepts a reader": And(reads, If(s.stored(N) == 0, And(near, V > 0), s.stored(N) == V)),
-            "a node accepts a reader's seal": And(reads, s.stored(N) <= V, s.stored(N) == s.highest(N)),
+            "a node accepts a reader's seal": And(
+                reads,
+                self.assume("a reader cannot seal after a writer has had the key", s.is_in(T, N)),
+                s.stored(N) <= V,
+                s.stored(N) == s.highest(N),
+            ),
             "a key ends, at any time": And(Or(put(s.key, z.key, [N], free), put(s.key, z.key, [N], reserved), put(s.key, z.key, [N], revoked)), same(s, z, "stored", "highest", "answered"), rest),
             "a node forgets a number": And(
                 self.assume("nodes remember a number until their clock is far past it", s.clock(N) > s.stored(N) + self.retention),
@@ -380,6 +385,27 @@ class Fences(Proof):
                 ForAll([t, m], z.granted(t, m) == Or(s.granted(t, m), And(t == T, m == V))),
                 put(s.voters, z.voters, [T, V], Q),
                 same(s, z, "key", "stored", "highest", "clock", "latest", "answered", "begun", "before"),
+            ),
+        }
+        raises = self.assume("the first reader after a writer raises the number", Implies(Not(s.is_of_readers(N)), s.stored(N) < V))
+        return {name: And(step, same(s, z, "is_of_readers", "is_in")) for name, step in steps.items()} | {
+            "a node accepts an acquire": And(
+                asks,
+                is_writer(T),
+                Not(is_client(s.key(N))),
+                self.assume("the number rises with each owner", s.stored(N) < V),
+                self.assume("a node takes no number that is far behind its clock", near),
+                put(s.key, z.key, [N], T),
+                put(s.is_of_readers, z.is_of_readers, [N], False),
+                ForAll([t, n], z.is_in(t, n) == And(s.is_in(t, n), n != N)),
+                store,
+                rest,
+            ),
+            "a node accepts a reader": And(
+                reads,
+                If(s.stored(N) == 0, And(near, V > 0), And(s.stored(N) <= V, raises)),
+                put(s.is_of_readers, z.is_of_readers, [N], True),
+                put(s.is_in, z.is_in, [T, N], True),
             ),
         }
 
