@@ -127,7 +127,9 @@ impl Attempt {
         let round = if self.round.is_open() { self.round.deadline } else { Instant::MAX };
         let seal =
             if self.sealing.open().is_empty() { Instant::MAX } else { self.sealing.deadline };
-        round.min(seal).min(self.limit(config))
+        let is_put_off = self.sealing.mark == 0 && self.needs_seal(config.quorum());
+        let first_seal = if is_put_off { self.seal_from() } else { Instant::MAX };
+        round.min(seal).min(first_seal).min(self.limit(config))
     }
 
     pub(crate) fn on_reply(
@@ -169,17 +171,24 @@ impl Attempt {
 
     /// Once a majority has the token, but not one number, the lower ones are raised to the largest.
     fn seal_where_needed(&mut self, config: &Config, now: Instant) {
-        let holding = self.holding();
-        let majority = config.quorum().majority();
-        if self.proposal.is_none()
-            || holding.len() < majority
-            || self.sealing.best(holding).1.len() >= majority
-            // R19: a node that has not answered yet may show that most have the fence of other readers.
-            || self.token.is_shared() && self.round.is_open()
-        {
-            return;
+        if self.needs_seal(config.quorum()) && now >= self.seal_from() {
+            self.sealing.start(self.holding(), self.deadline(config, now));
         }
-        self.sealing.start(holding, self.deadline(config, now));
+    }
+
+    fn needs_seal(&self, quorum: Quorum) -> bool {
+        let holding = self.holding();
+        self.proposal.is_some()
+            && holding.len() >= quorum.majority()
+            && self.sealing.best(holding).1.len() < quorum.majority()
+    }
+
+    /// R19: a node that has not answered a reader yet may show that most have the fence of other
+    /// readers. It gets half of the round: if it hangs, the seals need the other half.
+    fn seal_from(&self) -> Instant {
+        let Round { sent, deadline, .. } = self.round;
+        let waits = self.token.is_shared() && self.round.is_open();
+        sent.plus_nanos(if waits { deadline.nanos_since(sent) / 2 } else { 0 })
     }
 
     /// Ends the wait for nodes that have been silent for long, if they are the only ones left and

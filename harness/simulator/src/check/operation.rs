@@ -227,7 +227,12 @@ impl Checker {
             return;
         }
         view.promised_to = Some(*token);
-        view.incomplete_at = reading + view.limits.node_timeout;
+        let Limits { node_timeout, validity, .. } = view.limits;
+        let began = if let Operation::Acquiring { began, .. } = view.operation { began } else { 0 };
+        let end = began.saturating_add(wait);
+        // A reader gives the nodes half of the time that its attempt has.
+        let round = node_timeout.min(validity).min(end.saturating_sub(reading));
+        view.incomplete_at = reading + round / 2;
         view.session.is_waiting = false;
         (view.promises, view.rejected) = ([0; MAX_NODES], [0; MAX_NODES]);
         (view.sealed, view.polled_at) = (false, None);

@@ -2,6 +2,7 @@
 
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::{Campaign, Sessions, Verdict};
+use redlatch_simulator::system::Shared;
 
 use crate::seeds;
 
@@ -28,6 +29,13 @@ fn keeps_fences_and_the_resource_when_nodes_forget() {
 #[test]
 fn keeps_fences_and_the_resource_when_clocks_go_wrong() {
     campaign(Profile::Asynchronous);
+}
+
+/// R19. In seeds 1 and 12, a reader has to seal its fence while a node hangs.
+#[test]
+fn readers_share_a_fence_and_get_a_free_lock_while_a_node_hangs() {
+    let campaign = Campaign::new(Profile::Synchronous, seeds(2_000));
+    assert_eq!(campaign.run(&Shared::new(Sessions::default()), |_| {}).failures, []);
 }
 
 #[test]
