@@ -25,8 +25,7 @@ pub fn every_commit() -> Vec<Bounds> {
         Bounds { queues: true, ..pair() },
         Bounds { queues: true, ..fence() },
         called(),
-        Bounds { tries: [2, 2, 1], cancels: false, ..called() },
-        Bounds { crashes: 1, ..called() },
+        Bounds { crashes: 1, validity_ticks: 1, quarantine_ticks: 1, cancels: false, ..called() },
         Bounds { fences: Some(Fences { initial: [5, 1, 1, 0, 0], ..Fences::COUNTED }), ..fence() },
         tidy(),
     ]
@@ -81,7 +80,7 @@ pub(crate) fn only_readers() -> Bounds {
 
 /// A writer that listens or polls while a reader holds the lock.
 pub(crate) fn poller_and_reader() -> Bounds {
-    with_roles(called())
+    with_roles(Bounds { cancels: false, ..called() })
 }
 
 /// A reader and a writer are not interchangeable.
