@@ -7,10 +7,10 @@ use std::hash::Hash;
 
 use redlatch_core::wire::{Dialect, KeyState};
 use redlatch_core::{
-    Agreement, Command, CommandId, Config, Event, Instant, Lease, Lock, NodeId, Op, Proposal,
-    QueuePosition, Quorum, Reply, Tally, Token,
+    Agreement, Command, CommandId, Config, Event, Hints, Instant, Lease, Lock, NodeId, Op,
+    Proposal, QueuePosition, Quorum, Reply, Tally, Token, Waiting,
 };
-use redlatch_node::{Cell, Nonce, Notify, WallMillis, correct_proposal};
+use redlatch_node::{Cell, Nonce, Notify, Readers, WallMillis, correct_proposal};
 
 use crate::history::Asked;
 use crate::plan::Plan;
@@ -100,6 +100,11 @@ pub trait Request: Copy + Debug {
         let _ = now;
         self
     }
+    /// Whether a poller joins the queue with it, or peeks.
+    #[doc(hidden)]
+    fn is_poll(&self) -> bool {
+        false
+    }
 }
 
 /// One client's side of a lock: no I/O, no clock, no randomness; equal inputs give equal outputs.
@@ -138,6 +143,10 @@ pub trait Client: Debug {
         let _ = max_commands;
         false
     }
+    /// Leaves it to the client how it waits in the queues: with notifications if it `listens`, or
+    /// else as a poller.
+    #[doc(hidden)]
+    fn set_waiting(&mut self, _listens: bool) {}
     /// The answers of the nodes with which the client explains its latest event, if it explains
     /// events.
     fn votes(&self) -> Option<Tally> {
@@ -235,6 +244,9 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A
     /// node that keeps a queue notifies the waiter for whom it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
+    /// Adds hints to a request that it has just carried out, and that goes back with the reply.
+    #[doc(hidden)]
+    fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Forgets the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}
     /// The token in the key, if it has not expired.
@@ -287,16 +299,31 @@ pub struct CoreRequest {
     /// The id for the reply; `None` if the client does not wait for one.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
+    /// Those of the node that has carried it out.
+    pub(crate) hints: Option<Hints>,
+}
+
+impl CoreRequest {
+    pub(crate) const fn new(id: Option<CommandId>, op: Op) -> Self {
+        Self { id, op, hints: None }
+    }
+
+    pub(crate) fn add_hints<const R: usize, const W: usize>(
+        &mut self,
+        now: WallMillis,
+        cell: &Cell<W>,
+        readers: &Readers<R>,
+    ) {
+        let mut hints = Hints::default();
+        hints.node_millis = matches!(self.op, Op::Acquire { .. }).then_some(now);
+        hints.standing = readers.standing(cell, now, &self.op);
+        self.hints = Some(hints);
+    }
 }
 
 impl Request for CoreRequest {
     fn asked(&self) -> Asked {
-        match self.op {
-            Op::Acquire { .. } => Asked::Acquire,
-            Op::Seal { .. } => Asked::Seal,
-            Op::Extend { .. } => Asked::Extend,
-            Op::Release { .. } => Asked::Release,
-        }
+        asked(&self.op)
     }
 
     fn token(&self) -> Token {
@@ -306,6 +333,30 @@ impl Request for CoreRequest {
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         Self { op: correct_proposal(now, self.op), ..self }
     }
+
+    fn is_poll(&self) -> bool {
+        is_poll(&self.op)
+    }
+}
+
+pub(crate) fn asked(op: &Op) -> Asked {
+    match op {
+        Op::Acquire { .. } => Asked::Acquire,
+        Op::Seal { .. } => Asked::Seal,
+        Op::Extend { .. } => Asked::Extend,
+        // A peek deletes nothing, so it must not pass for the release that a client owes a node.
+        Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => Asked::Connect,
+        Op::Release { .. } => Asked::Release,
+    }
+}
+
+pub(crate) fn is_poll(op: &Op) -> bool {
+    matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
+}
+
+fn waiting(op: &Op) -> Option<Waiting> {
+    let Op::Release { position, .. } = op else { return None };
+    position.and_then(QueuePosition::waiting)
 }
 
 /// A [`Lock`], driven as its contract asks for: one input, then everything is drained.
@@ -373,7 +424,7 @@ impl Client for CoreClient {
 
 impl Outbox<CoreRequest> {
     pub(crate) fn command(&mut self, command: &Command) {
-        let request = CoreRequest { id: Some(command.id), op: command.op };
+        let request = CoreRequest::new(Some(command.id), command.op);
         self.send(command.id.node().index(), request);
     }
 }
@@ -383,6 +434,10 @@ impl<const W: usize> Node for Cell<W> {
 
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
         self.apply(now, &request.op, notify)
+    }
+
+    fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
+        request.add_hints(now, self, &Readers::<0>::default());
     }
 
     fn expire_fence(&mut self, now: WallMillis) {

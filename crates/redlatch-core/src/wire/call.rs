@@ -83,7 +83,8 @@ impl ScriptCall {
         let is_open =
             |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
         let way = (first..ways(script)).chain(HASH..first).find(is_open);
-        let failure = if failed & NO_HASHES == 0 { ScriptFailure::Missing } else { ScriptFailure::Forbidden };
+        let failure =
+            if failed & NO_HASHES == 0 { ScriptFailure::Missing } else { ScriptFailure::Forbidden };
         way.map(|way| Self { way, failed }).ok_or(failure)
     }
 

@@ -64,9 +64,8 @@ fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
 #[test]
 fn a_script_is_missing_when_no_way_is_left() {
     for first in [ScriptCall::HASH, ScriptCall::TEXT] {
-        for allowed in [&["EVALSHA"][..], &[]] {
-            assert_eq!(run(first, RELEASE, allowed, &[]), Err(ScriptFailure::Missing));
-        }
+        assert_eq!(run(first, RELEASE, &["EVALSHA"], &[]), Err(ScriptFailure::Missing));
+        assert_eq!(run(first, RELEASE, &[], &[]), Err(ScriptFailure::Forbidden));
     }
 }
 

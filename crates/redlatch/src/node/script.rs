@@ -65,10 +65,13 @@ impl Call {
         if next == Err(ScriptFailure::Other) {
             return Err(error);
         }
-        let error = self.refusal.take().filter(|it| it.kind == NodeErrorKind::Forbidden).unwrap_or(error);
+        let error =
+            self.refusal.take().filter(|it| it.kind == NodeErrorKind::Forbidden).unwrap_or(error);
         match next {
             Ok(way) => (self.way, self.refusal) = (way, Some(error)),
-            Err(ScriptFailure::Missing) => return Err(error.explained("has no scripts (run `redlatch load-scripts`)")),
+            Err(ScriptFailure::Missing) => {
+                return Err(error.explained("has no scripts (run `redlatch load-scripts`)"));
+            }
             Err(ScriptFailure::Forbidden | ScriptFailure::Other) => return Err(error),
         }
         Ok(())

@@ -9,6 +9,8 @@ use crate::sim::clock::TrueTime;
 
 /// Clocks are read in nanoseconds, but rounded somewhere.
 const SLACK: u64 = 1_000_000;
+/// For how long a node keeps the place of a poller (R18).
+const PLACE: u64 = 6_000_000_000;
 
 /// Bounds, by the checker's own arithmetic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +25,7 @@ pub(super) struct Limits {
     max_delay: u64,
     max_attempts: u32,
     wait: u64,
+    node_timeout: u64,
     /// How long a release may take.
     release: u64,
     max_hold: u64,
@@ -48,6 +51,7 @@ impl Limits {
                 + if must_connect { ttl } else { 0 },
             max_attempts: shape.retries.max_attempts.saturating_add(Retry::FREE_ATTEMPTS.into()),
             wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
+            node_timeout: nanos(shape.node_timeout_ms),
             release: nanos(shape.node_timeout_ms) * 2,
             max_hold: shape.renewal_ms.map_or(u64::MAX, nanos),
             nodes: shape.nodes.into(),
@@ -128,6 +132,7 @@ impl Checker {
         let due = reading + view.limits.ttl;
         view.operation = Operation::Acquiring { began: reading, attempts: 0, due };
         (view.acquire, view.earliest, view.was_notified) = (acquire, 0, false);
+        view.polled_at = None;
         view.session.begin_acquire();
     }
 
@@ -162,6 +167,11 @@ impl Checker {
         match handled {
             Handled::End => (view.operation, view.belief) = (Operation::SeenOver, None),
             Handled::Answer { answer, is_taken } => {
+                let is_of_attempt =
+                    answer.asked == Asked::Acquire && view.promised_to == Some(answer.token);
+                if is_of_attempt && answer.answered != Answered::Accepted {
+                    view.incomplete_at = reading;
+                }
                 self.note_answer(client, reading, answer, *is_taken);
             }
             Handled::Notification | Handled::Input => {}
@@ -187,8 +197,23 @@ impl Checker {
                     format!("c{client} sends releases for {token} while it says that it holds it")
                 });
             }
-            Asked::Seal => self.clients[client].sealed = true,
+            Asked::Seal => {
+                let view = &mut self.clients[client];
+                view.sealed = true;
+                // R19: the nodes that it lacks may have made the majority of other readers' fence.
+                if token.is_shared() && reading >= view.incomplete_at {
+                    self.shares_fences[view.resource] = false;
+                }
+            }
             Asked::Connect | Asked::Extend | Asked::Release => {}
+        }
+    }
+
+    /// The lock joins a queue as a poller, or peeks.
+    pub(crate) fn observe_poll(&mut self, client: usize, reading: u64, token: &Token) {
+        let view = &mut self.clients[client];
+        if view.promised_to == Some(*token) {
+            view.polled_at = Some(reading);
         }
     }
 
@@ -202,9 +227,15 @@ impl Checker {
             return;
         }
         view.promised_to = Some(*token);
+        let Limits { node_timeout, validity, .. } = view.limits;
+        let began = if let Operation::Acquiring { began, .. } = view.operation { began } else { 0 };
+        let end = began.saturating_add(wait);
+        // A reader gives the nodes half of the time that its attempt has.
+        let round = node_timeout.min(validity).min(end.saturating_sub(reading));
+        view.incomplete_at = reading + round / 2;
         view.session.is_waiting = false;
         (view.promises, view.rejected) = ([0; MAX_NODES], [0; MAX_NODES]);
-        view.sealed = false;
+        (view.sealed, view.polled_at) = (false, None);
         // An attempt also begins early when the client has subscribed to a majority of the nodes.
         let is_notified = view.is_notified && reading + SLACK < view.earliest;
         let spins = is_notified && view.was_notified;
@@ -409,7 +440,7 @@ impl Checker {
     ) {
         self.check_session(client, now);
         let view = &self.clients[client];
-        let (operation, limits) = (view.operation, view.limits);
+        let (operation, limits, polled_at) = (view.operation, view.limits, view.polled_at);
         if let Some(wrong) = wrong_belief(reading, view.belief.map(|b| b.token), lease) {
             self.violate(Invariant::Api, now, Some(client), || format!("c{client} {wrong}"));
         }
@@ -427,7 +458,12 @@ impl Checker {
             // be now.
             Operation::Acquiring { began, .. } if limits.must_connect => {
                 let end = began.saturating_add(limits.wait).saturating_add(limits.ttl + SLACK);
-                end.min(reading + limits.max_delay)
+                end.min(reading + limits.max_delay.max(polled_at.map_or(0, |_| PLACE)))
+            }
+            // A poller makes no attempt until its turn, but has to ask before its place lapses.
+            Operation::Acquiring { began, due, .. } if polled_at.is_some() => {
+                let lapses_at = polled_at.map_or(0, |at| at + PLACE);
+                due.max(lapses_at.min(began.saturating_add(limits.wait))) + SLACK
             }
             Operation::Acquiring { due, .. } | Operation::Releasing { due, .. } => due + SLACK,
             Operation::Held { .. } => lease.map_or(0, |lease| lease.valid_until.as_nanos()),

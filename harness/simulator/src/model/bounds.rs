@@ -60,6 +60,7 @@ pub struct Bounds {
     pub unknowns: u8,
     /// Whether waiters queue in the nodes, and are notified at any time (R18). All are in all
     /// queues from the beginning, and a release reserves a free key for any of them, or for none.
+    /// A client with several attempts is tried both as a listener and as a poller.
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,
@@ -279,7 +280,8 @@ impl Bounds {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
-            (Situation::Contended, has_rivals),
+            // Beside readers, only the first client writes.
+            (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
             (Situation::Sealed, self.fences.is_some() && has_rivals),
             (Situation::Extended, self.extensions > 0),

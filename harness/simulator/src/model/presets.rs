@@ -25,6 +25,7 @@ pub fn every_commit() -> Vec<Bounds> {
         Bounds { queues: true, ..pair() },
         Bounds { queues: true, ..fence() },
         called(),
+        Bounds { crashes: 1, validity_ticks: 1, quarantine_ticks: 1, cancels: false, ..called() },
         Bounds { fences: Some(Fences { initial: [5, 1, 1, 0, 0], ..Fences::COUNTED }), ..fence() },
         tidy(),
     ]
@@ -44,21 +45,47 @@ pub fn nightly() -> Vec<Bounds> {
 }
 
 /// Models for [`Shared`](crate::system::Shared): the first client writes, and the others read.
-/// Their fences are in order, but not unique.
 #[must_use]
 pub fn with_readers() -> Vec<Bounds> {
-    let order = |bounds| Bounds { invariants: vec![Invariant::FenceOrder], ..bounds };
-    let exclusion =
-        |bounds| Bounds { invariants: vec![Invariant::Witness, Invariant::Mutex], ..bounds };
-    let models = [
+    let exclusion = |bounds| Bounds {
+        invariants: vec![Invariant::Witness, Invariant::Mutex],
+        ..with_roles(bounds)
+    };
+    vec![
         exclusion(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
         exclusion(Bounds { extensions: 1, requests_twice: 1, ..Bounds::exclusion(1, 3) }),
-        order(Bounds::fencing(3, 2)),
-        order(Bounds::fencing(2, 3)),
-    ];
-    models
-        .map(|it| Bounds { reductions: Reductions { clients: false, ..it.reductions }, ..it })
-        .into()
+        reader_and_writer(),
+        with_roles(Bounds::fencing(2, 3)),
+        only_readers(),
+        poller_and_reader(),
+    ]
+}
+
+/// A reader's fence is never that of the writer, whatever clocks do.
+pub(crate) fn reader_and_writer() -> Bounds {
+    with_roles(Bounds::fencing(3, 2))
+}
+
+/// Two readers agree on a fence, although no two nodes have the same number.
+pub(crate) fn only_readers() -> Bounds {
+    with_roles(Bounds {
+        acquires: [0, 1, 1],
+        fences: Some(Fences { initial: [5, 3, 1, 0, 0], ..Fences::COUNTED }),
+        validity_ticks: 1,
+        cancels: false,
+        invariants: vec![Invariant::FenceOrder, Invariant::HoldOrder],
+        ..Bounds::exclusion(3, 3)
+    })
+}
+
+/// A writer that listens or polls while a reader holds the lock.
+pub(crate) fn poller_and_reader() -> Bounds {
+    with_roles(Bounds { cancels: false, ..called() })
+}
+
+/// A reader and a writer are not interchangeable.
+fn with_roles(bounds: Bounds) -> Bounds {
+    Bounds { reductions: Reductions { clients: false, ..bounds.reductions }, ..bounds }
 }
 
 /// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives
@@ -76,7 +103,7 @@ fn everything() -> Bounds {
     }
 }
 
-/// A waiter that tries twice, and can be notified at any time, beside another client.
+/// A waiter that tries twice, and polls or can be notified at any time, beside a listener.
 fn called() -> Bounds {
     Bounds { queues: true, tries: [2, 1, 1], ..Bounds::exclusion(1, 2) }
 }

@@ -189,7 +189,10 @@ impl<S: System> World<'_, S> {
     pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
         let config = self.system.configure(client, *self.settings.config(client));
         let mut lock = self.system.client(&config);
-        if let Some(max_commands) = self.settings.max_commands
+        if let Some(listens) = self.settings.listens(client) {
+            lock.set_waiting(listens);
+        }
+        if let Some(max_commands) = self.settings.max_commands(client)
             && lock.set_max_commands(max_commands)
         {
             self.checker.limit_cost(client, max_commands);
@@ -378,6 +381,9 @@ impl<S: System> World<'_, S> {
         for (node, request) in &out.requests {
             let (node, asked, token) = (usize::from(*node), request.asked(), request.token());
             self.checker.observe_request(client, now, seen, (node, asked), &token, lease.as_ref());
+            if request.is_poll() {
+                self.checker.observe_poll(client, seen, &token);
+            }
             self.send(client, node, request);
         }
         let votes = self.clients[client].lock.votes();
