@@ -1,7 +1,7 @@
 //! A client's estimate of the nodes' wall clocks.
 
 use crate::lease::sort;
-use crate::quorum::{MAX_NODES, NodeId, Quorum};
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 
 /// Corrects a client's wall clock by those of the nodes, which tell their time in some answers
 /// ([`node_time`](crate::wire::node_time)).
@@ -9,19 +9,20 @@ use crate::quorum::{MAX_NODES, NodeId, Quorum};
 /// Fences and queue positions are wall clock times. A node replaces a fence that is not near its
 /// own time, which costs a second round trip. A waiter whose clock is wrong gets more or fewer
 /// turns than others. A driver keeps one `NodeClock` for all its locks, and passes corrected times
-/// to [`Proposal`](crate::Proposal) and [`QueuePosition`](crate::QueuePosition).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// to [`Proposal`](crate::Proposal), and to a [`QueuePosition`](crate::QueuePosition) if it sets one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeClock {
     quorum: Quorum,
     /// By how many microseconds the clock of each node is ahead; 0 until it tells its time.
     ahead: [i64; MAX_NODES],
+    observed: NodeSet,
 }
 
 impl NodeClock {
     /// Creates a clock that shows the client's own time until the nodes tell theirs.
     #[must_use]
     pub const fn new(quorum: Quorum) -> Self {
-        Self { quorum, ahead: [0; MAX_NODES] }
+        Self { quorum, ahead: [0; MAX_NODES], observed: NodeSet::EMPTY }
     }
 
     /// Notes that `node` showed `node_millis` when the client's wall clock showed `unix_micros`.
@@ -31,6 +32,7 @@ impl NodeClock {
         let node_micros = node_millis.saturating_mul(1_000).saturating_add(500);
         if let Some(ahead) = self.ahead.get_mut(node.index()) {
             *ahead = node_micros.wrapping_sub(unix_micros).cast_signed();
+            self.observed.insert(node);
         }
     }
 
@@ -38,9 +40,22 @@ impl NodeClock {
     /// clock is wrong does not matter.
     #[must_use]
     pub fn correct(&self, unix_micros: u64) -> u64 {
-        let nodes = self.quorum.nodes().len();
-        let mut ahead = self.ahead;
-        sort(&mut ahead[..nodes]);
-        unix_micros.saturating_add_signed(ahead[nodes / 2])
+        self.median(unix_micros, Some(unix_micros))
+    }
+
+    /// The time on the median node's clock at `micros` of any steady clock, which has also been
+    /// used to observe the nodes. Those that have not told their time count as showing `unknown`,
+    /// or else not at all.
+    pub(crate) fn median(&self, micros: u64, unknown: Option<u64>) -> u64 {
+        let (mut times, mut len) = ([0; MAX_NODES], 0);
+        for node in self.quorum.nodes() {
+            let told = micros.saturating_add_signed(self.ahead[node.index()]);
+            if let Some(time) = self.observed.contains(node).then_some(told).or(unknown) {
+                times[len] = time;
+                len += 1;
+            }
+        }
+        sort(&mut times[..len]);
+        times[len / 2]
     }
 }

@@ -2,8 +2,9 @@
 
 use core::time::Duration;
 
-use crate::command::Hints;
-use crate::quorum::{NodeId, NodeSet, Quorum};
+use crate::clock::NodeClock;
+use crate::command::{CommandId, Hints};
+use crate::quorum::{NodeSet, Quorum};
 use crate::time::{Instant, nanos};
 use crate::wire::fingerprint;
 
@@ -32,6 +33,9 @@ pub struct NodeList {
     warning: Option<OtherList>,
     has_warned: bool,
     servers: Servers,
+    /// The wall clocks of the nodes, by the holder's clock. All clients order their waiters by the
+    /// median, also if only some nodes have answered a waiter.
+    pub(crate) clock: NodeClock,
 }
 
 /// The list of another client, whose majorities may miss ours.
@@ -93,6 +97,7 @@ impl NodeList {
             warning: None,
             has_warned: false,
             servers: Servers::Independent,
+            clock: NodeClock::new(quorum),
         }
     }
 
@@ -136,9 +141,18 @@ impl NodeList {
         self.first_wait_nanos
     }
 
-    /// Notes the answer of `node` to an acquire. Returns the digest of the holder if that is one to
+    /// Notes the answer to an acquire. Returns the digest of the holder if that is one to
     /// beware of.
-    pub(crate) fn observe(&mut self, now: Instant, node: NodeId, hints: &Hints) -> Option<Digest> {
+    pub(crate) fn observe(
+        &mut self,
+        now: Instant,
+        id: &CommandId,
+        hints: &Hints,
+    ) -> Option<Digest> {
+        if let Some(millis) = hints.node_millis {
+            let half_way = id.sent.plus_nanos(now.nanos_since(id.sent) / 2);
+            self.clock.observe(id.node, half_way.as_nanos() / 1_000, millis);
+        }
         self.first_wait_nanos = 0;
         // That is no proof: proxies repeat commands.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
@@ -151,7 +165,7 @@ impl NodeList {
         if other.digest != digest || now >= other.forget_at {
             (other.digest, other.seen_on) = (digest, NodeSet::EMPTY);
         }
-        other.seen_on.insert(node);
+        other.seen_on.insert(id.node);
         other.forget_at = now.plus_nanos(MEMORY_NANOS);
         other.is_suspect(self.quorum).then_some(digest)
     }

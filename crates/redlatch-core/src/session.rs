@@ -190,7 +190,7 @@ impl<E> Session<E> {
         proposal: Option<Proposal>,
     ) -> Result<(), WrongPhase> {
         self.lock.acquire(now, nonce, proposal)?;
-        if self.waiter.take().is_some_and(|waiter| waiter.has_set_position()) {
+        if self.waiter.take().is_some_and(|waiter| waiter.has_set_position) {
             self.lock.set_queue_position(None);
         }
         self.stage = Stage::Acquiring;
@@ -316,15 +316,15 @@ impl<E> Session<E> {
             }
             return;
         }
-        if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
-            waiter.on_rejected(now, &mut self.lock, &id, &hints);
-        }
-        if let Some(suspect) = list.observe(now, id.node, &hints) {
+        if let Some(suspect) = list.observe(now, &id, &hints) {
             // R20: that client may have a majority of nodes that we do not ask.
             self.lock.set_grant(id.token, Grant::Vetoed);
             self.caution.suspect = Some(suspect);
         }
         self.caution.awaited = list.suspect_nodes(now);
+        if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
+            waiter.on_rejected(now, &mut self.lock, &id, &list.clock);
+        }
         self.handle_reply(now, id, reply);
         if let Some(suspect) = self.caution.suspect {
             // Until all nodes have answered, the list may turn out to be harmless.

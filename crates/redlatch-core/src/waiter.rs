@@ -12,8 +12,9 @@
 //! ```
 
 use crate::budget::Budget;
-use crate::command::{Command, CommandId, Hints, Kind, Op};
-use crate::lease::{Proposal, sort};
+use crate::clock::NodeClock;
+use crate::command::{Command, CommandId, Kind, Op};
+use crate::lease::Proposal;
 use crate::lock::{Lock, QueuedWait};
 use crate::pace::Pace;
 use crate::queue::{QueuePosition, Standing, Waiting};
@@ -32,10 +33,10 @@ pub(crate) struct Waiter {
     started: Instant,
     /// How long the call had waited in the client before.
     pub(crate) waited_nanos: u64,
-    /// When the acquire began by three wall clocks, in ms: of the first nodes that rejected it, and
-    /// until then the client's own, or 0.
-    clocks: [u64; 3],
-    clocks_read: u8,
+    /// When the acquire began by the client's own wall clock, in µs, if it has proposed that.
+    started_micros: Option<u64>,
+    /// Whether the lock's position is this waiter's work, and not the driver's.
+    pub(crate) has_set_position: bool,
     /// Whether the position is final. If it differed among the nodes, each could choose another
     /// waiter.
     has_position: bool,
@@ -75,8 +76,8 @@ impl Waiter {
         Self {
             started: now,
             waited_nanos: 0,
-            clocks: [proposal.map_or(0, |proposal| proposal.fence().get() / 1_000); 3],
-            clocks_read: 0,
+            started_micros: proposal.map(|proposal| proposal.fence().get()),
+            has_set_position: false,
             has_position,
             listening: if has_position { lock.config().quorum().nodes() } else { NodeSet::EMPTY },
             joined_at: None,
@@ -94,11 +95,6 @@ impl Waiter {
         }
     }
 
-    /// Whether the lock's position is this waiter's work, and not the driver's.
-    pub(crate) const fn has_set_position(&self) -> bool {
-        self.clocks_read > 0
-    }
-
     /// Takes a rejection before the lock does, and gives that its position: the median of the
     /// clocks. The nodes cannot use the time at which the waiter reaches them, which differs.
     pub(crate) fn on_rejected(
@@ -106,26 +102,15 @@ impl Waiter {
         now: Instant,
         lock: &mut Lock,
         id: &CommandId,
-        hints: &Hints,
+        clock: &NodeClock,
     ) {
         self.pace.round_trip_nanos = now.nanos_since(id.sent);
         if self.has_position || !lock.config().retry().can_wait() {
             return;
         }
-        let elapsed = id.sent.nanos_since(self.started) / MILLI;
-        // A node that does not tell its time leaves only the client's own.
-        let began = hints.node_millis.map_or(self.clocks[2], |it| it.saturating_sub(elapsed));
-        let read = usize::from(self.clocks_read);
-        if let Some(clock) = self.clocks.get_mut(read) {
-            *clock = began;
-            self.clocks_read += 1;
-        }
-        if read == 0 {
-            self.clocks[1] = began;
-        }
-        let mut sorted = self.clocks;
-        sort(&mut sorted);
-        let since = sorted[1].saturating_sub(self.waited_nanos / MILLI);
+        let started = clock.median(self.started.as_nanos() / 1_000, self.started_micros);
+        let since = (started / 1_000).saturating_sub(self.waited_nanos / MILLI);
+        self.has_set_position = true;
         lock.set_queue_position(Some(QueuePosition::since_millis(since)));
     }
 
