@@ -564,7 +564,7 @@ impl Lock {
     }
 
     /// The same, except for beginning the next attempt. Returns whether that is due.
-    fn catch_up(&mut self, now: Instant) -> bool {
+    pub(crate) fn catch_up(&mut self, now: Instant) -> bool {
         self.now = self.now.max(now);
         match &mut self.phase {
             Phase::Idle => {}

@@ -378,7 +378,8 @@ impl<E> Session<E> {
     pub fn handle_listening(&mut self, now: Instant, nodes: NodeSet) {
         match &mut self.waiter {
             Some(waiter) => {
-                self.lock.handle_timeout(now);
+                // R4: an attempt that is due must not begin before the releases are handed out.
+                let _is_due = self.lock.catch_up(now);
                 waiter.on_listening(&mut self.lock, &mut self.budget, nodes);
             }
             None => self.lock.handle_listening(now, nodes),

@@ -71,6 +71,7 @@ pub struct SessionClient {
     config: Config,
     bug: SessionBug,
     max_commands: u32,
+    list: NodeList,
     /// Whether it listens to notifications, if its sessions get hints and decide how they wait.
     listens: Option<bool>,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
@@ -102,6 +103,8 @@ impl SessionClient {
             config: *config,
             bug,
             max_commands: u32::MAX,
+            // A checked list would overwrite the part of a nonce that names its client.
+            list: NodeList::unchecked(config.quorum()),
             listens: None,
             now: Instant::ZERO,
             sessions: Vec::new(),
@@ -232,8 +235,7 @@ impl Client for SessionClient {
             }
             Input::Timeout => None,
         };
-        // A checked list would overwrite the part of a nonce that names its client.
-        let (listens, mut list) = (self.listens, NodeList::unchecked(self.config.quorum()));
+        let (listens, mut list) = (self.listens, self.list);
         self.drive(now, target, out, |Driven { session, .. }| match input {
             Input::Acquire { nonce, proposal, .. } if listens.is_some() => {
                 session.acquire_on(now, &list, nonce, proposal).unwrap_or(());
@@ -266,6 +268,7 @@ impl Client for SessionClient {
             }
             Input::Reply { .. } | Input::Timeout => {}
         });
+        self.list = list;
     }
 
     fn handle_denial(

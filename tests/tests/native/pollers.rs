@@ -210,7 +210,7 @@ async fn a_release_succeeds_with_the_least_rights_whoever_waits() {
     let cluster = Cluster::start(1);
     load_scripts(&cluster[0]);
     for rights in [PLAIN.to_owned(), format!("{PLAIN} {QUEUES}")] {
-        let holder = ready(user(&cluster, &rights).plain()).await;
+        let holder = user(&cluster, &rights).plain().build().expect("a client");
         for waiter in [poller(&cluster).await, listener(&cluster).await] {
             for options in [endless(), endless().shared()] {
                 let held = holder.acquire("db", endless()).await.expect("a free lock");
