@@ -64,6 +64,8 @@ export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 export interface Extras {
     readonly isSingleAttempt?: boolean;
     readonly isRenewed?: boolean;
+    /** How many HTTP requests the call makes besides those of the lock. */
+    readonly otherRequests?: number;
     /** Names for messages, where they are not those that are locked. */
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
@@ -81,7 +83,6 @@ export class Client {
     readonly #isHttp: boolean;
     readonly #options: ClientOptions;
     readonly #loadModule: ModuleLoader;
-    readonly #canQueue: boolean;
     readonly #lines = new Lines();
     #handOvers = 0;
     #context: Context | undefined;
@@ -99,7 +100,6 @@ export class Client {
         const list = listOf(nodes);
         this.#nodes = named(list);
         this.#isHttp = list.some((node) => node.isHttp);
-        this.#canQueue = list.some((node) => node.subscribe);
         this.#options = options;
         this.#loadModule = loadModule;
     }
@@ -116,7 +116,7 @@ export class Client {
         ttl: number,
         options: LockOptions = {},
     ): Promise<Lock> {
-        return traced(this.#acquire(resources, ttl, options, {}));
+        return traced(this.acquireLock(resources, ttl, options, {}));
     }
 
     /** Acquires the lock if it is free. Does not wait. */
@@ -125,7 +125,7 @@ export class Client {
         ttl: number,
         options: LockOptions = {},
     ): Promise<Lock> {
-        return traced(this.#acquire(resources, ttl, options, { isSingleAttempt: true }));
+        return traced(this.acquireLock(resources, ttl, options, { isSingleAttempt: true }));
     }
 
     /**
@@ -142,7 +142,7 @@ export class Client {
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
     ): Promise<T> {
         const [options, work] = workOf<T>("using", rest);
-        const lock = await traced(this.#acquire(resources, ttl, options, { isRenewed: true }));
+        const lock = await traced(this.acquireLock(resources, ttl, options, { isRenewed: true }));
         return this.workAndRelease(lock, options.signal, work);
     }
 
@@ -193,7 +193,8 @@ export class Client {
         return remaining === 0 ? { state: "free", nodes } : { state: "held", remaining, nodes };
     }
 
-    async #acquire(
+    /** @internal */
+    async acquireLock(
         resources: string | readonly string[],
         ttl: number,
         options: LockOptions,
@@ -242,7 +243,7 @@ export class Client {
                 );
             }
             try {
-                await loop.acquire(hasFence, signal, canWait && this.#canQueue ? since : undefined);
+                await loop.acquire(hasFence, signal, canWait ? since : undefined);
             } finally {
                 // Also after a failure: with `plain`, a server that is listed twice rejects once.
                 if (needsServerCheck(context)) await checkServers(context, timeout);
@@ -252,9 +253,9 @@ export class Client {
             leave();
             throw error;
         }
-        // The next one joins the queues at once. Without queues, it best asks just after the
+        // The next one joins the queues at once. If the lock has none, it best asks just after the
         // release; but not always, or clients elsewhere would never find the lock free.
-        if (this.#canQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
+        if (loop.hasQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
         else loop.afterHold(leave);
         return loop;
     }
@@ -283,12 +284,14 @@ export class Client {
         const {
             isSingleAttempt = false,
             isRenewed = false,
+            otherRequests = 0,
             label = names,
             cleansUpFirst = false,
             observer,
         } = extras;
         const request: Request = {
             isHttp: this.#isHttp,
+            otherRequests,
             ttl,
             isSingleAttempt,
             isRenewed,

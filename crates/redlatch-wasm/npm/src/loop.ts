@@ -226,7 +226,8 @@ export class LockLoop {
                 forget = onAbort(signal, () => core.release(this.#lock as number));
                 check(core.acquire(this.#lock as number, nonce, fence));
                 if (since === undefined || this.#lock === undefined) return;
-                if (core.queue(this.#lock, this.#context.clock.performance() - since)) this.#waiter = hex(nonce);
+                if (core.queue(this.#lock, this.#context.clock.performance() - since))
+                    this.#waiter = hex(nonce);
                 this.listen();
             } catch (error) {
                 done();
@@ -261,6 +262,10 @@ export class LockLoop {
         const found = this.#context.core.adopt(this.#lock as number, encode(token), remaining);
         if (found !== 0) this.detach();
         check(found);
+    }
+
+    get hasQueue(): boolean {
+        return this.#waiter !== "";
     }
 
     get isAtRisk(): boolean {

@@ -51,7 +51,7 @@ export interface Node {
     readonly isOrdered?: boolean;
     /**
      * Subscribes to a channel on a new connection to the same server, and resolves when the server
-     * has confirmed it. With this, waiters queue on the node instead of polling.
+     * has confirmed it. With this, the node notifies waiters, so they need not poll.
      */
     subscribe?(
         channel: string,

@@ -31,6 +31,7 @@ export class Notifications {
     }
 
     add(nonce: string, waiter: Waiter): void {
+        if (!this.#nodes.some((node) => node.subscribe)) return;
         clearTimeout(this.#unused);
         this.#waiters.set(nonce, waiter);
         const channel = `redlatch:notify:${nonce.slice(0, 16)}`;

@@ -108,7 +108,8 @@ export function checkOptions(options: object, known: readonly string[]): void {
 /** What a lock is asked for with, besides its options. @internal */
 export interface Request {
     readonly isHttp: boolean;
-    /** How many commands the call has sent already. */
+    /** How many HTTP requests the call makes besides those of the lock. */
+    readonly otherRequests: number;
     readonly ttl: number;
     readonly isSingleAttempt: boolean;
     readonly isRenewed: boolean;
@@ -119,7 +120,7 @@ export type Settings = { [setting in Setting]?: number };
 
 /** @internal */
 export function settingsOf(
-    { isHttp, ttl, isSingleAttempt, isRenewed }: Request,
+    { isHttp, otherRequests, ttl, isSingleAttempt, isRenewed }: Request,
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
@@ -147,7 +148,7 @@ export function settingsOf(
     if (drift !== undefined)
         settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
     if (lock.shared === true) settings[Setting.IsShared] = 1;
-    if (isHttp) settings[Setting.IsHttp] = 0;
+    if (isHttp) settings[Setting.IsHttp] = otherRequests;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
     if (client.fenceRetention !== undefined)

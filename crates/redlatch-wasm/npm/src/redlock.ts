@@ -448,6 +448,7 @@ function kindOf(op: Op): Kind | undefined {
         case Op.Release:
             return "release";
         case Op.Seal:
+        case Op.Wait:
             return undefined;
     }
 }

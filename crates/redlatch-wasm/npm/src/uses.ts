@@ -10,6 +10,7 @@ import {
     InvalidRequestError,
     NoQuorumError,
     RedlatchError,
+    traced,
 } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
@@ -97,13 +98,16 @@ export async function once<T>(
     watch().catch((error) => waiting.abort(error));
     let lock: Lock;
     try {
-        lock = await redlatch.acquire(name, keep, {
+        const all = {
             renewUpTo: ALWAYS,
             ...(isCostly && { maxAttempts }),
             ...options,
             wait,
             signal,
-        });
+        };
+        // The looks, and the two rounds that mark the job as done.
+        const otherRequests = (maxAttempts + 2) * context.nodes.length;
+        lock = await traced(redlatch.acquireLock(name, keep, all, { otherRequests }));
     } catch (error) {
         if (error === DONE || isContended(error)) return null;
         throw error;
