@@ -345,8 +345,7 @@ fn show(step: &Step) -> String {
     let name = |arg: &[u8]| {
         let script = all_scripts()
             .find(|script| [script.sha1, script.text].iter().any(|form| form.as_bytes() == arg));
-        let first_line = script.and_then(|script| script.text.lines().next());
-        first_line.map_or_else(|| arg.escape_ascii().to_string(), |line| format!("\"{line}\""))
+        script.map_or_else(|| arg.escape_ascii().to_string(), |script| script.sha1.to_owned())
     };
     let args: Vec<String> = args.iter().map(|arg| name(arg)).collect();
     format!("  {}", args.join(" "))

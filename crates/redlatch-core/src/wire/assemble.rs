@@ -4,7 +4,9 @@
 //! | --- | --- |
 //! | a line `--@include NAME` | the lines of `lua/parts/NAME.lua` |
 //! | a word in capitals | the `CODE` of the script's line `--@ WORD CODE`, or else a [constant](CONSTANTS) |
-//! | other comments, empty lines, indentation | nothing |
+//! | a name that `short_names!` lists | its short name |
+//! | other comments | nothing |
+//! | spaces and line breaks | one space where Lua needs it |
 //!
 //! Keys are words that are replaced, and not variables, because some hosts accept only scripts
 //! that pass `KEYS[1]` literally. A mistake in a source is an error of the compiler.
@@ -39,20 +41,61 @@ const PARTS: &[(&str, &[u8])] = parts![
     "undo",
 ];
 
-/// Writes the script of `source` into `text`, as far as there is room, and returns its length.
-pub(super) const fn assemble(source: &'static [u8], text: &mut [u8]) -> usize {
-    let mut script = Script { source, text, len: 0 };
+macro_rules! short_names {
+    ($($name:literal $short:ident,)*) => {
+        // A `match`, because the compiler takes many seconds to search a table for each word.
+        const fn short_name(name: &[u8]) -> Option<&'static str> {
+            match name {
+                $($name => Some(stringify!($short)),)*
+                _ => None,
+            }
+        }
+
+        #[expect(dead_code, non_camel_case_types, reason = "it rejects a name that is used twice")]
+        enum ShortNames { $($short),* }
+    };
+}
+
+// Edge workers carry the scripts in their bundles. A name that is not listed stays as it is, so a
+// short name has one letter or begins with a capital.
+short_names! {
+    b"held" a, b"waiter" b, b"fence" c, b"now" d, b"i" e, b"left" f, b"count" g, b"nonce" h,
+    b"pollers" i, b"since" j, b"range" k, b"polls" l, b"channel" m, b"readers" n, b"score" o,
+    b"proposal" p, b"poller" q, b"client" r, b"time" s, b"clock" t, b"kind" u, b"standing" v,
+    b"is_due" w, b"wanted" x, b"run_id" y, b"listener" z, b"ahead" A, b"done" B, b"ms" C,
+    b"is_clock_off" D, b"own" E, b"remove" F, b"waiter_behind" G, b"nonces" H, b"deadlines" I,
+    b"gone" J, b"listens" K, b"reader" L, b"lapsed" M, b"first_writer" N, b"expiry" O, b"longest" P,
+    b"add" Q, b"is_queued" R, b"field" S, b"lists" T, b"ids" U, b"to" V, b"may_read" W, b"writer" X,
+    b"has_place" Y, b"is_read" Z, b"holder" Aa, b"is_added" Ab, b"from" Ac, b"skip" Ad,
+    b"listeners" Ae, b"is_reader" Af, b"last" Ag, b"set_deadline" Ah, b"server" Ai, b"sweep" Aj,
+    b"place_ms" Ak, b"old" Al, b"ends" Am, b"is_taken" An, b"digest" Ao, b"digits" Ap,
+    b"had_token" Aq, b"keep_readers_out" Ar, b"has_left" As, b"number" At, b"reservation" Au,
+    b"update_key" Av, b"new" Aw, b"known" Ax, b"is_in" Ay, b"is_kept_out" Az, b"name" AA,
+    b"list" AB, b"head" AC, b"waits" AD, b"attempts" AE, b"stored" AF, b"is_of_readers" AG,
+    b"is_first" AH, b"deadline" AI, b"all" AJ, b"rest" AK, b"place" AL, b"renewed" AM, b"before" AN,
+    b"was_whole" AO, b"answer" AP, b"is_partial" AQ, b"by_names" AR, b"j" AS, b"other" AT,
+}
+
+/// The room for the text of a script.
+pub(super) const MAX_LEN: usize = 16 * 1024;
+
+/// Returns the script of `source`, and its length.
+pub(super) const fn assemble(source: &'static [u8]) -> ([u8; MAX_LEN], usize) {
+    let mut script = Script { source, text: [0; _], len: 0, last: b' ', has_gap: false };
     script.add_lines(source);
-    script.len
+    (script.text, script.len)
 }
 
-struct Script<'a> {
+struct Script {
     source: &'static [u8],
-    text: &'a mut [u8],
+    text: [u8; MAX_LEN],
     len: usize,
+    last: u8,
+    /// Whether the source has a space or a line break after the `last` byte.
+    has_gap: bool,
 }
 
-impl Script<'_> {
+impl Script {
     const fn add_lines(&mut self, mut lines: &[u8]) {
         while !lines.is_empty() {
             let (line, rest) = split_at_first(lines, b'\n');
@@ -61,28 +104,33 @@ impl Script<'_> {
                 self.add_lines(find(PARTS, name).expect("a part that is listed above"));
             } else if !line.is_empty() && strip_prefix(line, b"--").is_none() {
                 self.add_code(line);
-                self.add(b"\n");
+                self.has_gap = true;
             }
             lines = rest;
         }
     }
 
     const fn add_code(&mut self, mut line: &[u8]) {
-        let mut is_quoted = false;
-        while let [first, ..] = *line {
-            let mut len = 0;
-            while len < line.len() && (line[len].is_ascii_alphanumeric() || line[len] == b'_') {
-                len += 1;
-            }
-            let (word, rest) = line.split_at(if len == 0 { 1 } else { len });
-            is_quoted ^= first == b'\'';
-            if is_quoted || !first.is_ascii_uppercase() || matches!(word, b"KEYS" | b"ARGV") {
-                self.add(word);
-            } else {
-                self.add_value(word);
+        while !line.is_empty() {
+            let (token, rest) = line.split_at(token_len(line));
+            match token {
+                b" " => self.has_gap = true,
+                b"\"" => panic!("strings have single quotes"),
+                b"KEYS" | b"ARGV" => self.add(token),
+                [b'A'..=b'Z', ..] => self.add_value(token),
+                [b'a'..=b'z', ..] => self.add_name(token),
+                _ => self.add(token),
             }
             line = rest;
         }
+    }
+
+    const fn add_name(&mut self, name: &[u8]) {
+        if let Some(short) = short_name(name) {
+            return self.add(short.as_bytes());
+        }
+        assert!(name.len() > 1, "a name of one letter must be listed in `short_names!`");
+        self.add(name);
     }
 
     const fn add_value(&mut self, name: &[u8]) {
@@ -95,7 +143,7 @@ impl Script<'_> {
                 self.add(b"-");
                 self.add_number(number.unsigned_abs());
             }
-            Constant::Code(code) => self.add(code.as_bytes()),
+            Constant::Code(code) => self.add_code(code.as_bytes()),
             Constant::Text(text) => {
                 self.add(b"'");
                 self.add(text);
@@ -112,13 +160,48 @@ impl Script<'_> {
     }
 
     const fn add(&mut self, bytes: &[u8]) {
-        if let Some((_, free)) = self.text.split_at_mut_checked(self.len)
-            && let Some((place, _)) = free.split_at_mut_checked(bytes.len())
-        {
-            place.copy_from_slice(bytes);
+        let ([first, ..], [.., last]) = (bytes, bytes) else { return };
+        if self.has_gap && would_merge(self.last, *first) {
+            self.write(b" ");
         }
-        self.len += bytes.len();
+        self.write(bytes);
+        (self.last, self.has_gap) = (*last, false);
     }
+
+    const fn write(&mut self, mut bytes: &[u8]) {
+        while let [byte, rest @ ..] = bytes {
+            self.text[self.len] = *byte;
+            self.len += 1;
+            bytes = rest;
+        }
+    }
+}
+
+/// Returns the length of the string, word or sign with which `code` begins. A field, such as
+/// `.call`, includes its dot.
+const fn token_len(code: &[u8]) -> usize {
+    match code {
+        [b'\'', rest @ ..] => split_at_first(rest, b'\'').0.len() + 2,
+        [b'.', b'.', ..] => 2,
+        [first, rest @ ..] if *first == b'.' || is_of_word(*first) => {
+            let mut len = 0;
+            while len < rest.len() && is_of_word(rest[len]) {
+                len += 1;
+            }
+            len + 1
+        }
+        _ => 1,
+    }
+}
+
+/// Whether Lua reads two tokens as one without a space between these bytes, as in `1..2` or `a--1`.
+const fn would_merge(last: u8, next: u8) -> bool {
+    is_of_word(last) && is_of_word(next)
+        || matches!((last, next), (b'0'..=b'9' | b'.', b'.') | (b'-', b'-'))
+}
+
+const fn is_of_word(byte: u8) -> bool {
+    matches!(byte, b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'_')
 }
 
 /// Returns the `CODE` of the line `--@ NAME CODE` in the comment with which `source` begins.

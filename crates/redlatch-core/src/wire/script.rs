@@ -1,12 +1,12 @@
 //! The Lua texts and their SHA-1.
 
-use super::assemble::assemble;
+use super::assemble::{MAX_LEN, assemble};
 
 /// A script that nodes run: each is one atomic step of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// The Lua text, for `EVAL` and `SCRIPT LOAD`: without the comments and the indentation of its
-    /// source, because edge workers carry it in their bundles.
+    /// The Lua text, for `EVAL` and `SCRIPT LOAD`: without the comments, spaces and long names of
+    /// its source, because edge workers carry it in their bundles.
     pub text: &'static str,
     /// Its SHA-1 in lowercase hexadecimal digits, for `EVALSHA`.
     pub sha1: &'static str,
@@ -16,11 +16,8 @@ pub struct Script {
 macro_rules! script {
     ($file:literal, $sha1:literal) => {{
         const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
-        const TEXT: [u8; assemble(SOURCE, &mut [])] = {
-            let mut text = [0; _];
-            assemble(SOURCE, &mut text);
-            text
-        };
+        const PADDED: ([u8; MAX_LEN], usize) = assemble(SOURCE);
+        const TEXT: [u8; PADDED.1] = *PADDED.0.first_chunk().expect("the script fits");
         Script {
             text: match core::str::from_utf8(&TEXT) {
                 Ok(text) => text,
@@ -39,47 +36,47 @@ macro_rules! released {
 }
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "cf791fc75768c14c4ac5f3545a9394d5ace5766d");
+pub const ACQUIRE: Script = script!("acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43");
 /// Raises the fence number of a key that holds a token.
-pub const SEAL: Script = script!("seal.lua", "4a183e3f61f541ede3754482fcf5740f4673967a");
+pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Lets a key that holds a token live longer.
-pub const EXTEND: Script = script!("extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
+pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "c031e6f85a45f98f44cb9d2816e41091a01e6625");
+pub const RELEASE: Script = script!("release.lua", "b7bbabbf47a4bc7e8aa9152c35c381b81f36688e");
 /// Reads who holds a key, and for how long still.
-pub const INSPECT: Script = script!("inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
+pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
 // The same for several keys. Some rented servers reject scripts that compute which key they use, so
 // a lock on one key has scripts of its own. They are also faster.
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "b523d3942f53ff271b3e491cba41aff50c3bdae2");
+    script!("acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
-    script!("seal_several.lua", "24df8c8294099f164a560432d1d42c94f43d5c83");
+    script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
 /// [`EXTEND`] for several keys.
 pub const EXTEND_SEVERAL: Script =
-    script!("extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
+    script!("extend_several.lua", "c118a4ff8d4c5a9c6c7370963ecc054b5e8e8a4a");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "198d0c0e4603d7350f9fc0e894e2ed6ad6f7400d");
+    script!("release_several.lua", "44d506976d71ba8e05f08567fccddfc6592275e0");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
-    script!("inspect_several.lua", "c3989cc51f146561c0a6bff667d09a2da748e35c");
+    script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
 
 /// Tells a poller where it stands in a queue (R18).
-pub const PEEK: Script = script!("peek.lua", "c762fdf8ebd453f4cf4b073a2a6a0f6bb78a2f2a");
+pub const PEEK: Script = script!("peek.lua", "ec0c7525323d97e6292ae092bece94bf5eee6777");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "fb7a6adc0060d8925908fe2511d515a0458e16cd");
+pub const SHARED: Script = script!("shared.lua", "7c55182916091ded65c0dfd5a715fb4afad2a952");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
-    script!("declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
+    script!("declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "2fd998ed5134dba31e016c5b1e83e0ae2f485751");
+pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
 
 /// [`RELEASE`] as commit 45a02a2 has it.
 pub const RELEASE_45A02A2: Script =

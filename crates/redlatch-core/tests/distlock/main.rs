@@ -117,8 +117,8 @@ fn acquiring_sets_the_key_only_if_absent_and_with_an_expiry() {
 #[test]
 fn a_lock_key_never_exists_without_an_expiry() {
     let acquire = redlatch_core::wire::ACQUIRE.text;
-    assert!(acquire.contains("redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])"));
-    assert!(acquire.matches("'SET', KEYS[1]").count() == 1);
+    assert!(acquire.contains("redis.call('SET',KEYS[1],ARGV[1],'PX',ARGV[2])"));
+    assert!(acquire.matches("'SET',KEYS[1]").count() == 1);
     let op = Op::Extend { token: token(1), ttl: config(1).ttl() };
     for compare in [Compare::Delex, Compare::Delifeq] {
         assert!(encoded(Dialect::Plain { compare }, &op).contains(&b"PX".to_vec()));

@@ -70,8 +70,7 @@ fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
     for script in all_scripts() {
         assert!(!script.text.contains("--") && !script.text.contains("\n "), "{}", script.text);
     }
-    assert!(RELEASE.text.contains("held = waiter .. '00000000'"));
-    assert!(RELEASE.text.contains("redis.call('SET', KEYS[1], held, 'PX', 500)"));
+    assert!(RELEASE.text.contains("..'00000000'redis.call('SET',KEYS[1],a,'PX',500)"));
 }
 
 /// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a
@@ -81,7 +80,7 @@ fn has_fixed_keys(script: &Script) -> bool {
     calls.into_iter().all(|call| {
         let (command, rest) = call.split_once('\'').expect("a command");
         let takes_key = !["INFO", "PUBLISH", "PUBSUB", "TIME"].contains(&command);
-        let key = rest.strip_prefix(", KEYS[").and_then(|rest| rest.split_once(']'));
+        let key = rest.strip_prefix(",KEYS[").and_then(|rest| rest.split_once(']'));
         !takes_key || key.is_some_and(|(place, _)| place.parse::<u8>().is_ok())
     })
 }
