@@ -100,13 +100,13 @@ impl Token {
 
     /// Writes the token into `hex`, which has room for it.
     pub(crate) const fn write_hex(&self, hex: &mut [u8]) {
-        let (pairs, _) = hex.as_chunks_mut();
-        let (nonce, attempt) = (&self.nonce, self.attempt.to_be_bytes());
+        let (groups, _) = hex.as_chunks_mut();
+        let (nonce, _) = self.nonce.as_chunks();
         let mut at = 0;
-        while at < pairs.len() && at < Self::HEX_LEN / 2 {
-            let byte = if at < nonce.len() { nonce[at] } else { attempt[at - nonce.len()] };
-            // The table makes a cycle on five nodes a quarter faster.
-            pairs[at] = HEX[byte as usize];
+        while at < groups.len() && at <= nonce.len() {
+            let number =
+                if at < nonce.len() { u32::from_be_bytes(nonce[at]) } else { self.attempt };
+            groups[at] = hex_digits(number);
             at += 1;
         }
     }
@@ -129,24 +129,17 @@ impl Token {
     }
 }
 
-/// The two digits of every byte.
-const HEX: [[u8; 2]; 256] = {
-    let mut hex = [[0; 2]; 256];
-    let mut byte = 0;
-    while byte < hex.len() {
-        hex[byte] = digits(byte as u8);
-        byte += 1;
-    }
-    hex
-};
-
-const fn digits(byte: u8) -> [u8; 2] {
-    [hex_digit(byte >> 4), hex_digit(byte & 15)]
-}
-
-/// The digit of a number from 0 to 15.
-const fn hex_digit(number: u8) -> u8 {
-    if number < 10 { b'0' + number } else { b'a' - 10 + number }
+/// Computes all eight digits at once, each in one byte of a word. A loop over them would make a
+/// cycle on five nodes a quarter slower.
+const fn hex_digits(number: u32) -> [u8; 8] {
+    const ONES: u64 = 0x0101_0101_0101_0101;
+    let mut digits = number as u64;
+    digits = (digits << 16 | digits) & 0x0000_FFFF_0000_FFFF;
+    digits = (digits << 8 | digits) & 0x00FF_00FF_00FF_00FF;
+    digits = (digits << 4 | digits) & (15 * ONES);
+    // From 10 on, adding 6 carries into the fifth bit.
+    let letters = (digits + 6 * ONES) >> 4 & ONES;
+    (digits + b'0' as u64 * ONES + letters * (b'a' - b'0' - 10) as u64).to_be_bytes()
 }
 
 const fn digit(byte: u8) -> Result<u8, TokenError> {

@@ -109,7 +109,7 @@ impl NodeSet {
             return None;
         }
         let node = NodeId(self.0.trailing_zeros() as u8);
-        self.remove(node);
+        self.0 &= self.0 - 1;
         Some(node)
     }
 }

@@ -16,17 +16,6 @@ const MAX_ARGS: usize = 3 + 2 * Keys::MAX + 2 + 7;
 /// Numbers of one digit need no buffer.
 static DIGITS: [u8; 10] = *b"0123456789";
 
-/// The digits of 00 to 99.
-static PAIRS: [[u8; 2]; 100] = {
-    let mut pairs = [[0; 2]; 100];
-    let mut number = 0;
-    while number < pairs.len() {
-        pairs[number] = [DIGITS[number / 10], DIGITS[number % 10]];
-        number += 1;
-    }
-    pairs
-};
-
 /// One Redis command: its name and arguments, in order. `Debug` hides them: a token is among them.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
@@ -155,7 +144,8 @@ impl<'a> Writer<'_, 'a> {
     fn digits_before(&mut self, mut end: usize, mut number: u64) -> usize {
         while number >= 10 {
             let Some((rest, last)) = self.free[..end].split_last_chunk_mut() else { break };
-            *last = PAIRS[(number % 100) as usize];
+            let pair = (number % 100) as u8;
+            *last = [b'0' + pair / 10, b'0' + pair % 10];
             number /= 100;
             end = rest.len();
         }
