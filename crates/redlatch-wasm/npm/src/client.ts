@@ -327,8 +327,8 @@ export class Client {
             const addresses = nodes.flatMap(({ address }) => address || []);
             if (!acceptOtherNodes) {
                 for (const address of addresses) core.name(encode(address));
-                core.judge(this.#isHttp);
-                core.mark(id);
+                const view = new DataView(id.buffer);
+                view.setUint32(0, core.judge(this.#isHttp, view.getUint32(0)));
             }
             // Another call may have got here first.
             this.#context ??= {

@@ -18,9 +18,17 @@ export function encode(text: string): Uint8Array<ArrayBuffer> {
     return new TextEncoder().encode(text);
 }
 
+let decoder: TextDecoder | undefined;
+
+export function decode(bytes: ArrayBufferView): string {
+    // The name of a resource may begin with a byte order mark.
+    decoder ??= new TextDecoder("utf-8", { ignoreBOM: true });
+    return decoder.decode(bytes);
+}
+
 /** Some clients return bytes where others return a string. */
 export function textOf(reply: unknown): string {
-    return ArrayBuffer.isView(reply) ? new TextDecoder().decode(reply) : `${reply ?? ""}`;
+    return ArrayBuffer.isView(reply) ? decode(reply) : `${reply ?? ""}`;
 }
 
 export function hex(bytes: Uint8Array): string {

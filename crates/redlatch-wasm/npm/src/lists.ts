@@ -1,7 +1,7 @@
 // Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
 // module `lists` of the core decides.
 import { inBackground, wakeAfter } from "./clock.js";
-import { encode, textOf } from "./core.js";
+import { decode, encode, textOf } from "./core.js";
 import { InvalidRequestError } from "./error.js";
 import type { Context } from "./loop.js";
 
@@ -66,8 +66,8 @@ function commandsOf(context: Context, first: Answers = [], keep = 0): string[][]
     const { core, nodes, keyPrefix, name, restartGuard } = context;
     const key = `redlatch:settings${keyPrefix && ":"}${keyPrefix}`;
     const commands: string[][] = [];
-    const arg = (text: string, isFirst: boolean): unknown =>
-        isFirst ? commands.push([text]) : commands.at(-1)?.push(text);
+    const arg = (text: Uint8Array, isFirst: boolean): unknown =>
+        isFirst ? commands.push([decode(text)]) : commands.at(-1)?.push(decode(text));
     nameAll(context, [key, name, ...nodes.map(({ address }) => address), ...first]);
     core.compare({ arg }, Math.random(), restartGuard, keep);
     return commands;

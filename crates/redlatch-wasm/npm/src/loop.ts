@@ -1,7 +1,7 @@
 import { onAbort } from "./abort.js";
 import { type TimeSource, type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
-import { type Core, encode, hex, textOf } from "./core.js";
-import { Vote as Answer, EventKind, Op, Setting, Shape } from "./enums.js";
+import { type Core, decode, encode, hex, textOf } from "./core.js";
+import { Vote as Answer, EventKind, Input, Op, Setting, Shape } from "./enums.js";
 import {
     type AcquireError,
     AtRiskError,
@@ -223,7 +223,7 @@ export class LockLoop {
                 if (signal?.aborted) throw signal.reason;
                 const nonce = crypto.getRandomValues(new Uint8Array(16));
                 nonce.set(id);
-                forget = onAbort(signal, () => core.release(this.#lock as number));
+                forget = onAbort(signal, () => this.#input(Input.Release));
                 check(core.acquire(this.#lock as number, nonce, fence));
                 if (since === undefined || this.#lock === undefined) return;
                 if (core.queue(this.#lock, this.#context.clock.performance() - since))
@@ -238,12 +238,11 @@ export class LockLoop {
     }
 
     listen(): void {
-        const { core, notifications } = this.#context;
-        if (this.#lock !== undefined) core.listen(this.#lock, notifications.subscribed);
+        this.#input(Input.Listen, this.#context.notifications.subscribed);
     }
 
     notify(node: number): void {
-        if (this.#lock !== undefined) this.#context.core.notify(this.#lock, node);
+        this.#input(Input.Notify, node);
     }
 
     /** Calls back when the lock is released, or has been held for a moment. */
@@ -311,7 +310,7 @@ export class LockLoop {
         return new Promise((resolve, reject) => {
             if (this.remaining() === 0) return reject(this.#notHeld());
             this.#extensions.push({ resolve, reject });
-            this.#context.core.extend(this.#lock as number);
+            this.#input(Input.Extend);
         });
     }
 
@@ -322,7 +321,7 @@ export class LockLoop {
             this.#isHeld = false;
             this.#releasing = { resolve, reject };
             this.#rejectExtensions(this.#notHeld());
-            this.#context.core.release(this.#lock as number);
+            this.#input(Input.Release);
         });
         return this.#release;
     }
@@ -331,7 +330,7 @@ export class LockLoop {
     detach(): void {
         this.#isHeld = false;
         this.#rejectExtensions(this.#notHeld());
-        if (this.#lock !== undefined) this.#context.core.detach(this.#lock);
+        this.#input(Input.Detach);
     }
 
     /**
@@ -340,7 +339,7 @@ export class LockLoop {
      */
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.#notHeld();
-        const { nodes, core } = this.#context;
+        const { nodes } = this.#context;
         const majority = Math.floor(nodes.length / 2) + 1;
         const token = this.token[32] === "e" ? READERS : this.token;
         const isGone = (answers: readonly Sighting[]): boolean =>
@@ -355,12 +354,16 @@ export class LockLoop {
                 nodes.map(({ name }, index) => holderVote(name, answers[index], token)),
                 "gone",
             );
-            core.lose(this.#lock as number);
+            this.#input(Input.Lose);
         }
         const remaining = this.remaining();
         // The application would wait for a loss that never comes.
         if (remaining === 0 && this.#loss === undefined) throw this.#notHeld();
         return remaining;
+    }
+
+    #input(input: Input, number = 0): void {
+        if (this.#lock !== undefined) this.#context.core.input(this.#lock, input, number);
     }
 
     #notHeld(): Error {
@@ -408,9 +411,9 @@ export class LockLoop {
 
     // What follows is called by the driver.
 
-    arg(text: string, isFirst: boolean): void {
+    arg(text: Uint8Array, isFirst: boolean): void {
         if (isFirst) this.#args = [];
-        this.#args.push(text);
+        this.#args.push(decode(text));
     }
 
     send(id: number, node: number, op: Op, timeout: number): void {
@@ -469,10 +472,10 @@ export class LockLoop {
         }
     }
 
-    granted(fence: number, token: string): void {
+    granted(fence: number, token: Uint8Array): void {
         this.#isHeld = true;
         this.fence = fence;
-        this.token = token;
+        this.token = decode(token);
         this.#publish("acquired");
         this.#register();
         this.#acquiring?.resolve();
@@ -553,10 +556,7 @@ export class LockLoop {
 
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
-        this.#timer = wakeAfter(
-            ms,
-            () => this.#lock !== undefined && this.#context.core.wake(this.#lock),
-        );
+        this.#timer = wakeAfter(ms, () => this.#input(Input.Wake));
     }
 
     /** Everything that follows from an input was done. */
@@ -652,7 +652,7 @@ export function look(
     const { nodes, core } = context;
     const args: string[] = [];
     nameAll(context, names);
-    check(core.look({ arg: (text: string) => args.push(text) }));
+    check(core.look({ arg: (text: Uint8Array) => args.push(decode(text)) }));
     const controller = new AbortController();
     return new Promise((resolve) => {
         const answers: (Sighting | undefined)[] = nodes.map(() => undefined);

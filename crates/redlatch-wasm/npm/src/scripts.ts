@@ -1,5 +1,5 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
-import { type Core, encode } from "./core.js";
+import { type Core, decode, encode } from "./core.js";
 import { NodeError, nodeError } from "./error.js";
 import type { Node, Reply, Signal } from "./node.js";
 
@@ -66,6 +66,10 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
 function headOf(core: Core, call: number, sha1: string): string[] {
     const head = (heads[call + sha1] ??= []);
     if (head.length === 0)
-        core.script_head({ arg: (text: string) => head.push(text) }, call, encode(sha1));
+        core.script_head(
+            { arg: (text: Uint8Array) => head.push(decode(text)) },
+            call,
+            encode(sha1),
+        );
     return head;
 }

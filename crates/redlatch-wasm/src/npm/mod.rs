@@ -22,7 +22,7 @@ use redlatch_core::{
 use wasm_bindgen::prelude::*;
 
 use self::millis::{duration, millis};
-use self::names::{EventKind, Op, Shape, Vote};
+use self::names::{EventKind, Input, Op, Shape, Vote};
 use self::problem::{Invalid, Problem};
 use self::settings::Settings;
 use crate::clock::Clock;
@@ -51,16 +51,16 @@ extern "C" {
 
     /// `LockLoop` of loop.ts.
     pub type Loop;
-    /// An argument of the commands that follow.
+    /// An argument of the commands that follow. JavaScript decodes it, which is less code.
     #[wasm_bindgen(method)]
-    fn arg(this: &Loop, text: &str, is_first: bool);
+    fn arg(this: &Loop, text: &[u8], is_first: bool);
     #[wasm_bindgen(method)]
     fn send(this: &Loop, id: u32, node: usize, op: u32, timeout: f64);
     /// The response of the next node to what the next event is about.
     #[wasm_bindgen(method)]
     fn response(this: &Loop, vote: u32, remaining: f64, failure: &JsValue);
     #[wasm_bindgen(method)]
-    fn granted(this: &Loop, fence: f64, token: &str);
+    fn granted(this: &Loop, fence: f64, token: &[u8]);
     #[wasm_bindgen(method)]
     fn event(this: &Loop, event: u32, time: f64);
     /// A client with so many nodes has this lock on the `common` ones, which are bits.
@@ -139,18 +139,18 @@ impl Core {
 
     /// Judges holders by their lists, and checks the servers. The addresses of the nodes were named.
     /// The first lock waits for all nodes unless it `is_in_a_hurry`.
-    pub fn judge(&self, is_in_a_hurry: bool) {
-        let list = NodeList::new(self.0.quorum, self.0.names.take().iter().map(|it| &**it));
-        self.0.list.replace(if is_in_a_hurry {
-            list.with_first_wait(Duration::ZERO)
-        } else {
-            list
-        });
-    }
-
-    /// As [`NodeList::mark`].
-    pub fn mark(&self, id: &mut [u8]) {
-        self.0.list.borrow().mark(id);
+    ///
+    /// Takes the first four random bytes of the client's id, and returns them after
+    /// [`NodeList::mark`].
+    pub fn judge(&self, is_in_a_hurry: bool, id: u32) -> u32 {
+        let mut list = NodeList::new(self.0.quorum, self.0.names.take().iter().map(|it| &**it));
+        if is_in_a_hurry {
+            list = list.with_first_wait(Duration::ZERO);
+        }
+        let mut id = id.to_be_bytes();
+        list.mark(&mut id);
+        self.0.list.replace(list);
+        u32::from_be_bytes(id)
     }
 
     /// As [`NodeList::needs_server_check`].
@@ -191,49 +191,47 @@ impl Core {
         driver.target.wire().is_ok_and(|wire| wire.can_queue())
     }
 
-    /// Names the nodes whose notifications arrive, as bits.
-    pub fn listen(&self, lock: usize, bits: u32) {
-        let nodes = self.0.quorum.nodes().iter().filter(|node| bits >> node.index() & 1 == 1);
-        self.0.input(lock, |session, now| session.handle_listening(now, nodes.collect()));
-    }
-
-    /// The node keeps the key for this lock.
-    pub fn notify(&self, lock: usize, node: usize) {
-        if let Some(node) = NodeId::new(node) {
-            self.0.input(lock, |session, now| session.handle_notification(now, node));
+    /// Hands an [`Input`] to a lock, with the `number` that some of them have.
+    pub fn input(&self, lock: usize, input: u32, number: u32) {
+        let Some(driver) = self.0.lock(lock) else { return };
+        if input == Input::Wake as u32 {
+            return driver.wake();
         }
+        let now = self.0.now();
+        let mut session = driver.session();
+        // JavaScript knows the phase, so it needs no word of a wrong one.
+        match input {
+            _ if input == Input::Listen as u32 => {
+                let nodes = self.0.quorum.nodes().iter().filter(|node| number & bit(*node) != 0);
+                session.handle_listening(now, nodes.collect());
+            }
+            _ if input == Input::Notify as u32 => {
+                let Some(node) = NodeId::new(number as usize) else { return };
+                session.handle_notification(now, node);
+            }
+            _ if input == Input::Extend as u32 => _ = session.extend(now),
+            _ if input == Input::Release as u32 => _ = session.release(now),
+            _ if input == Input::Lose as u32 => session.lose(now, Loss::Rejected),
+            _ if input == Input::Detach as u32 => _ = session.hand_over(now),
+            _ => {}
+        }
+        drop(session);
+        driver.run();
     }
 
     /// Takes over the lease of a token, which has this much time left. Returns a [`Problem`].
     pub fn adopt(&self, lock: usize, token: &[u8], remaining: f64) -> u32 {
         let Ok(token) = Token::from_hex(token) else { return Problem::Token as u32 };
-        self.0.input(lock, |session, now| {
+        if let Some(driver) = self.0.lock(lock) {
+            let now = self.0.now();
             let valid_until = now.saturating_add(duration(remaining));
             let lease = Lease { token, fence: None, valid_until };
+            let mut session = driver.session();
             *session = Session::adopt(*session.config(), now, &lease);
-        });
+            drop(session);
+            driver.run();
+        }
         Problem::None as u32
-    }
-
-    /// Returns `false` if the lock is not held.
-    pub fn extend(&self, lock: usize) -> bool {
-        self.0.input(lock, |session, now| session.extend(now).is_ok())
-    }
-
-    /// Gives the lock up, or gives up to acquire it. Returns `false` if there is nothing to
-    /// release.
-    pub fn release(&self, lock: usize) -> bool {
-        self.0.input(lock, |session, now| session.release(now).is_ok())
-    }
-
-    /// Most nodes do not have the lock any more.
-    pub fn lose(&self, lock: usize) {
-        self.0.input(lock, |session, now| session.lose(now, Loss::Rejected));
-    }
-
-    /// Leaves the keys to expire, or to the lock that adopts the lease.
-    pub fn detach(&self, lock: usize) {
-        self.0.input(lock, |session, now| session.hand_over(now));
     }
 
     /// For how long the lock is held, in whole ms. Once it was 0, it stays 0.
@@ -247,13 +245,6 @@ impl Core {
             driver.run();
         }
         remaining as f64
-    }
-
-    /// Does what is due.
-    pub fn wake(&self, lock: usize) {
-        if let Some(driver) = self.0.lock(lock) {
-            driver.wake();
-        }
     }
 
     /// Takes the answer to a command, and returns what it says, as a [`Vote`].
@@ -288,8 +279,8 @@ impl Core {
     /// Passes on [`ScriptCall::head`]. A call is a number: 0 for the hash, 1 for the text.
     pub fn script_head(&self, this: &Loop, call: u16, sha1: &[u8]) {
         if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
-            this.arg(command, true);
-            this.arg(script, false);
+            this.arg(command.as_bytes(), true);
+            this.arg(script.as_bytes(), false);
         }
     }
 
@@ -331,10 +322,10 @@ impl Core {
         comparison.note_ids(answers);
         for node in nodes {
             let registration = (!answers.is_empty()).then_some(&own);
-            let mut head = ["EVALSHA", LISTS.sha1].into_iter();
+            let mut head = [b"EVALSHA", LISTS.sha1.as_bytes()].into_iter();
             comparison.encode(key, node, registration, &mut |arg| {
                 let is_first = head.len() == 2;
-                this.arg(head.next().unwrap_or(text(arg)), is_first);
+                this.arg(head.next().unwrap_or(arg), is_first);
             });
         }
     }
@@ -382,13 +373,8 @@ fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a>
 
 fn pass(this: &Loop, args: &[&[u8]]) {
     for (index, arg) in args.iter().enumerate() {
-        this.arg(text(arg), index == 0);
+        this.arg(arg, index == 0);
     }
-}
-
-/// Names came from JavaScript as UTF-8, and everything else is ASCII.
-fn text(bytes: &[u8]) -> &str {
-    str::from_utf8(bytes).unwrap_or_default()
 }
 
 impl Client {
@@ -402,19 +388,6 @@ impl Client {
 
     fn lock(&self, number: usize) -> Option<Rc<Driver<Js>>> {
         self.locks.borrow().get(number)?.clone()
-    }
-
-    /// Hands an input to the session of a lock.
-    fn input<T: Default>(
-        &self,
-        lock: usize,
-        input: impl FnOnce(&mut Session<JsValue>, Instant) -> T,
-    ) -> T {
-        let Some(driver) = self.lock(lock) else { return T::default() };
-        let now = self.now();
-        let output = input(&mut driver.session(), now);
-        driver.run();
-        output
     }
 
     /// The command with this id, which is answered now.
@@ -517,7 +490,7 @@ impl Host for Js {
             Event::Granted(lease) => {
                 let token = lease.token.to_hex();
                 let fence = lease.fence.map_or(0, Fence::get) as f64;
-                return this.granted(fence, str::from_utf8(&token).unwrap_or_default());
+                return this.granted(fence, &token);
             }
             Event::Retrying { cause: Cause::Contended { .. }, .. } => (EventKind::Contended, None),
             Event::Retrying { .. } => return,

@@ -3,6 +3,26 @@
 
 use redlatch_core::{Op as Command, Response, Waiting};
 
+/// Something that happens to a lock.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Input {
+    /// Its timer has fired.
+    Wake,
+    /// The notifications of these nodes arrive. The number has a bit for each.
+    Listen,
+    /// The node with this number keeps the key for the lock.
+    Notify,
+    /// The application extends it.
+    Extend,
+    /// The application gives it up, or gives up to acquire it.
+    Release,
+    /// Most nodes do not have it any more.
+    Lose,
+    /// Its keys are left to expire, or to the lock that adopts the lease.
+    Detach,
+}
+
 /// The kind of a command.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -117,6 +117,7 @@ impl Settings<'_> {
         (retry, other_requests.and(delays).map_or(u32::MAX, limit))
     }
 
+    #[inline(never)]
     fn value(&self, setting: Setting) -> Option<f64> {
         self.0.get(setting as usize).copied().filter(|value| !value.is_nan())
     }
