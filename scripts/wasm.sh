@@ -12,9 +12,17 @@ opt="$root/crates/redlatch-wasm/npm/node_modules/.bin/wasm-opt"
 # the smallest module: what is inlined is often less than its call.
 export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="--remap-path-prefix=$root=. \
 --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo -Cllvm-args=-inline-threshold=45"
+# Loops keep their indexes, and a small stack leaves short addresses for the data behind it.
+flags=(-Cllvm-args=-disable-lsr -Clink-arg=-zstack-size=131072)
+# One instruction copies a struct, instead of a load and a store for each word. Not every supported
+# compiler has these options.
+if has_wasm_target && grep -q max-store-memcpy <<<"$(rustc -Cllvm-args=--help-hidden)"; then
+    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}=1)
+fi
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }
-build_for_wasm rustc --quiet -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm
+build_for_wasm rustc --quiet -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm \
+    -- "${flags[@]}"
 cargo run --locked --quiet -p redlatch-glue -- "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
 # The control flow is made anew first, which leaves less to jump over. This order of functions
 # compresses best.

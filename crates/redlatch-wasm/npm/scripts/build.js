@@ -5,6 +5,7 @@ import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync,
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import { enumsSource } from "./enums.js";
+import { internalNames } from "./internal.js";
 
 const here = join(import.meta.dirname, "..");
 const root = join(here, "../../..");
@@ -27,6 +28,22 @@ Object.assign(manifest, {
     bugs: `${address}/issues`,
 });
 writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);
+
+/** Parts of what wasm-bindgen writes that this package can do without, and what replaces them. */
+const needless = [
+    // The garbage collector frees a client, and every runtime of this package has the registry.
+    [/\w+\(\)\{const ptr=this[^}]*\}free\(\)\{[^}]*\}/, ""],
+    [/if\(Symbol\.dispose\)[^;]*;/, ""],
+    [/typeof FinalizationRegistry==="undefined"\?.*?\}\}:/, ""],
+    // The only texts that it decodes are those of its own errors.
+    [/var cachedTextDecoder=.*?return cachedTextDecoder\.decode\(bytes\)\}/, "function decodeText(bytes){return new TextDecoder().decode(bytes)}"],
+    // Unsigned numbers are small, or only their bits count.
+    [/\b(ret|arg\d)>>>0/g, "$1"],
+    [/__proto__:null,/g, ""],
+    [/:function\(([\w,]*)\)\{/g, ":($1)=>{"],
+    // Passing an array of bytes does not throw.
+    [/try\{(ptr0=[^}]*)\}catch\(e\)\{.*?throw e\}/g, "$1;"],
+];
 
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
@@ -75,7 +92,7 @@ async function writeGlue(names) {
     });
     const [, body] = text.match(/^([^]*"\.\/core_bg\.js"[^]*)function initSync\([^]*export\{Core,initSync\};\s*$/) ?? [];
     if (body === undefined) throw new Error("build: wasm-bindgen writes something new, which has no place in src/glue.js");
-    const glue = body.replace('"./core_bg.js"', "a");
+    const glue = needless.reduce((code, [part, instead]) => code.replace(part, instead), body.replace('"./core_bg.js"', "a"));
     // As `initSync`, which does not know a module that comes from another realm, as in Next.js.
     const start = "__wbg_finalize_init(new WebAssembly.Instance(module, __wbg_get_imports()), module);";
     writeFileSync(join(here, "src/glue.js"), `export function load(module) {\n${glue}${start}\nreturn Core;\n}\n`);
@@ -98,6 +115,7 @@ function bundle(runtime, options) {
     return build({
         absWorkingDir: here, outdir: "dist", entryNames: `[name]${suffix}`, bundle: true, splitting: true, chunkNames: "[name]-[hash]", format: "esm",
         target: "es2022", charset: "utf8", sourcemap: true, external: ["events"], plugins: [loader], logLevel: "warning",
+        mangleProps: internalNames,
         ...options,
     });
 }

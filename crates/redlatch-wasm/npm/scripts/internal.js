@@ -1,0 +1,19 @@
+// Properties that only the package itself uses. The build shortens them, which the minifier of an
+// application cannot do. A property of an option, an error, a node or the platform must not be here.
+const names = [
+    // `Core`, and what it calls.
+    "adopt agree compare input judge look needs_server_check poll_lists postpone_lists queue reply",
+    "same_server script_after script_head script_remembered",
+    "arg event granted otherList response rest wakeAfter",
+    // `Client`, `Context` and `Peer`.
+    "acquireLock acquireLoop adoptLoop ready work workAndRelease",
+    "core firstRound hasTwins notifications registers retries",
+    // `Extras`, `Request` and `LoopOptions`.
+    "cleansUpFirst isRenewed isSingleAttempt label observer otherRequests",
+    // `LockLoop`, `Round`, `Lines` and `Notifications`.
+    "afterHold answered asked distrust enter hasMore hasQueue listen notify onLost onSent recorder subscribed",
+    // `Hold` of the drop-in, and its statistics.
+    "begin isReleased loop statistics",
+];
+
+export const internalNames = new RegExp(`^(${names.join(" ").replaceAll(" ", "|")})$`);
