@@ -31,14 +31,21 @@ writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\
 
 /** Parts of what wasm-bindgen writes that this package can do without, and what replaces them. */
 const needless = [
-    // The garbage collector frees a client, and every runtime of this package has the registry.
+    // The garbage collector frees a client.
     [/\w+\(\)\{const ptr=this[^}]*\}free\(\)\{[^}]*\}/, ""],
     [/if\(Symbol\.dispose\)[^;]*;/, ""],
-    [/typeof FinalizationRegistry==="undefined"\?.*?\}\}:/, ""],
+    // A view of the memory is made when there is none, or when the memory has grown.
+    [/(cached\w+)===null\|\|\1\.byteLength===0/g, "!$1?.length"],
+    [/(?<!var )cached\w+=null;/g, ""],
+    [/(var cached\w+)=null/g, "$1"],
     // The only texts that it decodes are those of its own errors.
     [/var cachedTextDecoder=.*?return cachedTextDecoder\.decode\(bytes\)\}/, "function decodeText(bytes){return new TextDecoder().decode(bytes)}"],
+    // The package passes numbers where numbers are expected. A method converts up to two.
+    ...Array(2).fill([/const (val\d)=\+(\w+);(.*?)\b\1\b/g, "$3$2"]),
     // Unsigned numbers are small, or only their bits count.
     [/\b(ret|arg\d)>>>0/g, "$1"],
+    [/wasm(Instance|Module)=\w+;/g, ""],
+    [/[*/]1\b/g, ""],
     [/__proto__:null,/g, ""],
     [/:function\(([\w,]*)\)\{/g, ":($1)=>{"],
     // Passing an array of bytes does not throw.

@@ -12,6 +12,8 @@ const names = [
     "cleansUpFirst isRenewed isSingleAttempt label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
     "afterHold answered asked distrust enter hasMore hasQueue listen notify onLost onSent recorder subscribed",
+    // The listeners of a signal.
+    "callbacks",
     // `Hold` of the drop-in, and its statistics.
     "begin isReleased loop statistics",
 ];
