@@ -377,7 +377,7 @@ suite("a look at the nodes", () => {
     function halfBlind() {
         const looks = [];
         const { nodes } = custom(([index, ...args], redis, signal) => {
-            const isLook = args[1].includes("{held, left");
+            const isLook = args[1].includes("return{a,f,");
             if (isLook && index === 2) looks.push(signal);
             return isLook && index === 2 ? new Promise(() => {}) : redis.call(...args);
         });
@@ -550,7 +550,7 @@ suite("the end of a process", () => {
             if (isSilent) return new Promise(() => {});
             if (command === "SET") return (token = value, "OK");
             if (text.includes("PEXPIRE") && !text.includes("ZADD")) onExtension();
-            return text.includes("{held, left") ? [token, 1000, 0] : [1];
+            return text.includes("return{a,f,") ? [token, 1000, 0] : [1];
         };
         const nodes = [answer, answer, () => new Promise(() => {})];
         const redlatch = new Redlatch(nodes.map((send) => ({ send })), { plain: true });
