@@ -1,5 +1,5 @@
 // Properties that only the package itself uses. The build shortens them, which the minifier of an
-// application cannot do. A property of an option, an error, a node or the platform must not be here.
+// application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
     "adopt agree compare input judge look needs_server_check poll_lists postpone_lists queue reply",
