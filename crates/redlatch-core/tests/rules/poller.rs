@@ -16,7 +16,8 @@ fn rejected(own_millis: u64, clocks: [Option<u64>; 2]) -> (Session, NodeList, Ve
     session.acquire_on(ms(0), &list, Rig::NONCE, proposal).expect("a new session is idle");
     for (command, clock) in drain(&mut session).into_iter().zip(clocks) {
         let mut hints = Hints::default();
-        hints.node_millis = clock;
+        // The node reads its clock half-way through the round trip.
+        hints.node_millis = clock.map(|clock| clock + 5);
         session.handle_answer(ms(10), &mut list, command.id, no(900), hints);
     }
     let releases = drain(&mut session);

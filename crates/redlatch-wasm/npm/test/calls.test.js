@@ -14,7 +14,8 @@ function httpNodes(answer, count = 3) {
         const args = JSON.parse(init.body);
         // A release has fewer arguments after its keys.
         const isRelease = args[3 + Number(args[2]) + 3] === undefined;
-        const { status = 200, ...body } = isRelease ? released : answer();
+        // There is nothing to delete while the lock is taken, and these nodes have no queue.
+        const { status = 200, ...body } = !isRelease ? answer() : answer === taken ? { result: [0] } : released;
         return { status, text: async () => JSON.stringify(body) };
     };
     const nodes = Array.from({ length: count }, (_, index) => upstash({ url: `https://n${index}`, token: "t", fetch }));
