@@ -117,6 +117,7 @@ async fn extend_lease(
     lease: &LeaseParts,
     settings: &Settings,
 ) -> Result<LeaseParts, Failure> {
+    redlatch.connect_within(Duration::MAX).await;
     let guard = redlatch.adopt(lease, &settings.options())?;
     match guard.extend().await {
         Ok(()) => Ok(guard.into_parts()?),
@@ -144,6 +145,7 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.nodes)?;
     let (lease, _) = document::read(&read(args.source.lease_file.as_deref())?)?;
     let redlatch = settings.connect()?;
+    redlatch.connect_within(Duration::MAX).await;
     let result = redlatch.release(&lease).await;
     redlatch.shutdown_within(AFTER_SUCCESS).await;
     if args.json {

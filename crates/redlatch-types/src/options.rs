@@ -224,6 +224,12 @@ impl Options {
         Self { wait: Some(left), first_attempt: FirstAttempt::WithinWait, ..self }
     }
 
+    /// The time within which even the first attempt has to end.
+    #[doc(hidden)]
+    pub fn deadline(&self) -> Option<Duration> {
+        self.wait.filter(|_| matches!(self.first_attempt, FirstAttempt::WithinWait))
+    }
+
     /// The options that are left after the client itself has kept an acquire waiting.
     #[doc(hidden)]
     pub fn after(self, waited: Duration) -> Self {

@@ -338,6 +338,7 @@ impl Builder {
             key_prefix,
             clock: Arc::new(Mutex::new(NodeClock::new(quorum))),
             is_closed: AtomicBool::new(false),
+            is_cold: AtomicBool::new(!self.accepts_other_nodes),
             metrics,
             adjust_options: None,
         })

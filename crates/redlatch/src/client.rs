@@ -1,10 +1,12 @@
 //! The client.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use redlatch_core::wire::{Compare, Dialect, WireError};
 use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Quorum};
 use redlatch_types::{Error, Holder, Inspection, InvalidInput, Options, Resources};
@@ -45,6 +47,8 @@ pub(crate) struct Inner {
     /// The wall clocks of the nodes.
     pub(crate) clock: Arc<Mutex<NodeClock>>,
     pub(crate) is_closed: AtomicBool,
+    /// Whether the next lock waits for connections before its first attempt.
+    pub(crate) is_cold: AtomicBool,
     pub(crate) metrics: Arc<ClientMetrics>,
     pub(crate) notifications: Arc<Notifications>,
     /// Changes the options of each acquire, for tests.
@@ -275,7 +279,7 @@ impl Redlatch {
         let has_fence = self.has_fence(&context, &options)?;
         let (now, nonce) = (clock::now(), self.nonce()?);
         let session = LockSession::new(options.config(self.inner.quorum)?);
-        let node_timeout = session.config().node_timeout();
+        let (node_timeout, deadline) = (session.config().node_timeout(), options.deadline());
         self.introduce(now, nonce);
 
         let (caller, granted) = oneshot::channel();
@@ -292,6 +296,12 @@ impl Redlatch {
         };
         let this = self.clone();
         Ok(async move {
+            if this.inner.is_cold.load(Ordering::Relaxed) {
+                this.connect_within(deadline.unwrap_or(Duration::MAX)).await;
+                if this.inner.is_closed.load(Ordering::Relaxed) {
+                    return Err(Error::Closed);
+                }
+            }
             this.check_servers(node_timeout).await?;
             // The guard is part of this future, so dropping the future releases the lock.
             let guard = this.drive(new)?;
@@ -299,6 +309,21 @@ impl Redlatch {
             this.check_servers(node_timeout).await?;
             Ok(guard.with_fence(lease?.fence))
         })
+    }
+
+    /// Waits until a majority is connected, for at most this time and 2 s. A handshake takes several
+    /// round trips, which must not use up the time that nodes have for a command.
+    #[doc(hidden)]
+    pub async fn connect_within(&self, within: Duration) {
+        const MAX_WAIT: Duration = Duration::from_secs(2);
+        let (nodes, majority) = (self.inner.nodes.clone(), self.inner.quorum.majority());
+        let connected = async move {
+            let tries: FuturesUnordered<_> = nodes.iter().map(Node::connection).collect();
+            tries.filter(|result| ready(result.is_ok())).take(majority).count().await
+        };
+        // The first command reports what has failed.
+        drop(self.spawn(clock::timeout(within.min(MAX_WAIT), connected)).await);
+        self.inner.is_cold.store(false, Ordering::Relaxed);
     }
 
     /// Fails if one server is listed twice. Asks the nodes only if there is a sign of that.

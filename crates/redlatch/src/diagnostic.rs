@@ -331,7 +331,8 @@ impl Problem {
                 Severity::Advice,
                 format!(
                     "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
-                     are safe, but clients do not notice holders with another list of nodes, and pollers have no place in the queues",
+                     still exclude each other. But clients do not notice holders with another list of nodes, pollers \
+                     have no place in the queues, and a reader's fence may equal the last writer's",
                     scripts.join(", ")
                 ),
                 "run `redlatch load-scripts` of this version as a user with +script|load, after each start of \
@@ -349,7 +350,7 @@ impl Problem {
             Self::OtherNodes { ours, theirs, common } => warning(
                 "other_nodes",
                 format!(
-                    "is used by a client with another list of nodes (it has {theirs}, this client has {ours}, and \
+                    "is used by a client with other nodes, or other names for them (it has {theirs}, this client has {ours}, and \
                      they are known to share {common}): if they lock the same resource, both could hold it"
                 ),
                 "give all clients of a lock the same nodes under the same addresses, or each application a key \
