@@ -17,7 +17,7 @@ flags=(-Cllvm-args=-disable-lsr -Clink-arg=-zstack-size=131072)
 # One instruction copies a struct, instead of a load and a store for each word. Not every supported
 # compiler has these options.
 if has_wasm_target && grep -q max-store-memcpy <<<"$(rustc -Cllvm-args=--help-hidden)"; then
-    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}=1)
+    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}"=1")
 fi
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }

@@ -15,8 +15,8 @@ use crate::args::{AcquireFlags, NodeFlags};
 use crate::exit::Failure;
 use crate::output::Log;
 
-/// How long a lock that has a majority waits for the other nodes. Each process takes one lock, so it
-/// cannot learn which of them it shares with a client that has another list.
+/// How long a lock that has a majority waits for the other nodes. Each process takes one lock, so
+/// it cannot learn which of them it shares with a client that has another list.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 
 /// The environment variable with the URLs of the nodes.

@@ -248,8 +248,8 @@ pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
     })
 }
 
-/// Returns the id of a server from its answer to a [`Comparison`] or to `INFO server`, if it has one
-/// that tells it from other servers.
+/// Returns the id of a server from its answer to a [`Comparison`] or to `INFO server`, if it has
+/// one that tells it from other servers.
 #[must_use]
 pub fn server_id(answer: &[u8]) -> Option<&[u8]> {
     let id = field(answer, b"server=").or_else(|| field(answer, b"run_id:"))?;

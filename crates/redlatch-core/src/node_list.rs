@@ -123,16 +123,16 @@ impl NodeList {
         self.warning.take()
     }
 
-    /// Whether two of the nodes may be one server. Ask before and after each acquire. If so, ask the
-    /// nodes [who they are](crate::lists::same_server), and call
+    /// Whether two of the nodes may be one server. Ask before and after each acquire. If so, ask
+    /// the nodes [who they are](crate::lists::same_server), and call
     /// [`set_same_server`](Self::set_same_server).
     #[must_use]
     pub const fn needs_server_check(&self) -> bool {
         matches!(self.servers, Servers::Doubted)
     }
 
-    /// Notes whether two of the nodes are one server. If so, the driver refuses the lock, and checks
-    /// again before the next one: an address may lead elsewhere by then.
+    /// Notes whether two of the nodes are one server. If so, the driver refuses the lock, and
+    /// checks again before the next one: an address may lead elsewhere by then.
     pub const fn set_same_server(&mut self, is_same: bool) {
         self.servers = if is_same { Servers::Doubted } else { Servers::Independent };
     }

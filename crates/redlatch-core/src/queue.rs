@@ -14,8 +14,8 @@ pub struct QueuePosition {
     waiting: Option<Waiting>,
 }
 
-/// How a client waits, as a [`Session`](crate::Session) tells a node in a release. Each number is the
-/// ms for which that counts.
+/// How a client waits, as a [`Session`](crate::Session) tells a node in a release. Each number is
+/// the ms for which that counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(hidden)]
 pub enum Waiting {

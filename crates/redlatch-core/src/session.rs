@@ -298,8 +298,8 @@ impl<E> Session<E> {
         self.answer(now, id, reply, Response::of(&id, &reply));
     }
 
-    /// As [`handle_reply`](Self::handle_reply), with the [hints](crate::wire::Dialect::hints) of the
-    /// answer. Ask the `list` for a [warning](NodeList::poll_warning) afterwards.
+    /// As [`handle_reply`](Self::handle_reply), with the [hints](crate::wire::Dialect::hints) of
+    /// the answer. Ask the `list` for a [warning](NodeList::poll_warning) afterwards.
     pub fn handle_answer(
         &mut self,
         now: Instant,

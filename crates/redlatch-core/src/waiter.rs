@@ -217,12 +217,13 @@ impl Waiter {
                 self.plan_peek(id.sent, now, lock, budget, ahead, remaining.map(nanos));
             }
         }
+        let will_peek = self.peek_at < Instant::MAX;
         // Peeks find a free key, too. An application that counts attempts counts on their times.
         if self.placed.len() >= majority
             && self.turn.len() < majority
             && !lock.config().retry().is_counted()
+            && (will_peek || has_end(lock))
         {
-            let will_peek = self.peek_at < Instant::MAX;
             lock.set_retry_at(if will_peek { Instant::MAX } else { self.last_attempt_at(lock) });
         }
     }
@@ -303,8 +304,9 @@ impl Waiter {
         let nodes = lock.config().quorum().nodes().len();
         let rest = self.last_attempt_at(lock).nanos_since(now);
         // The attempts that a budget allows have to last until the end of the wait.
-        let even =
-            budget.spare(nodes).map_or(0, |it| rest / (u64::from(it) / (2 * nodes as u64) + 1));
+        let is_spread = has_end(lock) && !lock.config().retry().is_counted();
+        let spare = budget.spare(nodes).filter(|_| is_spread);
+        let even = spare.map_or(0, |it| rest / (u64::from(it) / (2 * nodes as u64) + 1));
         let backoff = (5 * MILLI) << self.turns.min(6);
         let delay = if self.turns < 2 { 0 } else { backoff.max(even).min(rest) };
         (self.turns, self.has_turn) = (self.turns.saturating_add(1), true);
@@ -334,8 +336,8 @@ impl Waiter {
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
     }
 
-    /// When a listener tries again that has met a reservation. If that is missed, no release follows
-    /// that would notify it.
+    /// When a listener tries again that has met a reservation. If that is missed, no release
+    /// follows that would notify it.
     fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
         let free_in = nanos(wait.free_in?);
         // Not together with all other listeners.
@@ -399,4 +401,10 @@ impl Waiter {
             lapses_at < wait.give_up_at && at < wait.retry_at && self.can_join(lock, budget);
         if is_needed { at } else { Instant::MAX }
     }
+}
+
+/// Whether the wait has a deadline. Without one there is no time to spread a budget over, and the
+/// attempts keep the delays of the retry policy.
+fn has_end(lock: &Lock) -> bool {
+    lock.give_up_at() < Instant::MAX
 }

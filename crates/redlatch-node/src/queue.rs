@@ -133,8 +133,8 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Puts a client into the queue or takes it out, as its release says. A listener is taken at its
-    /// word. Returns whether it is in the queue, and whether it was.
+    /// Puts a client into the queue or takes it out, as its release says. A listener is taken at
+    /// its word. Returns whether it is in the queue, and whether it was.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -212,8 +212,8 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    /// Returns the first waiter that polls or can be notified. Removes the listeners up to it: their
-    /// clients are gone, or did not use their latest reservation.
+    /// Returns the first waiter that polls or can be notified. Removes the listeners up to it:
+    /// their clients are gone, or did not use their latest reservation.
     pub(crate) fn next(&mut self, now: WallMillis, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {
@@ -260,7 +260,8 @@ impl<const W: usize> WaitQueue<W> {
         self.waiters().take_while(|waiter| waiter.role == Role::Reader)
     }
 
-    /// How many live waiters are ahead of a poller, without the `holder`, and whether it has a place.
+    /// How many live waiters are ahead of a poller, without the `holder`, and whether it has a
+    /// place.
     pub(crate) fn ahead_of(
         &self,
         now: WallMillis,

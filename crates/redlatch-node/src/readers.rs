@@ -83,8 +83,8 @@ impl<const R: usize> Readers<R> {
                     true => self.release_reader(cell, now, token, position),
                     false => self.release_writer(cell, now, token, position),
                 };
-                // A writer outside the queue would never find the key free if it went from reader to
-                // reader.
+                // A writer outside the queue would never find the key free if it went from reader
+                // to reader.
                 if self.wanted(now).is_none() || cell.queue.first_writer().is_some() {
                     cell.hand_over(now, notify);
                 }

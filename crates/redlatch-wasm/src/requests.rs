@@ -13,7 +13,8 @@ const MAX_DELAY_SECS: u64 = 5;
 
 /// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
 /// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which the
-/// call needs some for `others`. A lock that has a place in the queues spends them on peeks instead.
+/// call needs some for `others`. A lock that has a place in the queues spends them on peeks
+/// instead.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,

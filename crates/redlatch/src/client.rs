@@ -311,8 +311,8 @@ impl Redlatch {
         })
     }
 
-    /// Waits until a majority is connected, for at most this time and 2 s. A handshake takes several
-    /// round trips, which must not use up the time that nodes have for a command.
+    /// Waits until a majority is connected, for at most this time and 2 s. A handshake takes
+    /// several round trips, which must not use up the time that nodes have for a command.
     #[doc(hidden)]
     pub async fn connect_within(&self, within: Duration) {
         const MAX_WAIT: Duration = Duration::from_secs(2);

@@ -267,8 +267,8 @@ impl<'a> Wire<'a> {
         Self { application, ..self }
     }
 
-    /// The same, with longer answers to an acquire, from which [`Dialect::hints`] reads: arrays of up
-    /// to five integers.
+    /// The same, with longer answers to an acquire, from which [`Dialect::hints`] reads: arrays of
+    /// up to five integers.
     #[must_use]
     pub const fn with_hints(self) -> Self {
         Self { wants_hints: true, ..self }
@@ -558,8 +558,8 @@ impl<'a> Wire<'a> {
     }
 
     /// The list of byte strings that asks a node for the nonces of the first 100 waiters of the
-    /// first key, as hexadecimal digits. Pollers follow the listeners, and have a `.` before theirs. `None` if
-    /// the lock has no queue.
+    /// first key, as hexadecimal digits. Pollers follow the listeners, and have a `.` before
+    /// theirs. `None` if the lock has no queue.
     ///
     /// # Errors
     /// As [`Wire::encode`].

@@ -1,5 +1,8 @@
 //! R18: a session without notifications joins the queues, and asks where it stands.
 
+use std::num::NonZeroU32;
+use std::time::Duration;
+
 use redlatch_core::{
     Command, Hints, NodeList, Op, Proposal, QueuePosition, Retry, Session, Standing, Waiting,
 };
@@ -72,5 +75,38 @@ fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
         }
         let sent: Vec<_> = commands.iter().map(|it| position(it)?.waiting()).collect();
         assert_eq!(sent, expected, "{standing:?}");
+    }
+}
+
+#[test]
+fn a_poller_with_a_budget_and_no_deadline_keeps_the_delays_of_its_retries() {
+    let counted = Retry::attempts(NonZeroU32::new(20).expect("not zero"));
+    for retry in [counted, Retry::within(Duration::MAX)] {
+        for standing in [BEHIND, Standing::Turn] {
+            let config = config(3).with_retry(retry);
+            let mut list = NodeList::unchecked(config.quorum());
+            let (mut session, mut now) = (Session::new(config), ms(0));
+            session.set_max_commands(40);
+            session.acquire_on(now, &list, Rig::NONCE, None).expect("a new session is idle");
+            let mut hints = Hints::default();
+            hints.standing = Some(standing);
+            for _ in 0..1_000 {
+                let commands = drain(&mut session);
+                if commands.is_empty() {
+                    let Some(at) = session.poll_timeout() else { break };
+                    now = now.max(at);
+                    assert!(now < ms(60_000), "{retry:?}, {standing:?}: asleep until {now:?}");
+                    session.handle_timeout(now);
+                }
+                for command in commands {
+                    now = now.saturating_add(millis(1));
+                    let is_acquire = matches!(command.op, Op::Acquire { .. });
+                    let (reply, hints) =
+                        if is_acquire { (no(900), Hints::default()) } else { (YES, hints) };
+                    session.handle_answer(now, &mut list, command.id, reply, hints);
+                }
+            }
+            assert!(session.is_over(), "{retry:?}, {standing:?}");
+        }
     }
 }

@@ -137,8 +137,8 @@ impl Core {
         self.0.names.borrow_mut().push(name.to_vec());
     }
 
-    /// Judges holders by their lists, and checks the servers. The addresses of the nodes were named.
-    /// The first lock waits for all nodes unless it `is_in_a_hurry`.
+    /// Judges holders by their lists, and checks the servers. The addresses of the nodes were
+    /// named. The first lock waits for all nodes unless it `is_in_a_hurry`.
     ///
     /// Takes the first four random bytes of the client's id, and returns them after
     /// [`NodeList::mark`].
@@ -183,8 +183,8 @@ impl Core {
         Invalid::number(self.0.acquire(lock, nonce, has_fence))
     }
 
-    /// Notes that the call had waited for so long before its acquire. Returns `false` if the lock has
-    /// no queue.
+    /// Notes that the call had waited for so long before its acquire. Returns `false` if the lock
+    /// has no queue.
     pub fn queue(&self, lock: usize, waited: f64) -> bool {
         let Some(driver) = self.0.lock(lock) else { return false };
         driver.session().set_waited(duration(waited));

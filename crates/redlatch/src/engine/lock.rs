@@ -443,7 +443,8 @@ impl ManagedLock {
         }
     }
 
-    /// Listens for the lock's turn, where the client can subscribe. The session polls the other nodes.
+    /// Listens for the lock's turn, where the client can subscribe. The session polls the other
+    /// nodes.
     fn wait(&mut self) {
         let Some(waiter) = &mut self.waiter else { return };
         let subscribed = waiter.wait(self.id);

@@ -72,7 +72,8 @@ impl SharedSettings {
         }
     }
 
-    /// Gives a registration that is under way the time to send its commands, before the process ends.
+    /// Gives a registration that is under way the time to send its commands, before the process
+    /// ends.
     pub(crate) async fn flush(self: Arc<Self>) {
         let running = lock(&self.schedule).1.clone();
         if let Some(running) = running {

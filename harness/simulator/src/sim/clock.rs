@@ -41,7 +41,8 @@ impl Clock {
         if reading <= self.reading {
             return self.since;
         }
-        if self.inverse == 0 || reading == u64::MAX {
+        // Centuries from now are never, too. The arithmetic below would overflow for them.
+        if self.inverse == 0 || reading > u64::MAX / 4 {
             return TrueTime::MAX;
         }
         let mut at = self.since.saturating_add(self.duration(reading - self.reading));

@@ -1,4 +1,5 @@
--- Reads the lists of nodes that clients have registered, and registers one. No lock depends on them.
+-- Reads the lists of nodes that clients have registered, and registers one. No lock depends on
+-- them.
 --
 --@ SETTINGS  KEYS[1]
 --@ RANDOM    ARGV[1]  the same for all nodes of one round
@@ -20,7 +21,8 @@
 --@ MAX_KEEP_MS     90000000  a day and an hour
 --@ FIRST_KEEP_MS   3900000  how long a list of commit 45a02a2 counts
 --
--- Returns the id of the server, and the settings as they were, with only the lists that still count.
+-- Returns the id of the server, and the settings as they were, with only the lists that still
+-- count.
 
 local old = redis.call('GET', SETTINGS) or ''
 local now = redis.call('TIME')[1] * 1000

@@ -1,5 +1,5 @@
--- Tells a poller where it stands. It asks one node at a time, so this writes nothing: the queues of all
--- nodes have to stay alike.
+-- Tells a poller where it stands. It asks one node at a time, so this writes nothing: the queues of
+-- all nodes have to stay alike.
 --
 --@ LOCK       KEYS[1]
 --@ QUEUE      KEYS[2]
@@ -10,8 +10,8 @@
 --@ IS_READER  KEYS[3]
 --@ NOW        now
 --
--- Returns {ACCEPTED, standing, ms until the key is free or -1}. The standing is the number of waiters
--- ahead, as far as they were counted; TURN; or JOIN if the poller has to send a release.
+-- Returns {ACCEPTED, standing, ms until the key is free or -1}. The standing is the number of
+-- waiters ahead, as far as they were counted; TURN; or JOIN if the poller has to send a release.
 
 --@include now
 local held, nonce = redis.call('GET', LOCK), string.sub(TOKEN, 1, NONCE_DIGITS)

@@ -13,8 +13,8 @@
 --@ ROLE_SCORE   0
 --@ NOW          clock()
 --
--- Released scripts ignore WAIT, and take a poller for a client that leaves. Returns {ACCEPTED}: deleted,
--- or queued if that was asked; or {REJECTED}. A poller gets the answer of peek.lua.
+-- Released scripts ignore WAIT, and take a poller for a client that leaves. Returns {ACCEPTED}:
+-- deleted, or queued if that was asked; or {REJECTED}. A poller gets the answer of peek.lua.
 
 local held = redis.call('GET', LOCK)
 -- The usual case: nobody waits, nor does this client. Redis would format numbers as floats.

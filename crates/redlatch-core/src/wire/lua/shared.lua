@@ -35,8 +35,8 @@ local is_in = redis.call('ZSCORE', READERS, TOKEN)
 --@include queue_writes
 --@include may_read
 
--- The key lasts as long as its last reader. So does a `fence` that is given, which is stored as one of
--- readers: with a zero before it.
+-- The key lasts as long as its last reader. So does a `fence` that is given, which is stored as one
+-- of readers: with a zero before it.
 local function update_key(fence)
   local last = redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
   if last then
@@ -104,17 +104,17 @@ if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation
 end
 local proposal = number
 --@include is_clock_off
--- The first reader after a writer raises the number, and all readers until the next writer share it:
--- one that stores its fence must reject the late writer, but not another reader (R19). A step of one is
--- the same on all nodes, whichever reader comes first.
+-- The first reader after a writer raises the number, and all readers until the next writer share
+-- it: one that stores its fence must reject the late writer, but not another reader (R19). A step
+-- of one is the same on all nodes, whichever reader comes first.
 if proposal > 0 and not is_of_readers then
   fence = fence > 0 and fence + 1 or is_clock_off and now * 1000 or proposal
 end
 redis.call('ZADD', READERS, 'NX', now + TTL, TOKEN)
 remove(nonce)
 redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
--- It brings in the readers that are ahead of all writers. Only the first does so while a writer waits
--- outside the queue, or there would be no end to them.
+-- It brings in the readers that are ahead of all writers. Only the first does so while a writer
+-- waits outside the queue, or there would be no end to them.
 local writer, readers = first_writer()
 local is_first = held ~= READERS_TOKEN
 for _, reader in ipairs((is_first or writer or not wanted()) and readers or {}) do

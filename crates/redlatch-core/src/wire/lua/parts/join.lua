@@ -1,5 +1,5 @@
--- Puts the waiter with this `nonce` into the queue, or takes it out (R18). Sets `kind`, `place_ms` and
--- `since` from what it says, and `has_left` and `is_queued`.
+-- Puts the waiter with this `nonce` into the queue, or takes it out (R18). Sets `kind`, `place_ms`
+-- and `since` from what it says, and `has_left` and `is_queued`.
 local kind, place_ms, since = string.match(WAIT or '', '^(%a)(%d+)/(%d+)$')
 local client = string.sub(nonce, 1, CLIENT_DIGITS)
 if kind == LISTENS then

@@ -22,8 +22,8 @@ local function lapsed()
   return nonces
 end
 
--- The first waiter behind so many listeners and pollers: its nonce, whether it is a reader, and whether
--- it polls.
+-- The first waiter behind so many listeners and pollers: its nonce, whether it is a reader, and
+-- whether it polls.
 local function waiter_behind(listeners, pollers)
   local listener, since = unpack(range('0', WANTED_SCORE, listeners, '1'))
   local poller, score = unpack(range(POLLER_SCORE, DEADLINE_SCORE, pollers, '1'))
@@ -33,8 +33,8 @@ local function waiter_behind(listeners, pollers)
   return listener, listener and since % 1 == READER_SCORE
 end
 
--- The first writer, and the readers that are ahead of it: whether each of them polls, by its nonce, and
--- their nonces in order. The writer is `true` if the readers are too many to tell.
+-- The first writer, and the readers that are ahead of it: whether each of them polls, by its nonce,
+-- and their nonces in order. The writer is `true` if the readers are too many to tell.
 local function first_writer()
   local readers, pollers = {}, 0
   for seen = 0, MAX_STEPS - 1 do

@@ -9,7 +9,8 @@ local function sweep()
   for waiter in pairs(lapsed()) do remove(waiter) end
 end
 
--- Adds members. Returns false if the user lacks the rights for queues, which must not fail a release.
+-- Adds members. Returns false if the user lacks the rights for queues, which must not fail a
+-- release.
 local function add(...)
   local is_added = type(redis.pcall('ZADD', QUEUE, ...)) == 'number'
   if is_added then redis.call('PEXPIRE', QUEUE, QUEUE_MS) end

@@ -1,5 +1,6 @@
 -- Deletes the key if `held` is this token or an earlier one with its `nonce`. Earlier attempts were
--- given up before this one began, and their releases may be lost; a later one may hold the lock (R4).
+-- given up before this one began, and their releases may be lost; a later one may hold the lock
+-- (R4).
 if held and #held == TOKEN_DIGITS and string.sub(held, 1, NONCE_DIGITS) == nonce and held <= TOKEN then
   done, held = redis.call('DEL', LOCK), false
 end
