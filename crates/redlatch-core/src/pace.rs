@@ -91,6 +91,9 @@ impl Pace {
         let even = rest_nanos / (u64::from(peeks) + 1);
         // Whatever the queue does, pauses that triple from here on reach the end of the wait.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
+        // But the next in a queue that moves would miss its reservation.
+        let is_next = ahead == 0 && self.turn_nanos > 0 && standstill < MAX_PAUSE_NANOS;
+        let least = if is_next { least.min(MAX_PAUSE_NANOS) } else { least };
         pause.max(even.min(standstill / 2)).max(least)
     }
 }
