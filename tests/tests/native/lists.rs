@@ -272,7 +272,7 @@ fn a_week_of_moves_raises_no_false_alarm() {
                     comparison.encode(format!("n{node}").as_bytes(), id, registration, &mut push);
                     args[1] = args[1]
                         .replace("redis.call('TIME')[1]", "table.remove(ARGV)")
-                        .replace("redis.pcall('INFO', 'server')", &format!("'run_id:a{node:039}'"));
+                        .replace("redis.pcall('INFO','server')", &format!("'run_id:a{node:039}'"));
                     let command =
                         redis::Cmd::new().arg(args).arg(node * 86_400 + minute * 60).clone();
                     if down == Some(node) {
