@@ -271,15 +271,17 @@ impl<const W: usize> WaitQueue<W> {
         let counts = |waiter: &Waiter| {
             !waiter.polls || !waiter.has_lapsed(now) && Some(waiter.nonce) != holder
         };
-        let mut ahead = 0;
+        let (mut ahead, mut has_place) = (0, None);
         for waiter in self.waiters().filter(|it| (it.since, it.role) <= (poller.since, poller.role))
         {
             if waiter.polls && waiter.nonce == poller.nonce {
-                return (ahead, counts(&waiter));
+                has_place = Some(counts(&waiter));
+            } else if !waiter.polls || has_place.is_none() {
+                // Listeners count up to the time that the poller names, even if it joined earlier.
+                ahead += u32::from(counts(&waiter));
             }
-            ahead += u32::from(counts(&waiter));
         }
-        (ahead, false)
+        (ahead, has_place == Some(true))
     }
 
     fn insert(&mut self, member: Member) {
