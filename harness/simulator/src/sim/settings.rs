@@ -3,7 +3,7 @@
 use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
-use crate::plan::{self, Plan, PlanError, ResourceMode, Retries, Shape};
+use crate::plan::{self, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
 use crate::sim::dice::mix;
 use crate::sim::faults::setback;
 use crate::system::{Environment, System};
@@ -70,7 +70,7 @@ impl Settings {
             if shape.queues { (5, MAX_GONE_WAITERS * RESERVATION) } else { (1, 0) };
         let retry = ms(shape.retries.delay_max_ms) * delays + node_timeout + think;
         // Half of the worlds with queues have pollers, and one in eight of these has no listener.
-        let pollers = (shape.queues && plan.seed % 4 >= 2)
+        let pollers = (shape.queues && plan.seed % 4 >= 2 && clocks_agree(plan))
             .then(|| if plan.seed % 32 >= 30 { u64::MAX } else { mix(plan.seed) });
         // Half of the pollers, and of the clients without queues, are behind HTTP, where each
         // command costs something.
@@ -121,6 +121,14 @@ impl Settings {
     pub(super) fn max_commands(&self, client: usize) -> Option<u32> {
         self.max_commands.filter(|_| self.listens(client) != Some(true))
     }
+}
+
+/// Whether wall clocks differ by seconds at most. If they differ by more, so do the positions that
+/// sessions choose, and a client whose position is always the latest starves on a busy lock.
+fn clocks_agree(plan: &Plan) -> bool {
+    let is_far =
+        |kind| matches!(kind, FaultKind::Jump { by_us } if by_us.unsigned_abs() > 1_000_000);
+    plan.shape.clocks.wall_skew_ms <= 1_000 && !plan.faults.iter().any(|fault| is_far(fault.kind))
 }
 
 /// Whether the delays between attempts, whose ceiling doubles with each, come to differ by more
