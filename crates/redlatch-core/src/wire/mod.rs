@@ -37,7 +37,6 @@ use args::Writer;
 pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 use names::{ACCEPTED, FENCE, JOIN, QUARANTINED, QUEUE, READERS, REJECTED, TURN};
-pub use names::{MARKER, QUARANTINE};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
     LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED,
@@ -47,6 +46,13 @@ pub use script::{
 use crate::command::{Hints, Op, Reply};
 use crate::lease::{Fence, Token, Ttl};
 use crate::queue::{QueuePosition, Standing, Waiting};
+
+/// The key in which a node with a restart guard keeps the `run_id` it last answered under. If the
+/// application has a name, it follows behind a colon.
+pub const MARKER: &[u8] = b"redlatch:run_id";
+/// The key that keeps a node with a restart guard from voting while it is there. If the application
+/// has a name, it follows behind a colon.
+pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
 
 /// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;

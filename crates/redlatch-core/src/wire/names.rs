@@ -11,13 +11,6 @@ pub(super) const QUEUE: &[u8] = b"redlatch:queue:";
 /// The prefix of the key with the readers of a shared lock.
 pub(super) const READERS: &[u8] = b"redlatch:readers:";
 
-/// The key in which a node with a restart guard keeps the `run_id` it last answered under. If the
-/// application has a name, it follows behind a colon.
-pub const MARKER: &[u8] = b"redlatch:run_id";
-/// The key that keeps a node with a restart guard from voting while it is there. If the application
-/// has a name, it follows behind a colon.
-pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
-
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";
 /// The same for clients of commit c9ff9eb.
