@@ -92,7 +92,7 @@ impl Token {
 
     /// The token as nodes store it.
     #[must_use]
-    pub const fn to_hex(&self) -> [u8; 40] {
+    pub const fn to_hex(&self) -> [u8; Self::HEX_LEN] {
         let mut hex = [0; Self::HEX_LEN];
         self.write_hex(&mut hex);
         hex
