@@ -159,7 +159,7 @@ impl Comparison {
         digits(node.index() as u64, 10, arg);
     }
 
-    /// Takes the answers of a round, in the order of the nodes; empty where there is none.
+    /// Takes the answers of a round, in the order of the nodes. A missing answer is empty.
     pub fn judge<'a>(&mut self, answers: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
         self.note_ids(answers);
         match same_server(answers) {
@@ -238,7 +238,7 @@ impl Comparison {
 }
 
 /// Finds two nodes that are one server. Each answer is one to a [`Comparison`] or to `INFO server`,
-/// in the order of the nodes; empty where there is none.
+/// in the order of the nodes. A missing answer is empty.
 #[must_use]
 pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
     let ids = answers.iter().map(|answer| server_id(answer.as_ref())).enumerate();

@@ -228,6 +228,12 @@ impl Node {
         });
         for (name, cell) in names.iter().zip(&cells) {
             self.set_key(name, cell.key);
+            // A writer's seal stores the number as a writer's, even if it does not raise it.
+            if let (Op::Seal { token, .. }, Reply::Accepted { .. }) = (op, reply)
+                && let Some(readers) = self.readers.get_mut(*name).filter(|_| !token.is_shared())
+            {
+                readers.fence = 0;
+            }
         }
         for (queue, cell) in queues.iter().zip(&cells) {
             store(&mut self.queues, queue, Some(cell.queue).filter(|queue| !queue.is_empty()));

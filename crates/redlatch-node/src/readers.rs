@@ -21,8 +21,8 @@ pub struct Readers<const R: usize> {
     /// Readers, and reservations for readers.
     entries: [Option<Key>; R],
     wanted_until: Option<WallMillis>,
-    /// The latest fence number that a reader has stored.
-    fence: u64,
+    /// The latest fence number that a reader has stored; 0 if a writer has sealed since.
+    pub(crate) fence: u64,
 }
 
 impl<const R: usize> Default for Readers<R> {

@@ -293,3 +293,26 @@ fn a_node_that_may_have_forgotten_locks_does_not_vote_for_a_while() {
     assert_eq!(guard.check(NOW, 1, TTL), Ok(()));
     assert!(!guard.declare_fresh(1));
 }
+
+#[test]
+fn readers_do_not_share_a_fence_that_a_writer_has_sealed() {
+    use redlatch_core::wire::{SEAL, SHARED};
+    use redlatch_node::{Node, Value};
+
+    const NOW: u64 = 1_790_000_000_000;
+    const FENCE: i64 = 1_790_000_000_000_000;
+    let mut node = Node::new(1);
+    let mut run = |now, command: String| {
+        let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+        node.execute(now, &args, &mut redlatch_node::no_listener)
+    };
+    let (reader, writer) = ("1".repeat(32) + "e0000001", "2".repeat(32) + "00000001");
+    let keys = "a redlatch:fence:{a} redlatch:queue:{a} redlatch:readers:{a}";
+    let read = format!("EVALSHA {} 4 {keys} acquire {reader} 5 {FENCE} 3600000 0", SHARED.sha1);
+    let granted = |fence| Value::Array(vec![Value::Int(1), Value::Int(fence)]);
+    assert_eq!(run(NOW, read.clone()), granted(FENCE));
+    run(NOW + 10, format!("SET a {writer} NX PX 5"));
+    let seal = format!("EVALSHA {} 2 a redlatch:fence:{{a}} {writer} 7 1 3600000", SEAL.sha1);
+    assert_eq!(run(NOW + 10, seal), granted(FENCE));
+    assert_eq!(run(NOW + 20, read), granted(FENCE + 1));
+}

@@ -436,7 +436,7 @@ async fn connections_of_the_application_are_polled() {
     let guard = hold(&redlatch, [&server], "job").await;
     let waiting = wait(&redlatch, "job", often());
     let asked = calls_of(&server, "evalsha");
-    eventually("it polls", async || calls_of(&server, "evalsha") > asked + 10).await;
+    eventually("it polls", async || calls_of(&server, "evalsha") > asked + 20).await;
     assert_eq!(channels(&server).len(), 0);
     assert_eq!(redlatch.inspect("job").await.expect("a name").waiters.len(), 1);
     guard.release().await.expect("a release");

@@ -34,7 +34,7 @@ const needless = [
     // The garbage collector frees a client.
     [/\w+\(\)\{const ptr=this[^}]*\}free\(\)\{[^}]*\}/, ""],
     [/if\(Symbol\.dispose\)[^;]*;/, ""],
-    // A view of the memory is made when there is none, or when the memory has grown.
+    // Creates a view of the memory on first use, and after the memory has grown.
     [/(cached\w+)===null\|\|\1\.byteLength===0/g, "!$1?.length"],
     [/(?<!var )cached\w+=null;/g, ""],
     [/(var cached\w+)=null/g, "$1"],

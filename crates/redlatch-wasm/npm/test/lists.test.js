@@ -204,7 +204,8 @@ test("independent servers are not refused behind one proxy, or one that repeats 
 // The tests run in target/npm/fresh.
 const released = resolve("../../../crates/redlatch-core/src/wire/lua/released");
 for (const releases of [["today"], ["45a02a2"], ["45a02a2", "7a7df3d"], []]) {
-    test(`a user who may not send scripts ${releases.length > 0 ? `locks with those of ${releases.at(-1)}` : "is told to load them"}`, async () => {
+    const outcome = releases.length > 0 ? `locks with the scripts of ${releases.at(-1)}` : "is told to load the scripts";
+    test(`a user without the right to EVAL ${outcome}`, async () => {
         const textOf = (release, name) => [name, readFileSync(`${released}/${release}/${name}`, "utf8")];
         const texts = new Map(releases.filter((release) => release !== "today").flatMap((release) => readdirSync(`${released}/${release}`).map((name) => textOf(release, name))));
         for (const node of [0, 1, 2]) {

@@ -75,7 +75,7 @@ impl Inner {
         Ok(Comparison::new(self.quorum, self.nodes.iter().map(|it| it.address.as_bytes()), client))
     }
 
-    /// Returns the answer of each node; empty where there is none.
+    /// Returns the answer of each node. A missing answer is empty.
     async fn ask_lists(
         &self,
         comparison: &Comparison,

@@ -39,7 +39,7 @@ type Registering = Shared<BoxFuture<'static, ()>>;
 
 /// The answers to one round.
 struct Round {
-    /// Empty where there is none.
+    /// A missing answer is empty.
     texts: Vec<Vec<u8>>,
     /// The nodes that answered, if only with an error.
     reached: NodeSet,
