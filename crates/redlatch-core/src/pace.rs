@@ -5,6 +5,10 @@ use crate::time::Instant;
 const MILLI: u64 = 1_000_000;
 /// The next in line asks at least this often, so that it finds its reservation of 500 ms.
 const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
+/// With more peeks than this in its budget, a poller spends some to correct its estimates.
+const AMPLE_PEEKS: u32 = 15;
+/// Then it allows for this much beyond the quickest turns.
+const MAX_AMPLE_PAUSE_NANOS: u64 = 50 * MILLI;
 /// Timers are no finer.
 const MIN_PAUSE_NANOS: u64 = MILLI;
 /// A poller with a budget cannot afford to follow quicker turns.
@@ -43,6 +47,12 @@ impl Pace {
         (self.fewest_ahead, self.moved_at, self.turn_nanos) = (u32::MAX, now, 0);
     }
 
+    /// Notes the time that an answer took. The first ones include the time to connect, so a
+    /// shorter one counts at once.
+    pub(crate) fn note_round_trip(&mut self, nanos: u64) {
+        self.round_trip_nanos = self.round_trip_nanos.midpoint(nanos).min(nanos);
+    }
+
     /// Notes how many waiters are ahead. Returns whether the queue has moved.
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32) -> bool {
         let has_moved = ahead < self.fewest_ahead && self.fewest_ahead != u32::MAX;
@@ -75,6 +85,7 @@ impl Pace {
         now: Instant,
         ahead: u32,
         peeks: Option<u32>,
+        waited_nanos: u64,
         rest_nanos: u64,
     ) -> u64 {
         let (round_trip, ahead) = (self.round_trip_nanos, u64::from(ahead));
@@ -86,6 +97,12 @@ impl Pace {
         let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
         let pause = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + quickest);
         let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
+        // While a crowd arrives, turns and round trips take far longer than they will, and a waiter
+        // that oversleeps keeps all others waiting. So its wait at most triples between two peeks.
+        let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_PAUSE_NANOS;
+        let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_PAUSE_NANOS));
+        let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
+        let pause = if is_ample { pause.min(cautious) } else { pause };
         // The longer a holder has kept the lock, the more it looks as if it will for the whole
         // wait. Then the peeks are spread evenly, with the last attempt after them.
         let even = rest_nanos / (u64::from(peeks) + 1);

@@ -181,8 +181,7 @@ impl Waiter {
         self.placed.insert(id.node);
         if is_peek || self.placed.len() <= majority {
             // The slowest nodes do not set the pace.
-            self.pace.round_trip_nanos =
-                self.pace.round_trip_nanos.midpoint(now.nanos_since(id.sent));
+            self.pace.note_round_trip(now.nanos_since(id.sent));
         }
         if standing == Standing::Turn {
             self.turn.insert(id.node);
@@ -326,8 +325,8 @@ impl Waiter {
     ) {
         let peeks = self.peeks(now, lock, budget);
         let last = self.last_attempt_at(lock);
-        let mut at =
-            sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, last.nanos_since(sent)));
+        let (waited, rest) = (now.nanos_since(self.started), last.nanos_since(sent));
+        let mut at = sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, waited, rest));
         if let Some(free_in) = free_in.filter(|_| ahead == 0) {
             // No release follows a holder that has crashed, or a waiter that has missed its turn.
             at = at.min(sent.plus_nanos(free_in).plus_nanos(2 * MILLI));
