@@ -139,10 +139,13 @@ fn find(sha1: &[u8]) -> Option<&'static Versions> {
 /// Whether the user may not run the command, or the server or its proxy does not have it. The right
 /// to a key is another matter.
 fn is_forbidden(error: &[u8]) -> bool {
-    contains(error, b"NOPERM") && contains(error, b"command") || contains(error, b"unknown command")
+    // Webdis answers with a status alone. Other proxies name the command that they lack.
+    const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
+    contains(error, b"NOPERM") && contains(error, b"command")
+        || !contains(error, b"NOSCRIPT") && SIGNS.iter().any(|sign| contains(error, sign))
 }
 
 /// A proxy may put words of its own before the node's.
-fn contains(error: &[u8], part: &[u8]) -> bool {
+pub(super) fn contains(error: &[u8], part: &[u8]) -> bool {
     error.windows(part.len()).any(|window| window == part)
 }

@@ -701,12 +701,16 @@ pub fn node_time(answer: &Value<'_>) -> Option<u64> {
     }
 }
 
-/// Whether the error that a node answered, which begins with its code, denies access: it stays the
-/// same however often the node is asked.
+/// Whether the error that a node answered, which begins with its code, denies access or says that
+/// a quota is used up: it stays the same however often the node is asked.
 #[must_use]
 pub fn is_denied(error: &[u8]) -> bool {
+    // The words of Upstash for its daily, monthly and storage limits. Limits per second pass.
+    const QUOTAS: [&[u8]; 3] =
+        [b"request limit exceeded", b"requests limit exceeded", b"quota exceeded"];
     let code = error.split(|byte| !byte.is_ascii_alphanumeric()).next();
     matches!(code, Some(b"NOAUTH" | b"NOPERM" | b"WRONGPASS"))
+        || QUOTAS.iter().any(|quota| call::contains(error, quota))
 }
 
 fn number(fence: i64) -> Option<Fence> {

@@ -193,6 +193,13 @@ fn only_denied_access_stays_the_same() {
     for denied in ["NOAUTH Authentication required.", "NOPERM", "WRONGPASS invalid"] {
         assert!(is_denied(denied.as_bytes()), "{denied}");
     }
+    for quota in ["max requests limit", "max daily request limit", "DB capacity quota"] {
+        assert!(is_denied(format!("ERR {quota} exceeded.").as_bytes()), "{quota}");
+    }
+    for passing in ["ERR max concurrent connections exceeded", "ERR max number of clients reached"]
+    {
+        assert!(!is_denied(passing.as_bytes()), "{passing}");
+    }
     for other in ["", "NOPERMISSION", "ERR NOAUTH", "LOADING Redis is loading", "READONLY You"] {
         assert!(!is_denied(other.as_bytes()), "{other}");
     }
