@@ -457,6 +457,10 @@ pub enum Vote {
 }
 
 impl Vote {
+    /// The failure of a node whose timeout has passed.
+    #[doc(hidden)]
+    pub const TIMED_OUT: &str = "no answer in time";
+
     /// The vote of a node that gave this response. The text of a failure is [redacted](redact).
     #[doc(hidden)]
     #[must_use]
@@ -551,7 +555,7 @@ impl Votes {
             match vote {
                 Vote::Failed(error) => write!(f, "{separator}{name}: {error}")?,
                 Vote::NoAnswer if !is_cut_short => {
-                    write!(f, "{separator}{name}: no answer in time")?;
+                    write!(f, "{separator}{name}: {}", Vote::TIMED_OUT)?;
                 }
                 Vote::NoAnswer
                 | Vote::Accepted
@@ -559,6 +563,10 @@ impl Votes {
                 | Vote::Quarantined { .. } => continue,
             }
             separator = "; ";
+        }
+        let is_late = |vote: &Vote| matches!(vote, Vote::Failed(error) if error == Vote::TIMED_OUT);
+        if silent > 0 && !is_cut_short || self.nodes.iter().any(|(_, vote)| is_late(vote)) {
+            f.write_str("; distant nodes need a longer `node_timeout` (`--node-timeout`)")?;
         }
         Ok(())
     }

@@ -91,7 +91,8 @@ impl Options {
     }
 
     /// Sets how long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms.
-    /// Slow nodes delay nothing as long as a majority answers.
+    /// On the edge, nodes behind HTTP get a third of the ttl, but at most 1.5 s. Slow nodes delay
+    /// nothing as long as a majority answers.
     #[must_use]
     pub const fn node_timeout(self, node_timeout: Duration) -> Self {
         Self { node_timeout: Some(node_timeout), ..self }
@@ -191,6 +192,12 @@ impl Options {
     #[doc(hidden)]
     pub fn waits_by_default(self, wait: Duration) -> Self {
         Self { wait: self.wait.or(Some(wait)), ..self }
+    }
+
+    /// Sets the node timeout if the application has not.
+    #[doc(hidden)]
+    pub fn node_timeout_by_default(self, node_timeout: Duration) -> Self {
+        Self { node_timeout: self.node_timeout.or(Some(node_timeout)), ..self }
     }
 
     /// Renews the lock, for up to `max_hold` unless the application has set a limit.
