@@ -239,4 +239,10 @@ bench-core *ARGS:
 # Bytes and microseconds of the npm package
 [group('measure')]
 bench-wasm:
-    node crates/redlatch-wasm/npm/scripts/bench.js
+    node crates/redlatch-wasm/npm/scripts/bench.js bench.js
+
+# Times and requests of a Worker in workerd, beside @upstash/lock: two minutes; see docs/bench.md
+[group('measure')]
+bench-edge:
+    scripts/worker-rs.sh
+    node crates/redlatch-wasm/npm/scripts/bench.js bench-edge.js

@@ -34,8 +34,8 @@
 //! # Workers
 //!
 //! - **Work after the response.** A lock is released on the nodes that did not answer in time while
-//!   the program goes on. In a Worker, such work ends with the response, unless you pass it on with
-//!   [`Builder::wait_until`].
+//!   the program goes on. In a Worker, such work ends with the response, or when the caller goes
+//!   away, unless you pass it on with [`Builder::wait_until`].
 //! - **Clocks stand still** between one I/O and the next, so [`Guard::remaining`] is too high after
 //!   a long computation. [`Guard::check`] asks the nodes, and so reads the clock anew.
 //! - **Requests are limited**, to 50 for each call of a Worker in the free plan. A lock that is
@@ -63,6 +63,8 @@ mod driver;
 mod nodes;
 #[cfg(feature = "npm")]
 mod npm;
+#[cfg(any(feature = "client", feature = "npm"))]
+mod once;
 #[cfg(any(feature = "client", feature = "npm"))]
 mod requests;
 

@@ -7,9 +7,9 @@ use redlatch_core::Retry;
 
 /// The free plan of Cloudflare Workers has 50 requests for each call of a Worker, and its work
 /// needs some, too.
-const MAX_REQUESTS: u32 = 40;
+pub(crate) const MAX_REQUESTS: u32 = 40;
 /// A long wait is worth more requests: a lock that was released should not stay free for minutes.
-const MAX_DELAY_SECS: u64 = 5;
+pub(crate) const MAX_DELAY_SECS: u64 = 5;
 
 /// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
 /// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which the
@@ -24,8 +24,7 @@ pub(crate) fn spread(
     if wait.is_zero() {
         return (Retry::never(), MAX_REQUESTS);
     }
-    // Each attempt asks every node for the lock and to release it.
-    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, 2));
+    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, others));
     let delay = wait / attempts.get();
     let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
     (retry, commands(attempts.get(), nodes).max(MAX_REQUESTS.saturating_sub(others)))
@@ -34,8 +33,6 @@ pub(crate) fn spread(
 /// The most commands of a lock whose application has chosen the `delay` between its attempts: as
 /// many as those would cost. It is not limited if it has also chosen their number.
 pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted: bool) -> u32 {
-    let millis =
-        |time: Duration| time.as_secs().saturating_mul(1_000) + u64::from(time.subsec_millis());
     let attempts = u32::try_from(millis(wait) / millis(delay).max(1) + 1).unwrap_or(u32::MAX);
     if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }
 }
@@ -45,16 +42,28 @@ const fn commands(attempts: u32, nodes: u32) -> u32 {
     attempts.saturating_mul(2 * nodes).saturating_add(nodes)
 }
 
-/// How many attempts fit into [`MAX_REQUESTS`] if each costs every node so many `requests`.
-pub(crate) fn attempts(wait: Duration, nodes: u32, requests: u32) -> NonZeroU32 {
-    // The last one may also have to seal a fence.
-    let affordable = MAX_REQUESTS.saturating_sub(nodes) / (requests * nodes);
+/// How many attempts fit into [`MAX_REQUESTS`] beside so many `others`.
+fn attempts(wait: Duration, nodes: u32, others: u32) -> NonZeroU32 {
+    let affordable = MAX_REQUESTS.saturating_sub(others).saturating_sub(nodes) / (2 * nodes);
     let useful = u32::try_from(wait.as_secs().div_ceil(MAX_DELAY_SECS)).unwrap_or(u32::MAX);
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)
 }
 
-/// Whether an error with this code denies access for good: one of a node, or of its proxy.
+/// The default node timeout. The first request to another continent takes four round trips of
+/// 250 ms: to connect, for TLS, to learn that the node lacks the script, and to send it.
+pub(crate) fn node_timeout(ttl: Duration) -> Duration {
+    Duration::from_millis((millis(ttl) / 3).clamp(50, 1_500))
+}
+
+/// The arithmetic of `Duration` would add 2 kB to the bundles of the npm package.
+pub(crate) fn millis(time: Duration) -> u64 {
+    time.as_secs().saturating_mul(1_000).saturating_add(time.subsec_millis().into())
+}
+
+/// Whether an error, which begins with its code, denies access for good: one of a node, or of its
+/// proxy.
 #[cfg(feature = "npm")]
-pub(crate) fn is_denied(code: &[u8]) -> bool {
-    matches!(code, b"HTTP_401" | b"HTTP_403") || redlatch_core::wire::is_denied(code)
+pub(crate) fn is_denied(error: &[u8]) -> bool {
+    matches!(error.first_chunk(), Some(b"HTTP_401" | b"HTTP_403"))
+        || redlatch_core::wire::is_denied(error)
 }

@@ -7,7 +7,11 @@ use std::future::{pending, ready};
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_wasm::{Error, LockState, Loss, Options, Redlatch, Runtime as _, Vote};
+use futures_util::future::join_all;
+use redlatch_wasm::{
+    Builder, Error, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task, Upstash,
+    Vote,
+};
 
 use world::{Fault, World};
 
@@ -225,7 +229,7 @@ fn a_semaphore_lets_so_many_in() {
             let exports = world.client().semaphore("exports", 2).unwrap();
             exports.using(Options::new(10 * SECOND).wait(600 * SECOND), work).await.unwrap();
         });
-        futures_util::future::join_all(jobs).await;
+        join_all(jobs).await;
         let exports = world.client().semaphore("exports", 2).unwrap();
         let _permits =
             [exports.acquire(SECOND).await.unwrap(), exports.acquire(SECOND).await.unwrap()];
@@ -252,19 +256,172 @@ fn people_see_who_holds_a_lock() {
     });
 }
 
-#[test]
-fn work_that_goes_on_is_handed_to_the_worker() {
-    let world = World::of(3);
+/// A client, and the tasks that it has handed to its Worker.
+fn in_worker(builder: Builder) -> (Redlatch, Rc<RefCell<Vec<Task>>>) {
     let handed = Rc::new(RefCell::new(Vec::new()));
     let tasks = handed.clone();
-    let redlatch = world.builder().wait_until(move |task| tasks.borrow_mut().push(task));
-    let redlatch = redlatch.build().unwrap();
+    let builder = builder.wait_until(move |task| tasks.borrow_mut().push(task));
+    (builder.build().expect("a client"), handed)
+}
+
+#[test]
+fn the_worker_gets_the_work_of_a_lock_before_its_guard_is_dropped() {
+    let world = World::of(3);
+    let (redlatch, handed) = in_worker(world.builder());
     world.fault(2, Fault::Silent);
     world.run(async {
-        redlatch.acquire("report", 10 * SECOND).await.unwrap().release().await.unwrap();
+        let guard = redlatch.acquire("report", 10 * SECOND).await.unwrap();
         let tasks = handed.take();
         assert_eq!(tasks.len(), 1);
-        futures_util::future::join_all(tasks).await;
+        drop(guard);
+        join_all(tasks).await;
         assert!(world.now() >= 10 * SECOND, "the third node may have the key for so long");
     });
+}
+
+/// Of the nodes in memory.
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[test]
+fn a_free_lock_costs_6_requests_and_one_round_trip_if_it_is_released_in_the_background() {
+    let world = World::of(3);
+    let (redlatch, handed) = in_worker(world.http_builder().release_in_background());
+    world.run(async {
+        redlatch.using("report", 30 * SECOND, async |_| world.sleep(SECOND).await).await.unwrap();
+        assert_eq!(world.now(), ROUND_TRIP + SECOND);
+        join_all(handed.take()).await;
+        assert_eq!(world.requests.get(), 6);
+        assert_eq!(redlatch.inspect("report").await.unwrap().state, LockState::Free);
+    });
+    assert!(matches!(world.builder().release_in_background().build(), Err(Error::Invalid(_))));
+}
+
+#[test]
+fn work_checks_its_lock() {
+    let world = World::of(3);
+    let redlatch = world.client();
+    let checked = world.run(redlatch.using("report", 60 * SECOND, async |lock| {
+        assert!(lock.check().await.unwrap() > SECOND);
+        redlatch.revoke("report").await.unwrap();
+        lock.check().await
+    }));
+    assert!(matches!(checked, Err(Error::Lost { loss: Loss::Rejected, .. })), "{checked:?}");
+}
+
+#[test]
+fn once_costs_12_requests_and_does_not_wait_for_a_hung_node() {
+    for fault in [Fault::None, Fault::Silent] {
+        let world = World::of(3);
+        let redlatch = world.http_client();
+        world.fault(2, fault);
+        world.run(async {
+            let run = redlatch.once("job", 1, DAY, async |_| Ok::<_, Error>(world.now()));
+            assert_eq!(run.await, Ok(Some(2 * ROUND_TRIP)));
+            assert_eq!((world.now(), world.requests.get()), (4 * ROUND_TRIP, 12));
+            assert_eq!(redlatch.is_done("job", 1).await, Ok(true));
+            assert_eq!(world.now(), 5 * ROUND_TRIP);
+        });
+    }
+}
+
+#[test]
+fn the_keys_of_a_once_that_failed_make_no_other_replica_skip_the_job() {
+    let world = World::of(3);
+    let job = async || world.http_client().once("job", 1, DAY, async |_| Ok::<_, Error>(())).await;
+    // Its request ends when the nodes have accepted, and before it knows.
+    world.run(async {
+        let mut attempt = Box::pin(job());
+        assert!(futures_util::poll!(attempt.as_mut()).is_pending());
+        world.pass(ROUND_TRIP * 3 / 4);
+        std::mem::forget(attempt);
+        world.end_request();
+    });
+    assert_eq!(world.run(job()), Ok(Some(())));
+}
+
+#[test]
+fn a_failed_attempt_has_released_its_keys_when_it_returns() {
+    let world = World::of(3);
+    world.fault(1, Fault::Silent);
+    world.fault(2, Fault::Silent);
+    let error = world.run(world.http_client().try_acquire("report", DAY)).unwrap_err();
+    assert!(error.to_string().contains("`node_timeout`"), "{error}");
+    world.end_request();
+    world.fault(1, Fault::None);
+    assert!(world.run(world.client().try_acquire("report", DAY)).is_ok());
+}
+
+#[test]
+fn fifty_waiters_learn_within_half_a_second_that_a_job_is_done() {
+    for (seconds, failures) in [(0, 0), (1, 0), (3, 0), (1, 2)] {
+        let world = World::of(3);
+        let (runs, done_at) = (Cell::new(0), Cell::new(Duration::ZERO));
+        let work = async |_| {
+            runs.set(runs.get() + 1);
+            world.sleep(seconds * SECOND).await;
+            done_at.set(world.now());
+            if runs.get() > failures { Ok(()) } else { Err(Error::Closed) }
+        };
+        let options = Options::new(DAY).wait(10 * SECOND);
+        let replicas: Vec<_> = (0..50).map(|_| world.http_client()).collect();
+        let results =
+            world.run(join_all(replicas.iter().map(|it| it.once("job", 1, &options, work))));
+        assert_eq!(results.iter().filter(|it| **it == Ok(None)).count(), 49 - failures);
+        assert_eq!(runs.get(), 1 + failures);
+        assert!(failures > 0 || world.now() - done_at.get() < SECOND / 2, "{:?}", world.now());
+        assert!(world.requests.get() <= 50 * 40, "{}", world.requests.get());
+    }
+}
+
+#[test]
+fn waiting_for_a_job_or_a_permit_costs_at_most_40_requests() {
+    let world = World::of(3);
+    let (holder, waiter) = (world.http_client(), world.http_client());
+    let names = (1..=100).map(|permit| format!("exports#{permit}")).chain(["job@1".to_owned()]);
+    let _held = world.run(join_all(names.map(|name| holder.acquire(name, DAY))));
+    let options = Options::new(DAY).wait(10 * SECOND);
+    let cost = |wait: &dyn Fn()| {
+        world.pass(SECOND);
+        world.requests.set(0);
+        wait();
+        world.pass(60 * SECOND);
+        assert!(world.requests.get() <= 40, "{}", world.requests.get());
+    };
+    let exports = waiter.semaphore("exports", 100).unwrap();
+    cost(&|| assert!(world.run(exports.acquire(&options)).unwrap_err().is_contended()));
+    let job = || waiter.once("job", 1, &options, async |_| Ok::<_, Error>(()));
+    cost(&|| assert_eq!(world.run(job()), Ok(None)));
+}
+
+#[test]
+fn nodes_on_another_continent_grant_a_short_lock() {
+    let world = World::of(3);
+    (0..3).for_each(|node| world.fault(node, Fault::Slow(SECOND / 2)));
+    assert!(world.run(world.http_client().try_acquire("report", 2 * SECOND)).is_ok());
+}
+
+#[test]
+fn a_node_has_the_url_of_a_proxy_and_shows_no_secret() {
+    for url in ["redis://default:s3cret@host:6379", "host:6379", ""] {
+        let error = Redlatch::new([Upstash::new(url, "s3cret")]).err().unwrap().to_string();
+        assert!(error.contains("https://") && !error.contains("s3cret"), "{error}");
+    }
+    let variable = |name: &str| match name {
+        "KV_REST_API_URL" => Some("https://host/s3cret?_token=s3cret"),
+        "KV_REST_API_TOKEN" => Some("s3cret"),
+        _ => None,
+    };
+    let shown = format!("{:?}", Upstash::from_env(variable).unwrap());
+    assert!(shown.contains("host") && !shown.contains("s3cret"), "{shown}");
+    assert!(Upstash::from_env(|_| Some("")).is_err());
+}
+
+#[test]
+fn a_token_over_plain_http_is_worth_a_warning() {
+    let warning = |node: Upstash| node.check_settings().unwrap();
+    let text = warning(Upstash::new("http://host", "s3cret")).unwrap();
+    assert!(text.contains("plain HTTP") && !text.contains("s3cret"), "{text}");
+    assert_eq!(warning(Upstash::new("http://host", "s3cret").insecure()), None);
+    assert_eq!(warning(Upstash::new("https://host", "s3cret")), None);
 }

@@ -122,11 +122,13 @@ async fn a_node_that_denies_access_says_so_whatever_the_status_is() {
         (400, r#"{"error":"NOPERM no permission"}"#, "HTTP 400: NOPERM no permission"),
         (401, r#"{"error":"Unauthorized"}"#, "HTTP 401: Unauthorized"),
         (403, "", "HTTP 403"),
+        (400, r#"{"error":"ERR max requests limit exceeded."}"#, "max requests limit exceeded"),
     ] {
         let mut requests = 0;
         let _fetch = Fetch::with(Box::new(move |_, _| {
             requests += 1;
-            assert!(requests <= 6, "it is asked again and again");
+            // After a 403 for a hash, the text may still be allowed.
+            assert!(requests <= if status == 403 { 12 } else { 6 }, "it is asked again and again");
             (status, answer.to_owned())
         }));
         let error = client().acquire("report", 10 * SECOND).await.unwrap_err();
@@ -151,4 +153,22 @@ async fn an_answer_of_webdis_counts_only_for_its_own_request() {
     assert_eq!(send().await, Ok(Value::Text(b"OK".to_vec())));
     assert_eq!(send().await, Err(NodeError::new("the answer is not to this request")));
     assert_eq!(send().await, Ok(Value::Text(b"OK".to_vec())));
+}
+
+#[wasm_bindgen_test]
+async fn upstash_gets_the_hash_of_the_text_with_its_line_for_key_locking_and_then_that_text() {
+    let commands = Rc::new(RefCell::new(Vec::new()));
+    let seen = commands.clone();
+    let _fetch = Fetch::with(Box::new(move |_, body| {
+        let command: Array = JSON::parse(body).unwrap().unchecked_into();
+        seen.borrow_mut().push([0, 1].map(|index| command.get(index).as_string().unwrap()));
+        (400, r#"{"error":"NOSCRIPT No matching script"}"#.to_owned())
+    }));
+    let redlatch = Redlatch::new([Upstash::new("https://one.upstash.io", "token")]).unwrap();
+    redlatch.inspect("report").await.unwrap();
+    let commands = commands.borrow();
+    let ([first, hash], [second, text]) = (&commands[0], &commands[1]);
+    assert_eq!([first, second], ["EVALSHA", "EVAL"]);
+    assert!(text.starts_with("#!lua flags=allow-key-locking\n"));
+    assert_eq!(*hash, sha1_smol::Sha1::from(text).digest().to_string());
 }

@@ -2,7 +2,7 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "adopt agree compare input judge look needs_server_check poll_lists postpone_lists queue reply",
+    "agree claim_ttl compare input judge look look_after needs_server_check poll_lists postpone_lists queue reply",
     "same_server script_after script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
@@ -11,7 +11,7 @@ const names = [
     // `Extras`, `Request` and `LoopOptions`.
     "cleansUpFirst isRenewed isSingleAttempt label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
-    "afterHold answered asked distrust enter hasMore hasQueue listen notify onLost onSent recorder subscribed",
+    "afterHold answered asked distrust enter hasMore hasQueue listen notHeld notify onLost onSent recorder subscribed",
     // The listeners of a signal.
     "callbacks",
     // `Hold` of the drop-in, and its statistics.

@@ -7,6 +7,7 @@ import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
 import {
     ASK_MS,
+    type Adopted,
     type Context,
     LockLoop,
     READERS,
@@ -26,6 +27,7 @@ import {
     settingsOf,
     shown,
 } from "./options.js";
+import { hasIsolatedRequests } from "./runtime.js";
 import { peerOf } from "./scripts.js";
 
 /** The state of a lock on the nodes. */
@@ -143,14 +145,14 @@ export class Client {
     ): Promise<T> {
         const [options, work] = workOf<T>("using", rest);
         const lock = await traced(this.acquireLock(resources, ttl, options, { isRenewed: true }));
-        return this.workAndRelease(lock, options.signal, work);
+        return this.workAndRelease(lock, options, work);
     }
 
     /** @internal */
-    async workAndRelease<T>(lock: Lock, signal: Signal | undefined, work: Work<T>): Promise<T> {
+    async workAndRelease<T>(lock: Lock, options: LockOptions, work: Work<T>): Promise<T> {
         // Whether a majority confirms the release changes nothing of what the work did.
-        const output = await this.work(lock, signal, work).finally(() =>
-            lock.release().catch(() => {}),
+        const output = await this.work(lock, options.signal, work).finally(() =>
+            finish(lock.release(), options),
         );
         // The release may be what finds the loss.
         if (lock.loss) throw lock.loss;
@@ -201,8 +203,7 @@ export class Client {
         extras: Extras,
     ): Promise<Lock> {
         const names = namesOf(resources);
-        const loop = await this.acquireLoop(names, ttl, options, extras);
-        return new Lock(names, loop, () => loop.check(names, options.nodeTimeout ?? ASK_MS));
+        return new Lock(names, await this.acquireLoop(names, ttl, options, extras), options);
     }
 
     /** Acquires a lock, without its handle. @internal */
@@ -260,17 +261,17 @@ export class Client {
         return loop;
     }
 
-    /** Takes over a lease, which ends after `remaining` ms. @internal */
+    /** Takes over a lease. @internal */
     adoptLoop(
         context: Context,
         names: readonly string[],
         ttl: number,
         options: LockOptions,
-        lease: { token: string; remaining: number },
+        lease: Adopted,
         extras: Extras,
     ): LockLoop {
         const loop = this.#loop(context, names, ttl, options, extras);
-        loop.adopt(lease.token, lease.remaining);
+        loop.adopt(lease, options.signal);
         return loop;
     }
 
@@ -352,13 +353,17 @@ export class Client {
 /** The default of the option `wait`. */
 const WAIT_MS = 10_000;
 
-function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
-    return hasTwins || (nodes.length > 1 && core.needs_server_check());
+/** Waits for the last step of a call, unless the caller has asked not to. @internal */
+export async function finish(step: Promise<unknown>, options: LockOptions): Promise<void> {
+    const done = step.then(ignore, ignore);
+    if (options.releaseInBackground) options.waitUntil?.(done);
+    else await done;
 }
 
-/** On Workers, requests share a client, but neither promises nor connections. */
-function hasIsolatedRequests(): boolean {
-    return "WebSocketPair" in globalThis || "EdgeRuntime" in globalThis;
+function ignore(): void {}
+
+function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
+    return hasTwins || (nodes.length > 1 && core.needs_server_check());
 }
 
 function sighted(node: string, answer: Sighting | undefined): NodeSighting {
@@ -428,11 +433,13 @@ function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        const { address, prefersHashes, isHttp = false, isOrdered = false, subscribe } = node;
+        const { address, prefersHashes, scriptHeader, subscribe } = node;
+        const { isHttp = false, isOrdered = false } = node;
         return {
             name,
             address,
             prefersHashes,
+            scriptHeader,
             isHttp,
             isOrdered,
             send: (args, options) => node.send(args, options),
@@ -448,5 +455,6 @@ function adviceFor(node: unknown): string {
     if (typeof call === "function") return "is a client of ioredis; wrap it: `ioredis(client)`";
     if (typeof sendCommand === "function")
         return "is a client of node-redis; wrap it: `nodeRedis(client)`";
+    if ("evalsha" in Object(node)) return "is a client of Upstash; wrap it: `upstash(client)`";
     return "has no method `send`";
 }

@@ -17,6 +17,7 @@ export {
     UnconfirmedError,
     type Vote,
 } from "./error.js";
+export { type Lease, adopt, handOver } from "./lease.js";
 export type { Lock } from "./lock.js";
 export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./node.js";
 export {
@@ -31,7 +32,14 @@ export {
 } from "./nodes/clients.js";
 export type { FetchLike, HttpOptions, ResponseLike } from "./nodes/http.js";
 export { type Connection, type RespOptions, resp } from "./nodes/resp.js";
-export { type UpstashOptions, upstash } from "./nodes/upstash.js";
+export {
+    type UpstashOptions,
+    type UpstashRedisLike,
+    upstash,
+    upstashFromEnv,
+} from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
+export { isDone, once } from "./once.js";
 export type { ClientOptions, LockOptions } from "./options.js";
-export { type Holder, Semaphore, announce, holder, isDone, lead, once, revoke } from "./uses.js";
+export { Semaphore } from "./semaphore.js";
+export { type Holder, announce, holder, lead, revoke } from "./uses.js";

@@ -1,19 +1,20 @@
 import { InvalidRequestError, type LostError, traced } from "./error.js";
-import type { LockLoop } from "./loop.js";
+import { ASK_MS, type LockLoop } from "./loop.js";
+import type { LockOptions } from "./options.js";
 
 /** A lock that this client holds until it is released or lost. */
 export class Lock {
     /** The names of the locked resources, without the key prefix of the client. */
     readonly resources: readonly string[];
     readonly #loop: LockLoop;
-    readonly #check: () => Promise<number>;
+    readonly #timeout: number;
     #lost: Promise<LostError> | undefined;
 
     /** @internal */
-    constructor(resources: readonly string[], loop: LockLoop, check: () => Promise<number>) {
+    constructor(resources: readonly string[], loop: LockLoop, options: LockOptions) {
         this.resources = resources;
         this.#loop = loop;
-        this.#check = check;
+        this.#timeout = options.nodeTimeout ?? ASK_MS;
     }
 
     /**
@@ -81,10 +82,9 @@ export class Lock {
         return this.#loop.settled();
     }
 
-    /** Leaves the keys to expire, and returns their token. @internal */
-    detach(): string {
-        this.#loop.detach();
-        return this.#loop.token;
+    /** @internal */
+    get loop(): LockLoop {
+        return this.#loop;
     }
 
     /**
@@ -92,7 +92,7 @@ export class Lock {
      * majority does not, the lock is lost. Rejects if the lock was lost or released.
      */
     check(): Promise<number> {
-        return traced(this.#check());
+        return traced(this.#loop.check(this.resources, this.#timeout));
     }
 
     /**

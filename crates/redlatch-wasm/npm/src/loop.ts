@@ -23,6 +23,7 @@ import { type Answers, register } from "./lists.js";
 import type { Reply, Signal } from "./node.js";
 import type { Notifications } from "./notify.js";
 import type { Settings } from "./options.js";
+import { hasIsolatedRequests } from "./runtime.js";
 import type { Peer } from "./scripts.js";
 
 /** What all locks of a client share. @internal */
@@ -57,6 +58,13 @@ export interface LoopOptions {
     readonly cleansUpFirst: boolean;
     readonly waitUntil: ((work: Promise<void>) => void) | undefined;
     readonly observer: VoteObserver | undefined;
+}
+
+/** A lease that ends after `remaining` ms. @internal */
+export interface Adopted {
+    readonly token: string;
+    readonly remaining: number;
+    readonly fence?: number;
 }
 
 /** Follows how each node votes, for statistics. @internal */
@@ -127,12 +135,21 @@ export function overdue(): NodeError {
     return new NodeError("no answer in time", "ETIMEDOUT");
 }
 
+function isOverdue({ error }: Vote): boolean {
+    return error?.code === "ETIMEDOUT";
+}
+
 function unexpected(): NodeError {
     return new NodeError("unexpected answer");
 }
 
 /** The longest delay between two attempts, by default. */
 const MOMENT_MS = 200;
+
+/** When the timer of each lock is due, in runtimes where it may never fire. */
+const timers = new Map<LockLoop, number>();
+/** A timer that is overdue by this much has ended with its request. */
+const OVERDUE_MS = 60_000;
 
 interface SentRelease {
     readonly args: string[];
@@ -154,16 +171,19 @@ export class LockLoop {
     /** 0 if the lock has none. */
     fence = 0;
     token = "";
+    readonly ttl: number;
     readonly #context: Context;
     readonly #options: LoopOptions;
     readonly #isRenewed: boolean;
-    readonly #ttl: number;
     /** The number of the lock in the module, until nothing is left to be done. */
     #lock: number | undefined;
     #isHeld = false;
     #isAtRisk = false;
     #isContended = false;
     #isBackground = false;
+    /** Whether `waitUntil` has got the rest of this lock's work. */
+    #isKeptAlive = false;
+    #stopWatching: (() => void) | undefined;
     #loss: LostError | undefined;
     /** The arguments of the latest command. Those of one round are equal, and given once. */
     #args: string[] = [];
@@ -192,8 +212,9 @@ export class LockLoop {
     ) {
         this.#context = context;
         this.#options = options;
-        this.#ttl = settings[Setting.Ttl] ?? 0;
+        this.ttl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
+        for (const [loop, due] of timers) loop.#forgetIfAbandoned(Date.now() - due);
         // Holes become NaN.
         const list = Float64Array.from(Object.assign([], settings));
         nameAll(context, names);
@@ -225,6 +246,7 @@ export class LockLoop {
                 nonce.set(id);
                 forget = onAbort(signal, () => this.#input(Input.Release));
                 check(core.acquire(this.#lock as number, nonce, fence));
+                this.#outliveCaller(signal);
                 if (since === undefined || this.#lock === undefined) return;
                 if (core.queue(this.#lock, this.#context.clock.performance() - since))
                     this.#waiter = hex(nonce);
@@ -254,13 +276,15 @@ export class LockLoop {
         };
     }
 
-    /** Takes over a lease that ends after `remaining` ms. */
-    adopt(token: string, remaining: number): void {
+    /** Takes over a lease. */
+    adopt({ token, remaining, fence = 0 }: Adopted, signal: Signal | undefined): void {
         this.token = token;
+        this.fence = fence;
         this.#isHeld = true;
         const found = this.#context.core.adopt(this.#lock as number, encode(token), remaining);
         if (found !== 0) this.detach();
         check(found);
+        this.#outliveCaller(signal);
     }
 
     get hasQueue(): boolean {
@@ -308,7 +332,7 @@ export class LockLoop {
 
     extend(): Promise<void> {
         return new Promise((resolve, reject) => {
-            if (this.remaining() === 0) return reject(this.#notHeld());
+            if (this.remaining() === 0) return reject(this.notHeld());
             this.#extensions.push({ resolve, reject });
             this.#input(Input.Extend);
         });
@@ -317,10 +341,10 @@ export class LockLoop {
     /** Releases the lock; further calls return the same promise. */
     release(): Promise<void> {
         this.#release ??= new Promise((resolve, reject) => {
-            if (this.remaining() === 0) return reject(this.#notHeld());
+            if (this.remaining() === 0) return reject(this.notHeld());
             this.#isHeld = false;
             this.#releasing = { resolve, reject };
-            this.#rejectExtensions(this.#notHeld());
+            this.#rejectExtensions(this.notHeld());
             this.#input(Input.Release);
         });
         return this.#release;
@@ -329,7 +353,7 @@ export class LockLoop {
     /** Stops, and leaves the keys to the loop that takes the lease over. */
     detach(): void {
         this.#isHeld = false;
-        this.#rejectExtensions(this.#notHeld());
+        this.#rejectExtensions(this.notHeld());
         this.#input(Input.Detach);
     }
 
@@ -338,7 +362,7 @@ export class LockLoop {
      * I/O.
      */
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
-        if (this.remaining() === 0) throw this.#notHeld();
+        if (this.remaining() === 0) throw this.notHeld();
         const { nodes } = this.#context;
         const majority = Math.floor(nodes.length / 2) + 1;
         const token = this.token[32] === "e" ? READERS : this.token;
@@ -358,7 +382,7 @@ export class LockLoop {
         }
         const remaining = this.remaining();
         // The application would wait for a loss that never comes.
-        if (remaining === 0 && this.#loss === undefined) throw this.#notHeld();
+        if (remaining === 0 && this.#loss === undefined) throw this.notHeld();
         return remaining;
     }
 
@@ -366,7 +390,8 @@ export class LockLoop {
         if (this.#lock !== undefined) this.#context.core.input(this.#lock, input, number);
     }
 
-    #notHeld(): Error {
+    /** Why the lock cannot be used any more. */
+    notHeld(): Error {
         return this.#loss ?? new InvalidRequestError(`the lock on ${this.#names()} was released`);
     }
 
@@ -392,9 +417,40 @@ export class LockLoop {
         if (this.#isBackground) return;
         this.#isBackground = true;
         this.#afterHold?.();
+        this.#keepAlive();
+    }
+
+    /**
+     * Prepares for a caller that goes away, which cancels all that `waitUntil` has not got. A lock
+     * that is not renewed may be left to expire on purpose, so it prolongs no request in advance.
+     */
+    #outliveCaller(signal: Signal | undefined): void {
+        if (this.#options.waitUntil === undefined || this.#lock === undefined) return;
+        if (this.#isRenewed) this.#keepAlive();
+        else this.#stopWatching = onAbort(signal, () => this.#keepAlive());
+    }
+
+    #keepAlive(): void {
         const { waitUntil } = this.#options;
+        this.#stopWatching?.();
+        if (this.#isKeptAlive || waitUntil === undefined) return;
+        this.#isKeptAlive = true;
         // Before the application goes on, and not in the midst of this: what it throws is its own.
-        if (waitUntil !== undefined) queueMicrotask(() => waitUntil(this.settled()));
+        queueMicrotask(() => waitUntil(this.settled()));
+    }
+
+    /**
+     * Frees the memory of a lock whose request has ended. It sends nothing and settles no promise,
+     * because this runs in another request.
+     */
+    #forgetIfAbandoned(overdue: number): void {
+        // A later request may still extend or release a lock that is held.
+        if (overdue < OVERDUE_MS + (this.#isHeld ? this.ttl : 0)) return;
+        if (this.#isHeld) this.#loss = new LostError(this.#names(), [], "expired");
+        this.#input(Input.Forget);
+        this.#isHeld = false;
+        this.#lock = undefined;
+        timers.delete(this);
     }
 
     /**
@@ -418,14 +474,17 @@ export class LockLoop {
 
     send(id: number, node: number, op: Op, timeout: number): void {
         const { core, nodes } = this.#context;
-        const round = (this.#round ??= new Round(op, timeout, this.#options.observer?.onSent(op)));
+        // After a late timer, the releases of one attempt and the next attempt come together.
+        if (this.#round?.op !== op)
+            this.#round = new Round(op, timeout, this.#options.observer?.onSent(op));
+        const round = this.#round;
         round.asked(node);
         const fail = (error: NodeError): void => {
             this.#releases[node] = undefined;
             this.#context.notifications.distrust(node);
             round.answered(node, Answer.Failed, error);
             if (this.#lock !== undefined)
-                core.fail(this.#lock, id, error, encode(error.code ?? ""));
+                core.fail(this.#lock, id, error, encode(`${error.code} ${error.message}`));
         };
         // Where commands keep their order, a second release does nothing that the first does not.
         // And it could follow the application's QUIT, which fails then.
@@ -494,7 +553,8 @@ export class LockLoop {
                 return this.#failed(new ContendedError(names, votes, time < 0 ? undefined : time));
             case EventKind.FailedNoQuorum: {
                 const needed = Math.floor(votes.length / 2) + 1;
-                const text = `${names} cannot be locked: too few nodes accepted (${needed} of ${votes.length} needed)`;
+                const hint = votes.some(isOverdue) ? "; distant ones need more `nodeTimeout`" : "";
+                const text = `${names} cannot be locked: too few nodes accepted (${needed} of ${votes.length} needed${hint})`;
                 return this.#failed(new NoQuorumError(text, votes));
             }
             case EventKind.FailedTooLate:
@@ -557,6 +617,7 @@ export class LockLoop {
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
         this.#timer = wakeAfter(ms, () => this.#input(Input.Wake));
+        if (hasIsolatedRequests()) timers.set(this, Date.now() + ms);
     }
 
     /** Everything that follows from an input was done. */
@@ -572,11 +633,13 @@ export class LockLoop {
         if (!isOver) return this.#stay();
         this.#lock = undefined;
         clearTimeout(this.#timer);
+        timers.delete(this);
+        this.#stopWatching?.();
         for (const listener of this.#onSettled.splice(0)) listener();
     }
 
     #register(): void {
-        void register(this.#context, this.#ttl, () => !this.#isBackground);
+        void register(this.#context, this.ttl, () => !this.#isBackground);
     }
 
     #wait(): void {
@@ -593,7 +656,13 @@ export class LockLoop {
 
     #failed(error: AcquireError): void {
         const done = (): void => this.#acquiring?.reject(error);
-        if (this.#options.cleansUpFirst) {
+        const { cleansUpFirst, waitUntil } = this.#options;
+        // A function may be frozen as soon as it has answered, before its requests are sent.
+        const mayLeaveKeys =
+            this.#context.isHttp &&
+            waitUntil === undefined &&
+            error.votes.some((vote) => vote.vote === "accepted" || isOverdue(vote));
+        if (cleansUpFirst || mayLeaveKeys) {
             this.#onCleanedUp = done;
         } else {
             this.#enterBackground();
@@ -718,27 +787,32 @@ export const ASK_MS = 1000;
 
 /**
  * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
- * answer. @internal
+ * answer. Resolves when `enough` of them have answered, or all have had their time. @internal
  */
 export function askAll(
     { nodes }: Context,
     args: readonly string[],
+    enough = nodes.length,
 ): Promise<(string | undefined)[]> {
-    return Promise.all(
-        nodes.map(async (node) => {
-            const controller = new AbortController();
-            let timer: Timer | undefined;
-            const late = new Promise<undefined>((resolve) => {
-                timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), resolve(undefined)));
-            });
-            const answer = node
-                .send(args, { signal: controller.signal as Signal })
-                .then(textOf, () => undefined);
-            const text = await Promise.race([answer, late]);
-            clearTimeout(timer);
-            return text;
-        }),
-    );
+    const texts: (string | undefined)[] = nodes.map(() => undefined);
+    return new Promise((resolve) => {
+        const asked = nodes.map(async (node, index) => {
+            texts[index] = await ask(node, args).then(textOf, () => undefined);
+            if (texts.filter((text) => text !== undefined).length >= enough) resolve([...texts]);
+        });
+        void Promise.all(asked).then(() => resolve(texts));
+    });
+}
+
+/** Asks one node something that no lock depends on. @internal */
+export function ask(node: Peer, args: readonly string[]): Promise<Reply> {
+    const controller = new AbortController();
+    return new Promise((resolve, reject) => {
+        const timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), reject(overdue())));
+        node.send(args, { signal: controller.signal as Signal })
+            .then(resolve, reject)
+            .finally(() => clearTimeout(timer));
+    });
 }
 
 function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {

@@ -34,9 +34,11 @@ export interface Node {
      * first. `send` must reject with the server's error, such as `NOSCRIPT`, in the message.
      */
     readonly prefersHashes?: boolean | undefined;
+    /** A line that `send` puts before the text of each script, which changes its hash. */
+    readonly scriptHeader?: string | undefined;
     /**
-     * Whether each command is an HTTP request, which costs time and money. If so, waiters ask less
-     * often.
+     * Whether each command is an HTTP request or a new connection, which costs time and money. If
+     * so, waiters ask less often, and the node has more time to answer.
      */
     readonly isHttp?: boolean;
     /**

@@ -57,7 +57,10 @@ export interface LockOptions {
      * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`.
      */
     readonly retryDelay?: readonly [min: number, max: number];
-    /** How long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms. */
+    /**
+     * How long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms. With
+     * nodes behind HTTP, a third of the ttl, but at most 1.5 s.
+     */
     readonly nodeTimeout?: number;
     /** Fails unless the lock is valid for longer than this. */
     readonly minValidity?: number;
@@ -77,9 +80,15 @@ export interface LockOptions {
     /**
      * Receives promises of work that continues in the background, such as releases to nodes that
      * did not answer in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that it
-     * continues after the response.
+     * continues after the response, and also if the caller of the Worker goes away.
      */
     readonly waitUntil?: (work: Promise<void>) => void;
+    /**
+     * Makes `using` and `once` resolve as soon as the work is done, and leaves the rest to
+     * `waitUntil`. The lock is still taken for one round trip then, and a loss that only the
+     * release finds is not reported.
+     */
+    readonly releaseInBackground?: boolean;
 }
 
 /** For how long a lock that is to be renewed is held by default: an hour. */
@@ -132,7 +141,10 @@ export function settingsOf(
         "fence",
         "shared",
         "waitUntil",
+        "releaseInBackground",
     ]);
+    if (lock.releaseInBackground && !lock.waitUntil)
+        throw new InvalidRequestError("`releaseInBackground` needs `waitUntil`");
     const settings: Settings = { [Setting.Ttl]: number("the ttl", ttl, 1) };
     if (isRenewed) settings[Setting.MaxHold] = MAX_HOLD;
     for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {

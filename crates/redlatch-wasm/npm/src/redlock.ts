@@ -534,6 +534,12 @@ function unqueued(args: readonly string[]): string[] {
 const COUNT = 2;
 
 function nodeOf(client: RedisClient): Node {
+    if (typeof client.call !== "function" && "evalsha" in client) {
+        throw new InvalidRequestError(
+            "`Redlock` takes clients of ioredis; for one of @upstash/redis, use " +
+                "`new Redlatch([upstash(client)])` of `redlatch`",
+        );
+    }
     const { send, subscribe, address, isOrdered = false } = commands(client);
     const isPrefixed = hasKeyPrefix(client);
     return {

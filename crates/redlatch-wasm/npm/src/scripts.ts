@@ -1,5 +1,5 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
-import { type Core, decode, encode } from "./core.js";
+import { type Core, decode, encode, hex } from "./core.js";
 import { NodeError, nodeError } from "./error.js";
 import type { Node, Reply, Signal } from "./node.js";
 
@@ -22,11 +22,15 @@ const TEXT = 1;
 /** `ScriptFailure::Other`. The only other number below zero is `ScriptFailure::Missing`. */
 const OTHER_FAILURE = -1;
 
-/** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
+/**
+ * The first two arguments, by call and hash, or by a text with a header. Decoding or hashing a
+ * script for each command would be slow.
+ */
 const heads: Record<string, string[]> = {};
 
 /** Wraps a node, so that it runs each `EVALSHA` of the module. @internal */
 export function peerOf(core: Core, node: Node & { readonly name: string }): Peer {
+    const { scriptHeader } = node;
     let remembered = node.prefersHashes ? HASH : TEXT;
     // The scripts that the node was sent since it last lacked one. It probably lacks the others,
     // too, and the second try of a release could come after the application's QUIT.
@@ -40,7 +44,12 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
             const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
             for (let call = first; ; peer.retries += 1) {
                 try {
-                    const reply = await node.send([...headOf(core, call, sha1), ...rest], options);
+                    let head = headOf(core, call, sha1);
+                    if (scriptHeader && head[1] === sha1) {
+                        const text = scriptHeader + headOf(core, TEXT, sha1)[1];
+                        head = heads[text] ??= [command, await hashOf(text)];
+                    }
+                    const reply = await node.send([...head, ...rest], options);
                     if (call !== first) {
                         remembered = core.script_remembered(call);
                         // It differs from the call only if the text has replaced a missing hash.
@@ -72,4 +81,8 @@ function headOf(core: Core, call: number, sha1: string): string[] {
             encode(sha1),
         );
     return head;
+}
+
+async function hashOf(text: string): Promise<string> {
+    return hex(new Uint8Array(await crypto.subtle.digest("SHA-1", encode(text))));
 }

@@ -58,6 +58,15 @@ export class FakeRedlatch extends Redlatch {
             ...extras,
             ...(isHopeless && { isSingleAttempt: true }),
         });
+        return this.#remember(names, lock);
+    }
+
+    /** @internal */
+    override adoptLoop(...args: Parameters<Redlatch["adoptLoop"]>): LockLoop {
+        return this.#remember(args[1], super.adoptLoop(...args));
+    }
+
+    #remember(names: readonly string[], lock: LockLoop): LockLoop {
         for (const name of names) this.#locks.set(name, [...this.#holders(name), lock]);
         return lock;
     }

@@ -1,9 +1,10 @@
 // The example worker, as a person sees it.
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { delimiter, dirname } from "node:path";
 import { after, before, test } from "node:test";
 import { chromium as playwright } from "playwright-core";
+import { testRefresh } from "./lib/refresh.js";
 import { chromium, webdis } from "./lib/tools.js";
 
 let example;
@@ -13,7 +14,7 @@ before(async () => {
     assert.ok(existsSync("example-worker/start.js"), "scripts/test.js puts the example here");
     process.env.PATH = `${dirname(webdis())}${delimiter}${process.env.PATH}`;
     const { startExample } = await import("./example-worker/start.js");
-    example = await startExample();
+    example = await startExample({ seconds: 3600 });
     browser = await playwright.launch({ executablePath: chromium(), args: ["--no-sandbox", "--disable-gpu"] });
 });
 
@@ -22,18 +23,24 @@ after(async () => {
     await example?.close();
 });
 
-test("two requests of a page exclude each other", async () => {
+testRefresh(() => example);
+
+test("the requests of its page share one token", async () => {
+    await example.logIn();
     const page = await browser.newPage();
-    await page.goto(`${example.url}?hold=400`);
+    await page.goto(example.url);
     await page.click("#go");
-    await page.waitForFunction(() => document.querySelectorAll(".row").length === 2);
+    await page.waitForFunction(() => document.querySelectorAll("li").length === 6);
     if (process.env.REDLATCH_SCREENSHOT) await page.screenshot({ path: process.env.REDLATCH_SCREENSHOT });
-    const rows = await page.$$eval(".row", (rows) => rows.map(({ dataset, textContent }) => ({ ...dataset, textContent })));
-    const held = rows.map(({ fence, from, until, textContent }) => {
-        assert.ok(Number(fence) > 0, textContent);
-        return { fence: Number(fence), from: Number(from), until: Number(until) };
-    });
-    const [first, second] = held.sort((one, other) => one.from - other.from);
-    assert.ok(first.until <= second.from + 1, `they do not overlap: ${JSON.stringify(held)}`);
-    assert.ok(second.fence > first.fence, "the fence grows");
+    const rows = await page.locator("li").allTextContents();
+    assert.equal(new Set(rows.map((row) => /^has token (\d+) /.exec(row)?.[1] ?? assert.fail(row))).size, 1);
+    assert.equal(example.provider.refreshes, 1);
+});
+
+test("the recipe shows the code of both examples", () => {
+    const [, recipe] = readFileSync("../../../docs/edge.md", "utf8").split("## Refresh a token once");
+    for (const [language, file] of [["js", "worker/token.js"], ["rust", "worker-rs/src/token.rs"]]) {
+        const [code] = recipe.split(`\`\`\`${language}\n`)[1].split("```");
+        assert.ok(readFileSync(`../../../examples/${file}`, "utf8").includes(code), `copy it from ${file}`);
+    }
 });

@@ -85,10 +85,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 46_400],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 11_300],
-    ["all that there is", 'export * from "redlatch"', {}, 51_100],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 47_800],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 47_900],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 12_000],
+    ["all that there is", 'export * from "redlatch"', {}, 53_900],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 49_200],
 ];
 
 for (const [what, code, options, max] of bundles) {

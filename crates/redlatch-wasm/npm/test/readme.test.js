@@ -11,7 +11,7 @@ import { port, run, start, stop, until } from "./lib/processes.js";
 import { deno, packaged } from "./lib/tools.js";
 import { startWorkerd } from "./lib/worker.js";
 
-const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md"].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/edge.md", "../../../docs/migrating-from-upstash-lock.md"].map((file) => readFileSync(file, "utf8")).join("\n");
 const examples = [...readmes.matchAll(/<!-- run: (\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "for (const client of clients) await client.quit();\n";
@@ -36,6 +36,9 @@ function here(code) {
             .replaceAll(`{ host: "${host}", port: 6379 }`, `{ host: "127.0.0.1", port: ${proxies.config.redis[index]} }`)
             .replaceAll(`redis://${host}:6379`, `redis://127.0.0.1:${proxies.config.redis[index]}`);
     }
+    const { url, token } = proxies.config.nodes[0];
+    const variables = JSON.stringify({ UPSTASH_REDIS_REST_URL: url, UPSTASH_REDIS_REST_TOKEN: token });
+    code = code.replaceAll(/upstashFromEnv\([\w.]+\)/g, `upstashFromEnv(${variables}, { insecure: true })`);
     // Lists of hosts, and one port for all.
     const list = '["a.example.com", "b.example.com", "c.example.com"]';
     code = code.replaceAll(list, JSON.stringify(proxies.config.redis)).replaceAll("(host) => new Redis({ host, port: 6379 })", "(port) => new Redis({ port })")
@@ -43,6 +46,16 @@ function here(code) {
     assert.ok(!code.includes("example.com"), code);
     return code;
 }
+
+/** Asks the same question twice, with the setting that makes Next.js cache the most. */
+const checksInNext = `
+    import { Redlatch, upstash } from "redlatch";
+    export const fetchCache = "force-cache";
+    export async function POST() {
+        const redlatch = new Redlatch([upstash({ url: "https://a.example.com", token: "" })]);
+        const state = async () => (await redlatch.inspect("cached")).state;
+        return Response.json([await redlatch.using("cached", 60_000, { nodeTimeout: 20_000 }, state), await state()]);
+    }`;
 
 const runs = {
     async node(file) {
@@ -65,6 +78,8 @@ const runs = {
         const folder = "next";
         mkdirSync(join(folder, "app/lock"), { recursive: true });
         renameSync(file, join(folder, "app/lock/route.js"));
+        mkdirSync(join(folder, "app/check"), { recursive: true });
+        writeFileSync(join(folder, "app/check/route.js"), here(checksInNext));
         writeFileSync(join(folder, "package.json"), JSON.stringify({ private: true, type: "module" }));
         // Everything that is imported has to lie in it.
         const root = join(process.cwd(), "../../..");
@@ -78,6 +93,7 @@ const runs = {
         try {
             const answer = () => fetch(`http://127.0.0.1:${httpPort}/lock`, { signal: AbortSignal.timeout(10_000) }).then((response) => response.text());
             assert.match(await until(`Next answers (${server.log})`, answer), /^fence \d+\n$/);
+            assert.deepEqual(await (await fetch(`http://127.0.0.1:${httpPort}/check`, { method: "POST" })).json(), ["held", "free"]);
         } finally {
             await stop(server);
         }

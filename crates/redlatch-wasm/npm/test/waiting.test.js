@@ -110,6 +110,19 @@ for (const Library of [NodeRedlock, Redlock]) {
         assert.equal(error.attempts.length, 11);
     });
 
+    test(`${name} counts an attempt that begins together with the release of a late yes`, async () => {
+        const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+        for (const { client } of servers.slice(1)) await client.set(`late ${name}`, "another");
+        const redis = connect();
+        // Its answers come after those of the others, and when the next attempt is due.
+        for (const method of ["call", "evalsha"]) {
+            const send = redis[0][method].bind(redis[0]);
+            redis[0][method] = (...args) => send(...args).finally(async () => (await sleep(10), block(40)));
+        }
+        const error = await new Library(redis, { retryCount: 5, retryDelay: 30, retryJitter: 0 }).acquire([`late ${name}`], DAY).catch((error) => error);
+        assert.equal(error.attempts.length, 6);
+    });
+
     test(`${name} locks for a week, a year and for ever`, async () => {
         for (const duration of [7 * DAY, 365 * DAY, Number.MAX_SAFE_INTEGER]) {
             const lock = await new Library([servers[0].client]).acquire(["long"], duration);

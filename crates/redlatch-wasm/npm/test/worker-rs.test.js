@@ -5,8 +5,10 @@ import { after, before, test } from "node:test";
 import { Redis } from "ioredis";
 import { Redlatch, upstash } from "redlatch";
 import NodeRedlock from "redlock";
+import { startProvider } from "./example-worker/provider.js";
 import { startFleet } from "./lib/fleet.js";
 import { run } from "./lib/processes.js";
+import { testRefresh } from "./lib/refresh.js";
 import { startRustWorker, startWorkerd } from "./lib/worker.js";
 
 const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
@@ -15,14 +17,17 @@ const patience = { nodeTimeout: 20_000, wait: 600_000, retryDelay: [5, 50] };
 let fleet;
 let worker;
 let javascript;
+let provider;
 
 before(async () => {
     fleet = await startFleet(["stub", "peer", "stub"]);
-    worker = await startRustWorker("../../worker-rs/module", fleet.config.nodes);
+    provider = await startProvider({ seconds: 3600 });
+    worker = await startRustWorker("../../worker-rs/module", fleet.config.nodes, { tokenUrl: provider.url });
     javascript = new Redlatch(fleet.config.nodes.map(({ url, token }) => upstash({ url, token, insecure: true })));
 });
 
 after(async () => {
+    provider?.close();
     await worker?.close();
     await fleet?.close();
 });
@@ -41,10 +46,12 @@ async function count(name) {
     }
 }
 
+testRefresh(() => ({ url: `${worker.url}/`, provider, logIn: () => redis("HSET", "account:demo", "json", JSON.stringify(provider.logIn())) }));
+
 test("requests that count at the same time do not count the same", async () => {
     const counts = await Promise.all(Array.from({ length: 6 }, () => count("visits")));
     assert.deepEqual(counts.sort(), [1, 2, 3, 4, 5, 6]);
-    assert.equal(await redis("HGET", "count:visits", "count"), "6");
+    assert.equal(await redis("HGET", "count:visits", "json"), "6");
 });
 
 /** A Worker in JavaScript that counts as the one in Rust does. */
@@ -61,8 +68,8 @@ const program = (nodes) => `
             const key = new URL(request.url).pathname.slice(1);
             try {
                 await redlatch.using("lock:" + key, 10_000, options, async (signal, { fence }) => {
-                    const { result } = await redis(["HGET", "count:" + key, "count"]);
-                    await redis(["HSET", "count:" + key, "count", Number(result) + 1, "fence", fence]);
+                    const { result } = await redis(["HGET", "count:" + key, "json"]);
+                    await redis(["HSET", "count:" + key, "json", Number(result) + 1, "fence", fence]);
                 });
                 return new Response("counted");
             } catch (error) {
@@ -89,11 +96,11 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
         },
         // What it leaves behind on a minority lives for as long as this, and blocks everybody.
         redlock: () => redlock.using(["lock:shared"], 1000, async () => {
-            await redis("HSET", key, "count", Number(await redis("HGET", key, "count")) + 1);
+            await redis("HSET", key, "json", Number(await redis("HGET", key, "json")) + 1);
         }),
         async command() {
             const redis = `redis-cli -p ${fleet.config.redis[0]}`;
-            const script = `before=$(${redis} hget ${key} count); ${redis} hset ${key} count $((before + 1)) fence "$REDLATCH_FENCE"`;
+            const script = `before=$(${redis} hget ${key} json); ${redis} hset ${key} json $((before + 1)) fence "$REDLATCH_FENCE"`;
             const { code, log } = await run(cli, ["run", "--wait", "10m", "lock:shared", "--", "sh", "-c", script], {
                 env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },
             });
@@ -104,7 +111,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
     await Promise.all(Object.values(participants).map(async (participate) => {
         for (let round = 0; round < rounds; round += 1) await participate();
     }));
-    assert.equal(await redis("HGET", key, "count"), `${rounds * Object.keys(participants).length}`);
+    assert.equal(await redis("HGET", key, "json"), `${rounds * Object.keys(participants).length}`);
 });
 
 test("a request that does not get the lock is answered by a conflict, and does not count", async () => {

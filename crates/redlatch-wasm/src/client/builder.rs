@@ -3,6 +3,8 @@
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::string::String;
+use std::sync::Once;
 use std::time::Duration;
 use std::vec::Vec;
 
@@ -30,6 +32,8 @@ impl Redlatch {
         Builder {
             nodes: Vec::new(),
             is_http: false,
+            checks: Vec::new(),
+            releases_in_background: false,
             is_plain: false,
             accepts_other_nodes: false,
             restart_guard: None,
@@ -46,6 +50,9 @@ impl Redlatch {
 pub struct Builder {
     nodes: Vec<Peer>,
     is_http: bool,
+    /// What each node says of its settings.
+    checks: Vec<Result<Option<String>, &'static str>>,
+    releases_in_background: bool,
     is_plain: bool,
     accepts_other_nodes: bool,
     restart_guard: Option<Duration>,
@@ -59,6 +66,7 @@ impl Builder {
     /// Adds a node. All clients must have the same nodes.
     pub fn node(mut self, node: impl Node) -> Self {
         self.is_http |= node.is_http();
+        self.checks.push(node.check_settings());
         self.nodes.push(Peer::new(self.nodes.len(), node));
         self
     }
@@ -89,11 +97,19 @@ impl Builder {
         Self { key_prefix: prefix.into(), ..self }
     }
 
-    /// Sets a function that receives work that continues in the background, such as releases to
-    /// nodes that did not answer in time. In a Worker, pass it on, or it ends with the response:
-    /// `.wait_until(move |work| context.wait_until(work))`.
+    /// Sets a function that receives a task for each lock, which ends when nothing of the lock is
+    /// left on the nodes. In a Worker, pass it on: `.wait_until(move |work|
+    /// context.wait_until(work))`. Otherwise releases end with the response, or when the caller
+    /// goes away.
     pub fn wait_until(self, wait_until: impl Fn(Task) + 'static) -> Self {
         Self { wait_until: Some(Box::new(wait_until)), ..self }
+    }
+
+    /// Makes `using` and `once` return as soon as the work is done, and leaves the rest to
+    /// [`wait_until`](Self::wait_until). The lock is still taken for one round trip then, and a
+    /// loss that only the release finds is not reported.
+    pub fn release_in_background(self) -> Self {
+        Self { releases_in_background: true, ..self }
     }
 
     /// Uses other clocks, timers and tasks than those of the JavaScript engine.
@@ -110,10 +126,20 @@ impl Builder {
     /// Creates the client. It asks the nodes for nothing before it is used.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there are no nodes or more than 16, a node is listed twice, or options
-    /// contradict each other.
+    /// [`Error::Invalid`] if there are no nodes or more than 16, a node is listed twice or has the
+    /// wrong kind of URL, or options contradict each other.
     pub fn build(self) -> Result<Redlatch, Error> {
         let quorum = Quorum::of(self.nodes.len())?;
+        if self.releases_in_background && self.wait_until.is_none() {
+            return Err(InvalidInput::Options("`release_in_background` needs `wait_until`").into());
+        }
+        for check in self.checks {
+            // A Worker builds a client for each request.
+            static WARNED: Once = Once::new();
+            if let Some(warning) = check.map_err(InvalidInput::Options)? {
+                WARNED.call_once(|| self.runtime.warn(&warning));
+            }
+        }
         for (index, Peer { name, .. }) in self.nodes.iter().enumerate() {
             if self.nodes[..index].iter().any(|other| other.name == *name) {
                 return Err(InvalidInput::DuplicateNode { name: name.clone() }.into());
@@ -136,6 +162,7 @@ impl Builder {
                 key_prefix: self.key_prefix,
                 runtime: self.runtime,
                 wait_until: self.wait_until,
+                releases_in_background: self.releases_in_background,
                 clock: Clock::new(quorum),
                 id: Cell::new(None),
                 list: RefCell::new(list),

@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use redlatch_core::Loss;
+use redlatch_core::{Config, Loss, Session};
 use redlatch_types::{Error, Resources};
 
 use super::host::Host;
@@ -30,6 +30,7 @@ pub struct Guard {
 impl Guard {
     /// Begins with what the session has to do first.
     pub(super) fn new(driver: Rc<Driver<Host>>) -> Self {
+        driver.host.keep_alive();
         driver.run();
         Self { view: LeaseView { driver } }
     }
@@ -88,16 +89,7 @@ impl Guard {
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
     pub async fn check(&self) -> Result<Duration, Error> {
-        let driver = &self.view.driver;
-        if self.is_valid() && inspect::is_gone(driver).await {
-            let now = driver.host.client().now();
-            driver.session().lose(now, Loss::Rejected);
-            driver.run();
-        }
-        match self.remaining() {
-            Duration::ZERO => Err(self.lost_error()),
-            remaining => Ok(remaining),
-        }
+        self.view.check().await
     }
 
     /// Extends the lock, so that it is held for its full ttl again.
@@ -112,8 +104,8 @@ impl Guard {
         let extended = is_held.then(|| driver.host.extended());
         driver.run();
         match extended {
-            Some(extended) => extended.await.unwrap_or_else(|_| Err(self.lost_error())),
-            None => Err(self.lost_error()),
+            Some(extended) => extended.await.unwrap_or_else(|_| Err(self.view.lost_error())),
+            None => Err(self.view.lost_error()),
         }
     }
 
@@ -125,11 +117,11 @@ impl Guard {
     /// before. In both cases it is not held any more.
     pub async fn release(self) -> Result<(), Error> {
         if !self.is_valid() {
-            return Err(self.lost_error());
+            return Err(self.view.lost_error());
         }
         let released = self.view.driver.host.released();
         self.give_up();
-        released.await.unwrap_or_else(|_| Err(self.lost_error()))
+        released.await.unwrap_or_else(|_| Err(self.view.lost_error()))
     }
 
     /// Completes when the lock has ended and all releases have been answered or given up.
@@ -157,7 +149,7 @@ impl Guard {
         {
             return Ok(output);
         }
-        Err(self.lost_error())
+        Err(self.view.lost_error())
     }
 
     pub(super) async fn run_and_release<T>(
@@ -165,11 +157,24 @@ impl Guard {
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
         let output = self.run(work(self.view())).await?;
-        match self.release().await {
-            Err(error @ Error::Lost { loss: Loss::Rejected, .. }) => Err(error),
+        let client = self.view.driver.host.client().clone();
+        match client.finish(self.release()).await {
+            Some(Err(error @ Error::Lost { loss: Loss::Rejected, .. })) => Err(error),
             // The work is done, whether or not a majority confirms the release.
-            Ok(()) | Err(_) => Ok(output),
+            Some(Ok(()) | Err(_)) | None => Ok(output),
         }
+    }
+
+    /// Goes on with other parameters, such as a longer ttl for the next extension.
+    pub(super) fn with_config(self, config: Config) -> Result<Self, Error> {
+        let driver = &self.view.driver;
+        let (client, resources) = (driver.host.client(), self.resources());
+        let (target, now) = (client.target(resources)?, client.now());
+        let lease = driver.session().hand_over(now);
+        driver.run();
+        let lease = lease.ok_or_else(|| self.view.lost_error())?;
+        let host = Host::adopting(client.clone(), resources.clone(), &lease);
+        Ok(Self::new(Driver::new(host, target, Session::adopt(config, now, &lease))))
     }
 
     /// Leaves the lock on the nodes for its full ttl, as a note that its job is done.
@@ -183,7 +188,7 @@ impl Guard {
         if let (Some(lease), [name]) = (lease, &*driver.target.names) {
             let command = [b"SET", &**name, &lease.token.done().to_hex(), b"XX", b"KEEPTTL"];
             // If this fails, the job looks as if it were still running.
-            driver.host.client().ask_all(&command).await;
+            driver.host.client().tell_majority(&command).await;
         }
     }
 
@@ -194,11 +199,6 @@ impl Guard {
         // There may be nothing left to release.
         let _idle = driver.session().release(now);
         driver.run();
-    }
-
-    fn lost_error(&self) -> Error {
-        let loss = self.view.driver.session().loss().unwrap_or(Loss::Expired);
-        Error::Lost { resources: self.resources().clone(), loss }
     }
 }
 
@@ -242,6 +242,28 @@ impl LeaseView {
     pub fn remaining(&self) -> Duration {
         let held = self.driver.held_until();
         held.map_or(Duration::ZERO, |(until, now)| until.saturating_duration_since(now))
+    }
+
+    /// Asks the nodes whether they still have the lock, as [`Guard::check`].
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lock is not held any more.
+    pub async fn check(&self) -> Result<Duration, Error> {
+        let driver = &self.driver;
+        if self.is_valid() && inspect::is_gone(driver).await {
+            let now = driver.host.client().now();
+            driver.session().lose(now, Loss::Rejected);
+            driver.run();
+        }
+        match self.remaining() {
+            Duration::ZERO => Err(self.lost_error()),
+            remaining => Ok(remaining),
+        }
+    }
+
+    fn lost_error(&self) -> Error {
+        let loss = self.driver.session().loss().unwrap_or(Loss::Expired);
+        Error::Lost { resources: self.driver.host.resources().clone(), loss }
     }
 
     /// Completes when the lock is lost. Never completes after a release.

@@ -9,7 +9,9 @@ use std::vec::Vec;
 
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, abortable};
-use redlatch_core::{Command, Event, Fence, Instant, Loss, NodeList, Op, OtherList, Released};
+use redlatch_core::{
+    Command, Event, Fence, Instant, Lease, Loss, NodeList, Op, OtherList, Released, Response,
+};
 use redlatch_types::{Error, Resources, Vote, Votes};
 
 use super::Inner;
@@ -33,7 +35,8 @@ pub(super) struct Host {
     timer: Cell<Option<AbortHandle>>,
     /// The latest command in its encoded form. It is the same for all nodes.
     encoded: RefCell<Option<(Op, Vec<Vec<u8>>)>>,
-    is_in_background: Cell<bool>,
+    /// Why the acquire has failed, while the caller waits for the releases.
+    failure: Cell<Option<Error>>,
 }
 
 impl Host {
@@ -53,8 +56,13 @@ impl Host {
             enders: RefCell::default(),
             timer: Cell::new(None),
             encoded: RefCell::default(),
-            is_in_background: Cell::new(false),
+            failure: Cell::new(None),
         }
+    }
+
+    /// The host of a lease that another lock was granted.
+    pub(super) fn adopting(client: Rc<Inner>, resources: Resources, lease: &Lease) -> Self {
+        Self { fence: Cell::new(lease.fence), ..Self::new(client, resources, None) }
     }
 
     pub(super) fn client(&self) -> &Rc<Inner> {
@@ -102,16 +110,25 @@ impl Host {
         Votes::new(names.zip(votes).collect::<Vec<(Arc<str>, Vote)>>())
     }
 
-    /// The application waits for nothing any more.
-    fn enter_background(driver: &Driver<Self>) {
-        let host = &driver.host;
-        if !host.is_in_background.replace(true)
-            && let Some(wait_until) = &host.client.wait_until
-            && !driver.session().is_over()
-        {
-            let end = host.ended();
+    /// Keeps the request alive for as long as the lock has work. That cannot wait for the end of
+    /// the lock: by then the response may have been sent, or the caller may have gone.
+    pub(super) fn keep_alive(&self) {
+        if let Some(wait_until) = &self.client.wait_until {
+            let end = self.ended();
             wait_until(Box::pin(async { end.await.unwrap_or_default() }));
         }
+    }
+
+    /// Whether a failed acquire has to wait for its releases. A function may be frozen as soon as
+    /// it has answered, before its requests are sent.
+    fn may_leave_keys(driver: &Driver<Self>) -> bool {
+        let Inner { is_http, wait_until, .. } = &*driver.host.client;
+        let may_have_key = |response: Response<&NodeError>| match response {
+            Response::Accepted | Response::Overdue => true,
+            Response::Failed(error) => *error == NodeError::new(Vote::TIMED_OUT),
+            Response::Rejected { .. } | Response::Quarantined { .. } | Response::Pending => false,
+        };
+        *is_http && wait_until.is_none() && driver.session().responses().any(may_have_key)
     }
 
     fn lose(&self, loss: Loss) {
@@ -190,8 +207,9 @@ impl driver::Host for Host {
             Event::Retrying { .. } => {}
             Event::Failed { cause, .. } => {
                 let error = Error::of(cause, resources(), Self::votes(driver));
-                Self::enter_background(driver);
-                if let Some(caller) = host.acquirer.take() {
+                if Self::may_leave_keys(driver) {
+                    host.failure.set(Some(error));
+                } else if let Some(caller) = host.acquirer.take() {
                     respond(caller, Err(error));
                 }
             }
@@ -207,10 +225,7 @@ impl driver::Host for Host {
                     respond(caller, Err(Error::AtRisk { resources, remaining, votes }));
                 }
             }
-            Event::Lost { loss, .. } => {
-                Self::enter_background(driver);
-                host.lose(loss);
-            }
+            Event::Lost { loss, .. } => host.lose(loss),
             Event::Released(released) => {
                 let was_lost = driver.session().was_lost_before_release();
                 let result = match released {
@@ -224,7 +239,6 @@ impl driver::Host for Host {
                         votes: Self::votes(driver),
                     }),
                 };
-                Self::enter_background(driver);
                 if let Some(caller) = host.releaser.take() {
                     respond(caller, result);
                 }
@@ -248,6 +262,12 @@ impl driver::Host for Host {
     }
 
     fn rest(driver: &Rc<Driver<Self>>) {
+        if driver.session().is_quiet()
+            && let Some(error) = driver.host.failure.take()
+            && let Some(caller) = driver.host.acquirer.take()
+        {
+            respond(caller, Err(error));
+        }
         if driver.session().is_over() {
             if let Some(timer) = driver.host.timer.take() {
                 timer.abort();

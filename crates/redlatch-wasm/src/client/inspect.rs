@@ -1,11 +1,13 @@
 //! Who holds a lock, as seen from outside.
 
+use std::boxed::Box;
 use std::rc::Rc;
 use std::string::{String, ToString as _};
 use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
+use futures_channel::mpsc;
 use futures_util::StreamExt as _;
 use futures_util::future::{Either, join_all, select};
 use futures_util::stream::FuturesUnordered;
@@ -19,7 +21,7 @@ use crate::driver::{Driver, Target};
 use crate::nodes::{NodeError, Value};
 
 /// How long a node may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's answer.
 pub(super) struct Sighting {
@@ -128,6 +130,23 @@ impl Inner {
             Value::Nil | Value::Int(_) | Value::Array(_) => None,
         };
         join_all(answers).await.into_iter().map(|answer| answer.map(text)).collect()
+    }
+
+    /// Sends all nodes the same, and waits until a majority has answered or all have had their time.
+    pub(super) async fn tell_majority(self: &Rc<Self>, command: &[&[u8]]) {
+        let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
+        let (sender, answers) = mpsc::unbounded();
+        for node in 0..self.nodes.len() {
+            let (this, command, sender) = (self.clone(), command.clone(), sender.clone());
+            self.runtime.spawn(Box::pin(async move {
+                if this.ask(node, command).await.is_ok() {
+                    // The majority may have answered already.
+                    let _gone = sender.unbounded_send(());
+                }
+            }));
+        }
+        drop(sender);
+        answers.take(self.quorum.majority()).count().await;
     }
 
     async fn client_name(&self, token: &Token) -> Option<Arc<str>> {

@@ -18,8 +18,8 @@ use std::vec::Vec;
 use futures_channel::oneshot;
 use redlatch_core::lists::Schedule;
 use redlatch_core::wire::Dialect;
-use redlatch_core::{Instant, NodeList, Proposal, Quorum, Session};
-use redlatch_types::{Error, InvalidInput, Options, Resources};
+use redlatch_core::{Config, Instant, NodeList, Proposal, Quorum, Session};
+use redlatch_types::{Error, InvalidInput, Options, Resources, Vote, Votes};
 
 pub use self::builder::Builder;
 pub use self::guard::{Guard, LeaseView};
@@ -48,6 +48,7 @@ struct Inner {
     runtime: Box<dyn Runtime>,
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
+    releases_in_background: bool,
     clock: Clock,
     list: RefCell<NodeList>,
     /// `None` if the client does not register its list of nodes.
@@ -108,16 +109,11 @@ impl Redlatch {
         other_requests: u32,
     ) -> Result<Guard, Error> {
         let inner = &self.inner;
-        if let Dialect::Scripts { restart_guard: Some(max_ttl), .. } = inner.dialect
-            && options.ttl > max_ttl.as_duration()
-        {
-            return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
-        }
         let target = inner.target(&resources)?;
         if options.is_shared() {
             target.wire()?.check_shared()?;
         }
-        let mut config = options.config(inner.quorum)?;
+        let mut config = inner.config(options)?;
         let proposal = match inner.dialect {
             Dialect::Scripts { .. } if options.has_fence() => {
                 target.check_fence()?;
@@ -157,6 +153,44 @@ impl Redlatch {
 impl Inner {
     fn now(&self) -> Instant {
         self.clock.read(self.runtime.wall(), self.runtime.steady())
+    }
+
+    fn config(&self, options: &Options) -> Result<Config, Error> {
+        if let Dialect::Scripts { restart_guard: Some(max_ttl), .. } = self.dialect
+            && options.ttl > max_ttl.as_duration()
+        {
+            return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
+        }
+        if !self.is_http {
+            return options.config(self.quorum);
+        }
+        let node_timeout = requests::node_timeout(options.ttl);
+        options.clone().node_timeout_by_default(node_timeout).config(self.quorum)
+    }
+
+    /// The nodes that have rejected an attempt. They answer, and have the holder's key.
+    fn rejecting(error: &Error) -> Vec<usize> {
+        let votes = error.votes().into_iter().flat_map(Votes::iter).enumerate();
+        votes
+            .filter(|(_, (_, vote))| matches!(vote, Vote::Rejected { .. }))
+            .map(|it| it.0)
+            .collect()
+    }
+
+    fn random_byte(&self) -> Result<u8, Error> {
+        Ok(self.nonce()?[15])
+    }
+
+    /// Waits for the last step of a call, unless the application has asked not to.
+    async fn finish<T>(&self, step: impl Future<Output = T> + 'static) -> Option<T> {
+        let Some(wait_until) = self.wait_until.as_ref().filter(|_| self.releases_in_background)
+        else {
+            return Some(step.await);
+        };
+        let (done, end) = oneshot::channel::<()>();
+        self.runtime.spawn(Box::pin(async move { drop((step.await, done)) }));
+        wait_until(Box::pin(async { end.await.unwrap_or_default() }));
+        None
     }
 
     /// The resources with the client's key prefix.

@@ -26,7 +26,11 @@ impl Peer {
         Self {
             name: node.name().unwrap_or_else(|| format!("node {}", index + 1)).into(),
             address: node.address().unwrap_or_default(),
-            script_call: Cell::new(ScriptCall::TEXT),
+            script_call: Cell::new(if node.prefers_hashes() {
+                ScriptCall::HASH
+            } else {
+                ScriptCall::TEXT
+            }),
             node: Box::new(node),
         }
     }

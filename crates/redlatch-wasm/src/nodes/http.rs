@@ -1,11 +1,13 @@
 //! HTTP requests by `fetch`.
 
+use std::fmt;
 use std::format;
 use std::string::{String, ToString as _};
 use std::time::Duration;
 
-use js_sys::{JSON, Object, Promise, Reflect};
+use js_sys::{JSON, Math, Object, Promise, Reflect};
 use redlatch_core::wire;
+use redlatch_types::Vote;
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::JsFuture;
 
@@ -26,12 +28,21 @@ extern "C" {
 }
 
 /// The address of a proxy, and how to log in.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Proxy {
     /// Without a slash at the end.
     pub(super) url: String,
     pub(super) authorization: Option<String>,
     pub(super) content_type: &'static str,
+    /// Whether the application knows that credentials travel over plain HTTP.
+    pub(super) is_insecure: bool,
+}
+
+/// The credentials are secret, and the path may be.
+impl fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Proxy").field("host", &self.host()).finish_non_exhaustive()
+    }
 }
 
 /// An HTTP response of a proxy.
@@ -46,13 +57,30 @@ impl Proxy {
         authorization: Option<String>,
         content_type: &'static str,
     ) -> Self {
-        Self { url: url.trim_end_matches('/').to_string(), authorization, content_type }
+        let url = url.trim().trim_end_matches('/').to_string();
+        Self { url, authorization, content_type, is_insecure: false }
+    }
+
+    /// As [`Node::check_settings`](super::Node::check_settings).
+    pub(super) fn check(&self) -> Result<Option<String>, &'static str> {
+        let scheme = self.url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+        match scheme.as_deref() {
+            Some("http") if self.authorization.is_some() && !self.is_insecure => Ok(Some(format!(
+                "redlatch: credentials for {} are sent over plain HTTP; use https://, or call \
+                 `insecure` if everybody on the way may read them",
+                self.host()
+            ))),
+            Some("http" | "https") => Ok(None),
+            _ => Err(
+                "the URL of a node must begin with https:// or http://; use that of its REST API",
+            ),
+        }
     }
 
     /// The host, as the name of the node. A path may be a secret.
     pub(super) fn host(&self) -> String {
         let host = self.url.split_once("://").map_or(&*self.url, |(_, rest)| rest);
-        let host = host.split('/').next().unwrap_or_default();
+        let host = host.split(['/', '?']).next().unwrap_or_default();
         host.rsplit('@').next().unwrap_or_default().to_string()
     }
 
@@ -80,7 +108,16 @@ impl Proxy {
         set(&init, "headers", &headers);
         set(&init, "body", &body.into());
         set(&init, "signal", &timeout_signal(timeout.as_secs_f64() * 1e3));
-        let url = format!("{}{path}", self.url);
+        let mut url = format!("{}{path}", self.url);
+        // Next.js caches the answers to POST, too. Older Workers reject the option `cache`.
+        // `fetchCache = "force-cache"` overrides `revalidate`, but the fragment is part of the key
+        // of its cache, and is not sent.
+        if get(&get(&js_sys::global(), "fetch"), "__nextPatched").is_truthy() {
+            let next = Object::new();
+            set(&next, "revalidate", &0.into());
+            set(&init, "next", &next);
+            url += &format!("#{:x}", Math::random().to_bits());
+        }
         let response = JsFuture::from(fetch(&url, &init).map_err(failure)?).await;
         let response: Response = response.map_err(failure)?.unchecked_into();
         // Always read: an unread body keeps its connection busy.
@@ -132,7 +169,7 @@ fn set(object: &Object, key: &str, value: &JsValue) {
 fn failure(error: JsValue) -> NodeError {
     let text = |error: &JsValue| get(error, "message").as_string().filter(|text| !text.is_empty());
     if get(&error, "name").as_string().as_deref() == Some("TimeoutError") {
-        return NodeError::new("no answer in time");
+        return NodeError::new(Vote::TIMED_OUT);
     }
     let message = text(&error).unwrap_or_else(|| "the request failed".to_string());
     match text(&get(&error, "cause")) {

@@ -60,10 +60,25 @@ pub trait Node: 'static {
         None
     }
 
-    /// Whether each command is an HTTP request, which costs time and money. If so, waiters ask less
-    /// often.
+    /// Whether each command is an HTTP request or a new connection, which costs time and money. If
+    /// so, waiters ask less often, and the node has more time to answer.
     fn is_http(&self) -> bool {
         false
+    }
+
+    /// Whether to call scripts by `EVALSHA` first, which saves bytes. By default, `EVAL` comes
+    /// first. The errors of `send` must have those of the server, such as `NOSCRIPT`.
+    fn prefers_hashes(&self) -> bool {
+        false
+    }
+
+    /// Checks the settings of the node when a client is built. Returns a warning for the operator,
+    /// if they are unsafe.
+    ///
+    /// # Errors
+    /// The reason why the node can never work, without credentials.
+    fn check_settings(&self) -> Result<Option<String>, &'static str> {
+        Ok(None)
     }
 }
 

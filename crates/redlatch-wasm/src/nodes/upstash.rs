@@ -1,15 +1,19 @@
 //! The REST interface of Upstash.
 
 use std::cell::RefCell;
+use std::fmt;
 use std::format;
 use std::future::Future;
 use std::rc::Rc;
-use std::string::String;
+use std::string::{String, ToString};
 use std::time::Duration;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
 use js_sys::{Array, JSON, JsString, Promise};
+use redlatch_core::wire::ScriptCall;
+use redlatch_types::{Error, InvalidInput};
+use sha1_smol::Sha1;
 use wasm_bindgen::JsValue;
 use wasm_bindgen_futures::{JsFuture, spawn_local};
 
@@ -17,7 +21,7 @@ use super::http::{Proxy, get, value};
 use super::{Node, NodeError, Value};
 
 /// A node behind the REST interface of Upstash, or a proxy that speaks as it does.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Upstash {
     proxy: Proxy,
     /// Without this first line of a script, Upstash locks the whole database while it runs. Redis
@@ -26,10 +30,16 @@ pub struct Upstash {
     batches: Option<Rc<Batches>>,
 }
 
+/// The commands of a batch have lock tokens.
+impl fmt::Debug for Upstash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Upstash").field("proxy", &self.proxy).finish_non_exhaustive()
+    }
+}
+
 /// Commands that wait for the next request.
 type Batches = RefCell<Vec<Item>>;
 
-#[derive(Debug)]
 struct Item {
     command: Vec<Vec<u8>>,
     timeout: Duration,
@@ -47,6 +57,32 @@ impl Upstash {
         let proxy = Proxy::new(url.as_ref(), Some(authorization), "application/json");
         let locks_keys_only = proxy.host().ends_with(".upstash.io");
         Self { proxy, locks_keys_only, batches: None }
+    }
+
+    /// Creates a node of the variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
+    /// `UPSTASH_REDIS_REST_TOKEN`, or else of those of Vercel, `KV_REST_API_URL` and
+    /// `KV_REST_API_TOKEN`. In a Worker: `Upstash::from_env(|name| env.var(name).ok())`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if neither pair is set.
+    pub fn from_env<V: ToString>(variable: impl Fn(&str) -> Option<V>) -> Result<Self, Error> {
+        let read = |name: String| Some(variable(&name)?.to_string()).filter(|it| !it.is_empty());
+        let node = |prefix| {
+            Some(Self::new(read(format!("{prefix}_URL"))?, read(format!("{prefix}_TOKEN"))?))
+        };
+        let missing = InvalidInput::Options(
+            "the environment names no database: set UPSTASH_REDIS_REST_URL and \
+             UPSTASH_REDIS_REST_TOKEN, or KV_REST_API_URL and KV_REST_API_TOKEN",
+        );
+        ["UPSTASH_REDIS_REST", "KV_REST_API"].into_iter().find_map(node).ok_or(missing.into())
+    }
+
+    /// Sends credentials over plain HTTP without a warning, although everybody on the way can read
+    /// them.
+    #[must_use]
+    pub const fn insecure(mut self) -> Self {
+        self.proxy.is_insecure = true;
+        self
     }
 
     /// Sends commands that are given at one moment, by several locks, as one `/pipeline` request.
@@ -114,11 +150,8 @@ impl Node for Upstash {
         mut command: Vec<Vec<u8>>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Value, NodeError>> + 'static {
-        if self.locks_keys_only
-            && let [name, script, ..] = &mut command[..]
-            && name == b"EVAL"
-        {
-            script.splice(..0, LOCK_KEYS_ONLY.iter().copied());
+        if self.locks_keys_only {
+            lock_keys_only(&mut command);
         }
         let this = self.clone();
         async move {
@@ -139,6 +172,27 @@ impl Node for Upstash {
 
     fn is_http(&self) -> bool {
         true
+    }
+
+    fn prefers_hashes(&self) -> bool {
+        true
+    }
+
+    fn check_settings(&self) -> Result<Option<String>, &'static str> {
+        self.proxy.check()
+    }
+}
+
+/// Puts [`LOCK_KEYS_ONLY`] before the script of a command, or names the hash of that text.
+fn lock_keys_only(command: &mut [Vec<u8>]) {
+    let [name, script, ..] = command else { return };
+    if name == b"EVAL" {
+        script.splice(..0, LOCK_KEYS_ONLY.iter().copied());
+    } else if name == b"EVALSHA"
+        && let Some([_, text]) = ScriptCall::TEXT.head(script)
+    {
+        let digest = Sha1::from([LOCK_KEYS_ONLY, text.as_bytes()].concat()).digest();
+        *script = digest.to_string().into_bytes();
     }
 }
 

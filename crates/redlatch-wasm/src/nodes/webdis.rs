@@ -30,6 +30,14 @@ impl Webdis {
         Self { proxy: Proxy::new(url.as_ref(), None, "text/plain") }
     }
 
+    /// Sends credentials over plain HTTP without a warning, although everybody on the way can read
+    /// them.
+    #[must_use]
+    pub const fn insecure(mut self) -> Self {
+        self.proxy.is_insecure = true;
+        self
+    }
+
     /// Logs in with HTTP Basic authentication, as `http_basic_auth` of the `acl` of Webdis has it.
     #[must_use]
     pub fn login(mut self, user: impl AsRef<str>, password: impl AsRef<str>) -> Self {
@@ -69,6 +77,14 @@ impl Node for Webdis {
 
     fn is_http(&self) -> bool {
         true
+    }
+
+    fn prefers_hashes(&self) -> bool {
+        true
+    }
+
+    fn check_settings(&self) -> Result<Option<String>, &'static str> {
+        self.proxy.check()
     }
 }
 

@@ -27,7 +27,7 @@ use self::problem::{Invalid, Problem};
 use self::settings::Settings;
 use crate::clock::Clock;
 use crate::driver::{Driver, Host, Target};
-use crate::requests;
+use crate::{once, requests};
 
 #[global_allocator]
 #[cfg(target_arch = "wasm32")]
@@ -197,6 +197,9 @@ impl Core {
         if input == Input::Wake as u32 {
             return driver.wake();
         }
+        if input == Input::Forget as u32 {
+            return self.0.close(lock);
+        }
         let now = self.0.now();
         let mut session = driver.session();
         // JavaScript knows the phase, so it needs no word of a wrong one.
@@ -260,10 +263,10 @@ impl Core {
         response.map_or(Vote::Pending, |response| Vote::of(&response)) as u32
     }
 
-    /// Notes that there will be no answer to a command. The `code` is that of the node's error.
-    pub fn fail(&self, lock: usize, id: u32, failure: JsValue, code: &[u8]) {
+    /// Notes that there will be no answer to a command. The `text` begins with the error's code.
+    pub fn fail(&self, lock: usize, id: u32, failure: JsValue, text: &[u8]) {
         if let Some((driver, command)) = self.0.take(lock, id) {
-            driver.fail(&command, failure, requests::is_denied(code));
+            driver.fail(&command, failure, requests::is_denied(text));
         }
     }
 
@@ -297,6 +300,18 @@ impl Core {
     /// As [`ScriptCall::remembered`].
     pub fn script_remembered(&self, call: u16) -> u16 {
         ScriptCall::from_bits(call).remembered().to_bits()
+    }
+
+    /// As [`once::claim_ttl`].
+    pub fn claim_ttl(&self, keep: f64) -> f64 {
+        let ttl = once::claim_ttl(duration(keep));
+        // An invalid number stays as it is, so that the lock reports it.
+        if ttl < duration(keep) { millis(ttl) } else { keep }
+    }
+
+    /// As [`once::look_after`].
+    pub fn look_after(&self, requests: u32, left: f64, random: u8) -> f64 {
+        millis(once::look_after(requests, duration(left), random))
     }
 
     /// As [`Schedule::poll`]; negative if nothing is due.
@@ -388,6 +403,13 @@ impl Client {
 
     fn lock(&self, number: usize) -> Option<Rc<Driver<Js>>> {
         self.locks.borrow().get(number)?.clone()
+    }
+
+    fn close(&self, number: usize) {
+        if let Some(place) = self.locks.borrow_mut().get_mut(number) {
+            *place = None;
+            self.free.borrow_mut().push(number);
+        }
     }
 
     /// The command with this id, which is answered now.
@@ -543,9 +565,8 @@ impl Host for Js {
         let (is_quiet, is_over) = (session.is_quiet(), session.is_over());
         drop(session);
         let Js { this, client, number, .. } = &driver.host;
-        if is_over && let Some(place) = client.locks.borrow_mut().get_mut(*number) {
-            *place = None;
-            client.free.borrow_mut().push(*number);
+        if is_over {
+            client.close(*number);
         }
         this.rest(is_quiet, is_over);
     }

@@ -21,6 +21,8 @@ pub(super) enum Input {
     Lose,
     /// Its keys are left to expire, or to the lock that adopts the lease.
     Detach,
+    /// Its request has ended long ago. It is dropped without a command or a call back.
+    Forget,
 }
 
 /// The kind of a command.

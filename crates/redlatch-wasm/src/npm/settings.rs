@@ -66,7 +66,9 @@ impl Settings<'_> {
         if let Some(min_validity) = self.duration(Setting::MinValidity) {
             config = config.with_min_validity(min_validity)?;
         }
-        if let Some(node_timeout) = self.duration(Setting::NodeTimeout) {
+        let of_http =
+            self.value(Setting::IsHttp).map(|_| requests::node_timeout(ttl.as_duration()));
+        if let Some(node_timeout) = self.duration(Setting::NodeTimeout).or(of_http) {
             config = config.with_node_timeout(node_timeout)?;
         }
         if let Some(max_hold) = self.duration(Setting::MaxHold) {

@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     Silent,
     Down,
     Denied,
+    /// Commands that are sent now take this much longer to arrive.
+    Slow(Duration),
 }
 
 #[derive(Clone)]
@@ -58,6 +60,10 @@ impl World {
         self.builder_of(false)
     }
 
+    pub(crate) fn http_builder(&self) -> Builder {
+        self.builder_of(true)
+    }
+
     fn builder_of(&self, is_http: bool) -> Builder {
         let builder = Redlatch::builder().runtime(self.clone());
         let node = |index| Memory { world: self.clone(), index, is_http };
@@ -69,7 +75,7 @@ impl World {
     }
 
     pub(crate) fn http_client(&self) -> Redlatch {
-        self.builder_of(true).build().expect("a client")
+        self.http_builder().build().expect("a client")
     }
 
     pub(crate) fn fault(&self, node: usize, fault: Fault) {
@@ -82,6 +88,11 @@ impl World {
 
     pub(crate) fn timers(&self) -> usize {
         self.timers.borrow().len()
+    }
+
+    /// Ends all work in the background, as the end of a request does.
+    pub(crate) fn end_request(&self) {
+        drop(self.tasks.take());
     }
 
     /// Runs `future` to its end.
@@ -152,6 +163,12 @@ impl World {
             [b"SET", key, text, b"EX", _] => {
                 self.texts.borrow_mut().insert(key.to_vec(), text.to_vec());
                 Reply::Status("OK")
+            }
+            [b"MGET", ref keys @ ..] => {
+                let token = |held: Key| Reply::Bytes(held.token.to_hex().to_vec());
+                Reply::Array(
+                    keys.iter().map(|key| node.key(now, key).map_or(Reply::Nil, token)).collect(),
+                )
             }
             [b"GET", key] => {
                 self.texts.borrow().get(key).map_or(Reply::Nil, |text| Reply::Bytes(text.clone()))
@@ -249,9 +266,10 @@ impl Node for Memory {
         let (world, index) = (self.world.clone(), self.index);
         async move {
             world.requests.set(world.requests.get() + 1);
-            world.sleep(LATENCY).await;
+            let delay = if let Fault::Slow(it) = world.faults[index].get() { it } else { LATENCY };
+            world.sleep(delay).await;
             match world.faults[index].get() {
-                Fault::None => {}
+                Fault::None | Fault::Slow(_) => {}
                 Fault::Silent => pending().await,
                 Fault::Down => return Err(NodeError::new("connection refused")),
                 Fault::Denied => return Err(NodeError::new("NOPERM this user may not lock")),

@@ -1,4 +1,5 @@
 import deflated from "../core_deflated.js";
+import { compile } from "./compile.js";
 
 let module: Promise<WebAssembly.Module> | undefined;
 
@@ -11,5 +12,5 @@ export function loadModule(): Promise<WebAssembly.Module> {
 async function unpack(): Promise<WebAssembly.Module> {
     const bytes = Uint8Array.from(atob(deflated), (char) => char.charCodeAt(0));
     const stream = new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate-raw"));
-    return new WebAssembly.Module(await new Response(stream).arrayBuffer());
+    return compile(await new Response(stream).arrayBuffer());
 }

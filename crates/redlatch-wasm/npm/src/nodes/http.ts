@@ -68,12 +68,18 @@ export function httpProxy(
             try {
                 // Called as a plain function: some runtimes insist on it.
                 const send = given ?? (globalThis.fetch as FetchLike);
-                const response = await send(base + path, {
+                // Next.js caches the answers to POST, too. Older Workers reject the option `cache`.
+                // `fetchCache = "force-cache"` overrides `revalidate`, but the fragment is part of
+                // the key of its cache, and is not sent.
+                const unique =
+                    "__nextPatched" in Object(globalThis.fetch) ? `#${Math.random()}` : "";
+                const response = await send(base + path + unique, {
                     method: "POST",
                     headers,
                     body,
                     redirect: "manual",
                     signal,
+                    ...{ next: { revalidate: 0 } },
                 });
                 // Always read: an unread body keeps its connection busy.
                 const text = await bodyText(response);
@@ -136,7 +142,9 @@ function address({ url, insecure }: HttpOptions, hasCredentials: boolean): URL {
     if (!url) throw missing("url");
     const address = URL.canParse(url) ? new URL(url) : undefined;
     if (address === undefined || !/^https?:$/.test(address.protocol)) {
-        throw new InvalidRequestError("the `url` of a node must begin with https:// or http://");
+        throw new InvalidRequestError(
+            "the `url` of a node must begin with https:// or http://; use that of its REST API",
+        );
     }
     const { protocol, username, password, search, hash } = address;
     if (username || password || search || hash) {

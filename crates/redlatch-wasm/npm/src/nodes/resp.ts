@@ -1,5 +1,6 @@
 import { InvalidRequestError, NodeError, answeredError, nodeError } from "../error.js";
 import type { Node, Reply, Signal } from "../node.js";
+import { hasIsolatedRequests } from "../runtime.js";
 
 /** A connection that the application opened: a socket of `cloudflare:sockets` is one as it is. */
 export interface Connection {
@@ -51,6 +52,8 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
         ...(name === undefined ? {} : { name }),
         address,
         prefersHashes: true,
+        // A Worker's connections count as its requests do.
+        isHttp: hasIsolatedRequests(),
         async send(args, { signal }) {
             try {
                 const parser = new Parser(secrets);

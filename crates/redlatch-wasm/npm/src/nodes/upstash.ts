@@ -1,4 +1,4 @@
-import { NodeError, answeredError, nodeError } from "../error.js";
+import { InvalidRequestError, NodeError, answeredError, nodeError } from "../error.js";
 import type { Node, Reply, Signal } from "../node.js";
 import { type HttpOptions, type HttpProxy, httpProxy, missing } from "./http.js";
 
@@ -16,8 +16,17 @@ export interface UpstashOptions extends HttpOptions {
  */
 const LOCK_KEYS_ONLY = "#!lua flags=allow-key-locking\n";
 
-/** A node behind the REST interface of Upstash. */
-export function upstash(options: UpstashOptions): Node {
+/** A client of `@upstash/redis`. */
+export interface UpstashRedisLike {
+    evalsha: unknown;
+}
+
+/**
+ * A node behind the REST interface of Upstash. Of a client of `@upstash/redis` it takes only the
+ * address and the token, because that client repeats requests.
+ */
+export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
+    const options = "evalsha" in database ? optionsOf(database) : database;
     const { token } = options;
     if (!token) throw missing("token");
     const secrets = [token];
@@ -29,6 +38,8 @@ export function upstash(options: UpstashOptions): Node {
         name: proxy.name,
         address: proxy.address,
         isHttp: true,
+        prefersHashes: true,
+        scriptHeader: isUpstash ? LOCK_KEYS_ONLY : undefined,
         async send(given, { signal }) {
             const args =
                 isUpstash && given[0] === "EVAL"
@@ -38,6 +49,33 @@ export function upstash(options: UpstashOptions): Node {
             return result(await proxy.post("", JSON.stringify(args), signal), secrets);
         },
     };
+}
+
+/**
+ * The database in the variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
+ * `UPSTASH_REDIS_REST_TOKEN`, or else in those of Vercel, `KV_REST_API_URL` and
+ * `KV_REST_API_TOKEN`. Pass the `env` of a Worker, or `process.env`.
+ */
+export function upstashFromEnv(env: object, options?: Partial<UpstashOptions>): Node {
+    const variables = env as Record<string, string | undefined> | undefined;
+    for (const prefix of ["UPSTASH_REDIS_REST", "KV_REST_API"]) {
+        const [url, token] = [variables?.[`${prefix}_URL`], variables?.[`${prefix}_TOKEN`]];
+        if (url && token) return upstash({ url, token, ...options });
+    }
+    throw new InvalidRequestError(
+        "the environment names no database: set UPSTASH_REDIS_REST_URL and " +
+            "UPSTASH_REDIS_REST_TOKEN, or KV_REST_API_URL and KV_REST_API_TOKEN",
+    );
+}
+
+function optionsOf(redis: object): UpstashOptions {
+    type Transport = { baseUrl?: string; headers?: { authorization?: string } };
+    const { baseUrl, headers } = (redis as { client?: Transport }).client ?? {};
+    const token = headers?.authorization?.slice("Bearer ".length);
+    if (!baseUrl || !token)
+        throw new InvalidRequestError("this client has no address; use `upstash({ url, token })`");
+    // The application sends the token to this address already.
+    return { url: baseUrl, token, insecure: true };
 }
 
 function errorOf(json: unknown): string | undefined {

@@ -27,6 +27,7 @@ export function webdis(options: WebdisOptions): Node {
         name: proxy.name,
         address: proxy.address,
         isHttp: true,
+        prefersHashes: true,
         async send(args, { signal }) {
             // Webdis may return the answer to an earlier request, which was aborted. So each answer
             // names its request: `r1({…});` Not by a counter: the answer may be to another client,

@@ -35,7 +35,7 @@ async function startNode(kind) {
                 redis_host: "127.0.0.1", redis_port: redisPort, http_host: "127.0.0.1", http_port: httpPort,
                 threads: 2, pool_size: 10, daemonize: false, websockets: false, verbosity: 0,
                 logfile: join(folder(), "webdis.log"),
-                // The lock needs no more than this.
+                // The lock needs no more than this. Without `EVALSHA` it sends its scripts.
                 acl: [{ disabled: ["*"] }, { http_basic_auth: `${user}:${password}`, enabled: ["SET", "EVAL", "PING"] }],
             }));
             node.process = start(webdis(kind), [config]);

@@ -4,20 +4,30 @@
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import http from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 
 const servers = new Set();
 
-/** An Upstash database with this token, on top of the Redis at this port. */
+/**
+ * An Upstash database with this token, on top of the Redis at this port. Each request first goes to
+ * `link.before(body)`, which may take its time, or return the status and the error to answer.
+ * `link.delay` is added to each round trip, in ms.
+ */
 export async function startUpstash(redisPort, token) {
     const redis = new Redis({ port: redisPort, host: "127.0.0.1", enableOfflineQueue: true, retryStrategy: () => 20 });
     redis.on("error", () => {});
     const seen = { requests: [], sync: [] };
+    const link = { delay: 0, before: undefined };
+    const travel = () => link.delay && sleep(link.delay / 2);
     const server = await listen(async (request, response) => {
         const body = await text(request);
         const url = new URL(request.url, "http://stub");
         seen.requests.push({ method: request.method, url: request.url, headers: request.headers, body });
         if (request.headers["upstash-sync-token"]) seen.sync.push(request.headers["upstash-sync-token"]);
+        await travel();
+        const [status, error] = (await link.before?.(body)) ?? [];
+        if (status) return send(response, status, { error });
         const bearer = /^Bearer (.*)$/.exec(request.headers.authorization ?? "")?.[1];
         if ((bearer ?? url.searchParams.get("_token")) !== token) {
             return send(response, 401, { error: "WRONGPASS invalid or missing auth token" });
@@ -27,7 +37,7 @@ export async function startUpstash(redisPort, token) {
         }
         const encode = request.headers["upstash-encoding"] === "base64" ? base64 : plain;
         response.setHeader("upstash-sync-token", randomBytes(8).toString("base64"));
-        const call = async ([command, ...args]) => encode(await redis.callBuffer(String(command), ...args.map(String)));
+        const call = async ([command, ...args]) => encode(await redis.callBuffer(String(command), ...args.map(String)).finally(travel));
         const item = (args) => call(args).then((result) => ({ result }), (error) => ({ error: error.message }));
         try {
             switch (url.pathname) {
@@ -56,6 +66,7 @@ export async function startUpstash(redisPort, token) {
     return {
         url: `http://127.0.0.1:${server.address().port}`,
         seen,
+        link,
         close: () => (redis.disconnect(), close(server)),
     };
 }

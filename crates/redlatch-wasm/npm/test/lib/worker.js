@@ -12,7 +12,7 @@ async function bundle(program) {
     const out = folder();
     await build({
         entryPoints: [program], outfile: join(out, "worker.js"), bundle: true, format: "esm", conditions: ["workerd"],
-        external: ["*.wasm", "cloudflare:*"], logLevel: "error",
+        external: ["*.wasm", "cloudflare:*", "node:*"], logLevel: "error",
     });
     copyFileSync("node_modules/redlatch/dist/core.wasm", join(out, "core.wasm"));
     return out;
@@ -44,8 +44,8 @@ const config :Workerd.Config = (
     return { url, log: () => process_.log, close: () => stop(process_) };
 }
 
-/** By miniflare, as `wrangler dev` does. */
-export async function startMiniflare(program) {
+/** By miniflare, as `wrangler dev` does, with more of its `options`. */
+export async function startMiniflare(program, options = {}) {
     const out = await bundle(program);
     const miniflare = new Miniflare({
         modules: [
@@ -55,6 +55,7 @@ export async function startMiniflare(program) {
         modulesRoot: out,
         compatibilityDate,
         cf: false,
+        ...options,
     });
     const url = (await miniflare.ready).href.replace(/\/$/, "");
     return { url, log: () => "", close: () => miniflare.dispose() };
@@ -64,7 +65,7 @@ export async function startMiniflare(program) {
  * The example in Rust, as scripts/worker-rs.sh has built it in this folder; `nodes` are three of
  * the kind `upstash`.
  */
-export async function startRustWorker(folder, nodes, port = 0) {
+export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "" } = {}) {
     const root = resolve(folder);
     if (!existsSync(join(root, "core.js"))) throw new Error(`${root} is not there; run scripts/worker-rs.sh`);
     const scripts = readdirSync(root, { recursive: true }).filter((file) => file.endsWith(".js"));
@@ -83,6 +84,7 @@ export async function startRustWorker(folder, nodes, port = 0) {
         bindings: Object.fromEntries(nodes.flatMap(({ url, token }, index) => [
             [`REDIS_${index + 1}_URL`, url],
             [`REDIS_${index + 1}_TOKEN`, token],
+            ["TOKEN_URL", tokenUrl],
         ])),
         cf: false,
         host: "127.0.0.1",

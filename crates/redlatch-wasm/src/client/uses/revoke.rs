@@ -81,7 +81,7 @@ impl Redlatch {
             let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
             let now = inner.now();
             let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
-            let host = Host::new(inner.clone(), resources, None);
+            let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
             let released = Guard::new(Driver::new(host, target, session)).release().await;
             // A minority may have had it.

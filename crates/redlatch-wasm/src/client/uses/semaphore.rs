@@ -2,20 +2,25 @@
 
 use std::fmt;
 use std::format;
+use std::iter;
 use std::num::NonZeroUsize;
 use std::string::String;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::Vec;
 
 use redlatch_types::{Error, InvalidInput, Options, Resources};
 
-use crate::client::{Guard, LeaseView, Redlatch};
+use crate::client::{Guard, Inner, LeaseView, Redlatch};
+use crate::nodes::Value;
+use crate::requests::MAX_DELAY_SECS;
 
 /// The ttl of the lock on the turn.
 const TURN_TTL: Duration = Duration::from_secs(10);
-/// How often the client whose turn it is looks for a free permit, with nodes behind HTTP and with
-/// others.
-const LOOK: [Duration; 2] = [Duration::from_secs(2), Duration::from_millis(100)];
+/// How often the client whose turn it is looks for a free permit, unless nodes are behind HTTP.
+const LOOK: Duration = Duration::from_millis(100);
+/// The looks that a wait over HTTP can afford. They are spread over it.
+const HTTP_LOOKS: u32 = 5;
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -52,24 +57,33 @@ impl Semaphore {
     pub async fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         let (options, inner) = (options.into(), &self.redlatch.inner);
         let give_up_at = inner.now().saturating_add(options.max_wait());
-        match self.try_acquire(&options).await {
-            Err(error) if error.is_contended() && options.can_wait() => {}
+        let mut refusal = match self.try_acquire(&options).await {
+            Err(error) if error.is_contended() && options.can_wait() => error,
             result => return result,
-        }
+        };
         // Only the client whose turn it is looks for the next free permit.
         let wait = give_up_at.saturating_duration_since(inner.now());
         let turn = Options::new(TURN_TTL).wait(wait).renew_up_to(Duration::MAX).without_fence();
-        let turn = self.redlatch.acquire(self.lock("next"), turn).await;
-        let _turn = turn.map_err(|error| self.explain(error))?;
-        loop {
+        // The rounds that try one permit, renew the turn, and take and release a permit.
+        let others = 5 * inner.nodes.len() as u32 + HTTP_LOOKS + 1;
+        let turn = self.redlatch.start(self.lock("next").into(), &turn, others).await;
+        let turn = turn.map_err(|error| self.explain(error))?;
+        let mut looks = HTTP_LOOKS;
+        let result = loop {
             let left = give_up_at.saturating_duration_since(inner.now());
-            match self.try_acquire(&options).await {
-                Err(error) if error.is_contended() && !left.is_zero() => {}
-                result => return result,
+            match self.try_others(&self.order(), refusal, &options).await {
+                Err(error) if error.is_contended() && !left.is_zero() => refusal = error,
+                result => break result,
             }
-            let [http, other] = LOOK;
-            inner.runtime.sleep(left.min(if inner.is_http { http } else { other })).await;
+            looks = (looks - 1).max(1);
+            let spread = (left / looks).min(Duration::from_secs(MAX_DELAY_SECS));
+            inner.runtime.sleep(if inner.is_http { spread } else { left.min(LOOK) }).await;
+        };
+        // A function may be frozen before its requests are sent.
+        if inner.is_http && inner.wait_until.is_none() {
+            drop(turn.release().await);
         }
+        result
     }
 
     /// Acquires a permit if there is one.
@@ -78,17 +92,14 @@ impl Semaphore {
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         let options = options.into().exclusive()?;
-        let permits = self.permits.get();
-        // Clients begin at different permits, so that most find a free one at once.
-        let first = self.redlatch.inner.runtime.wall().subsec_micros() as usize % permits;
-        let mut contended = None;
-        for permit in (0..permits).map(|offset| (first + offset) % permits + 1) {
-            match self.redlatch.try_acquire(self.lock(permit), &options).await {
-                Err(error) if error.is_contended() => contended = Some(error),
-                result => return result.map_err(|error| self.explain(error)),
+        let mut permits = self.order();
+        // The first one is usually free, so it is not worth a look.
+        match self.try_permit(&permits.remove(0), &options).await {
+            Err(error) if error.is_contended() && !permits.is_empty() => {
+                self.try_others(&permits, error, &options).await
             }
+            result => result,
         }
-        Err(contended.map_or(Error::Closed, |error| self.explain(error)))
     }
 
     /// Runs `work` while holding a permit, like [`Redlatch::using`].
@@ -102,6 +113,46 @@ impl Semaphore {
     ) -> Result<T, Error> {
         let guard = self.acquire(options.into().renewed_up_to(Options::MAX_HOLD)).await?;
         guard.run_and_release(work).await
+    }
+
+    /// Tries these permits; over HTTP, only those that look free to a node of the last `refusal`.
+    async fn try_others(
+        &self,
+        permits: &[String],
+        mut refusal: Error,
+        options: &Options,
+    ) -> Result<Guard, Error> {
+        let inner = &self.redlatch.inner;
+        let nodes = if inner.is_http { Inner::rejecting(&refusal) } else { Vec::new() };
+        let mut holders = Vec::new();
+        if let Some(place) = usize::from(inner.random_byte()?).checked_rem(nodes.len()) {
+            let keys = permits.iter().map(|permit| [&inner.key_prefix, permit.as_bytes()].concat());
+            let command = iter::once(b"MGET".to_vec()).chain(keys).collect();
+            // A user who may not send this command, or a cluster, leaves all of them to be tried.
+            if let Ok(Value::Array(values)) = inner.ask(nodes[place], command).await {
+                holders = values;
+            }
+        }
+        for (index, permit) in permits.iter().enumerate() {
+            if !matches!(holders.get(index), Some(Value::Text(_))) {
+                match self.try_permit(permit, options).await {
+                    Err(error) if error.is_contended() => refusal = error,
+                    result => return result,
+                }
+            }
+        }
+        Err(refusal)
+    }
+
+    async fn try_permit(&self, permit: &str, options: &Options) -> Result<Guard, Error> {
+        self.redlatch.try_acquire(permit, options).await.map_err(|error| self.explain(error))
+    }
+
+    /// Clients begin at different permits, so that most find a free one at once.
+    fn order(&self) -> Vec<String> {
+        let permits = self.permits.get();
+        let first = self.redlatch.inner.random_byte().map_or(0, usize::from);
+        (0..permits).map(|offset| self.lock((first + offset) % permits + 1)).collect()
     }
 
     fn lock(&self, which: impl fmt::Display) -> String {

@@ -1,0 +1,97 @@
+// A lock on its way to another invocation or process, in the forms of the command's lease files.
+import { type Client, namesOf } from "./client.js";
+import { InvalidRequestError, LostError } from "./error.js";
+import { Lock } from "./lock.js";
+import type { LockOptions } from "./options.js";
+
+/**
+ * A lock that was handed over. As JSON, it is what `redlatch acquire --json` prints. Anyone who has
+ * it can release the lock, so keep it secret.
+ */
+export interface Lease {
+    readonly version: 1;
+    /** The locked resources, without the key prefix of the client. */
+    readonly resources: readonly string[];
+    readonly token: string;
+    readonly fence: number | null;
+    /** The ttl of the lock. Extensions use it too. */
+    readonly ttl_ms: number;
+    /** When the lock ends, as `Date.now()` of the machine that handed it over. */
+    readonly valid_until_ms: number;
+}
+
+/**
+ * Takes the lease out of a lock, for {@link adopt}, `redlatch extend` or `redlatch release`. Until
+ * then it is neither renewed nor released. Throws if the lock is not held any more.
+ */
+export function handOver(lock: Lock): Lease {
+    const { loop, resources, validUntil } = lock;
+    if (!lock.isValid) throw loop.notHeld();
+    loop.detach();
+    const { token, fence, ttl } = loop;
+    return {
+        version: 1,
+        resources,
+        token,
+        fence: fence || null,
+        ttl_ms: ttl,
+        valid_until_ms: validUntil,
+    };
+}
+
+/**
+ * Takes over a lock from {@link handOver} or `redlatch acquire`: the lease, its JSON, or the
+ * command's line of text. The wall clocks of both machines must agree to within `drift`.
+ *
+ * Rejects with `LostError` if the lease has expired. It asks no node: `extend` and `check` do.
+ */
+export async function adopt(
+    redlatch: Client,
+    lease: Lease | string,
+    options: LockOptions = {},
+): Promise<Lock> {
+    const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = read(lease);
+    const names = namesOf(resources);
+    const context = await redlatch.ready();
+    // Two wall clocks were read, so this takes the allowance for drift off once more.
+    const margin = ttl * (options.drift ?? DRIFT) + MIN_MARGIN_MS;
+    const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
+    if (remaining < 1) throw new LostError(`\`${names.join("`, `")}\``, [], "expired");
+    const adopted = { token, remaining, fence: fence ?? 0 };
+    return new Lock(names, redlatch.adoptLoop(context, names, ttl, options, adopted, {}), options);
+}
+
+/** The two parts of `Drift::DEFAULT`. */
+const DRIFT = 0.01;
+const MIN_MARGIN_MS = 2;
+
+/** The errors do not repeat the input, which has a token. */
+function read(given: Lease | string): Lease {
+    let lease: Partial<Lease> | null | undefined;
+    try {
+        lease = typeof given === "string" ? parse(given.trim()) : given;
+    } catch {
+        // It is reported below.
+    }
+    const { version, resources, token, fence, ttl_ms, valid_until_ms } = lease ?? {};
+    if (typeof version === "number" && version !== 1)
+        throw new InvalidRequestError(`the lease has version ${version}; this package reads 1`);
+    const hasNumbers = [version, fence ?? 0, ttl_ms, valid_until_ms].every(Number.isSafeInteger);
+    if (hasNumbers && Array.isArray(resources) && typeof token === "string") return lease as Lease;
+    throw new InvalidRequestError(
+        "the input is not a lease; pass what `handOver` returned or `redlatch acquire` printed, unchanged",
+    );
+}
+
+function parse(text: string): Partial<Lease> {
+    const [mark, ...words] = text.split(/\s+/);
+    if (mark !== "redlatch-lease") return JSON.parse(text);
+    const pairs = words.map((word) => word.split(/=(.*)/, 2) as [string, string]);
+    const resources = pairs.filter(([key]) => key === "resource").map(([, name]) => name);
+    return {
+        ...Object.fromEntries(
+            pairs.map(([key, value]) => [key, key === "token" ? value : Number(value)]),
+        ),
+        resources: resources.map(decodeURIComponent),
+    };
+}

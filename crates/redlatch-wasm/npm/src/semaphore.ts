@@ -1,0 +1,148 @@
+// Lets a limited number of clients do something at the same time.
+import { type Client, type Work, workOf } from "./client.js";
+import { type AcquireError, InvalidRequestError } from "./error.js";
+import { publish } from "./events.js";
+import type { Lock } from "./lock.js";
+import { type Context, ask, askAll } from "./loop.js";
+import { type LockOptions, number } from "./options.js";
+import { ALWAYS, DAY_S, isContended, pause, refuseShared, rejecting } from "./recipe.js";
+
+const MAX_PERMITS = 100;
+/** The ttl of the lock on the turn. */
+const TURN_MS = 10_000;
+/** How often the client whose turn it is looks for a free permit, unless nodes are behind HTTP. */
+const LOOK_MS = 100;
+/** The looks that a wait over HTTP can afford. They are spread over it. */
+const HTTP_LOOKS = 5;
+/** A long wait is worth more of them. */
+const MAX_LOOK_MS = 5000;
+
+/**
+ * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
+ * clients must use the same number of permits.
+ */
+export class Semaphore {
+    readonly #redlatch: Client;
+    readonly #name: string;
+    readonly #permits: number;
+    #isCompared = false;
+
+    constructor(redlatch: Client, name: string, permits: number) {
+        if (!Number.isInteger(permits))
+            throw new InvalidRequestError("the number of permits must be an integer");
+        this.#redlatch = redlatch;
+        this.#name = name;
+        this.#permits = number("the number of permits", permits, 1, MAX_PERMITS);
+    }
+
+    /** Acquires a permit. If there is none, waits as {@link Client.acquire} does. */
+    async acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+        const { wait = 10_000, signal } = options;
+        const giveUpAt = Date.now() + wait;
+        let refusal = await this.#first(ttl, options);
+        if (!(refusal instanceof Error)) return refusal;
+        if (wait === 0) throw refusal;
+        const context = await this.#redlatch.ready();
+        const { isHttp, nodes } = context;
+        // The rounds that compare the permits, try one, renew the turn, and take and release one.
+        const otherRequests = 6 * nodes.length + HTTP_LOOKS + 1;
+        // Only the client whose turn it is looks for the next free permit.
+        const turn = await this.#redlatch.acquireLock(
+            `${this.#name}#next`,
+            TURN_MS,
+            { ...options, minValidity: 0, wait, renewUpTo: ALWAYS, fence: false },
+            { otherRequests },
+        );
+        try {
+            for (let looks = HTTP_LOOKS; ; looks = Math.max(looks - 1, 1)) {
+                const left = giveUpAt - Date.now();
+                refusal = await this.#next(context, this.#order(), refusal, ttl, options);
+                if (!(refusal instanceof Error)) return refusal;
+                if (left <= 0) throw refusal;
+                const spread = Math.min(left / Math.max(looks - 1, 1), MAX_LOOK_MS);
+                await pause(isHttp ? spread : Math.min(left, LOOK_MS), signal);
+                if (signal?.aborted) throw signal.reason;
+            }
+        } finally {
+            // Without `waitUntil`, a function may be frozen before its requests are sent.
+            const released = turn.release().catch(() => {});
+            if (isHttp && !options.waitUntil) await released;
+        }
+    }
+
+    /** Acquires a permit if there is one. */
+    async tryAcquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+        const outcome = await this.#first(ttl, options);
+        return outcome instanceof Error ? Promise.reject(outcome) : outcome;
+    }
+
+    /** Does `work` while holding a permit, like {@link Client.using}. */
+    async using<T>(
+        ttl: number,
+        ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
+    ): Promise<T> {
+        const [options, work] = workOf<T>("using", rest);
+        const lock = await this.acquire(ttl, { renewUpTo: 3_600_000, ...options });
+        return this.#redlatch.workAndRelease(lock, options, work);
+    }
+
+    /** Tries one permit without looking, which is usually free, and then the others. */
+    async #first(ttl: number, options: LockOptions): Promise<Lock | AcquireError> {
+        refuseShared(options);
+        void this.#compare();
+        const [first = "", ...others] = this.#order();
+        const outcome = await this.#attempt(first, ttl, options);
+        if (!(outcome instanceof Error) || others.length === 0) return outcome;
+        return this.#next(await this.#redlatch.ready(), others, outcome, ttl, options);
+    }
+
+    /** Tries these permits; over HTTP, only those that look free to a node of the last `refusal`. */
+    async #next(
+        context: Context,
+        permits: string[],
+        refusal: AcquireError,
+        ttl: number,
+        options: LockOptions,
+    ): Promise<Lock | AcquireError> {
+        const nodes = context.isHttp ? rejecting(context, refusal) : [];
+        const node = nodes[Math.floor(Math.random() * nodes.length)];
+        const keys = permits.map((permit) => context.keyPrefix + permit);
+        // A user who may not send this command, or a cluster, leaves all of them to be tried.
+        const holders = node && (await ask(node, ["MGET", ...keys]).catch(() => undefined));
+        let outcome: Lock | AcquireError = refusal;
+        for (const [index, permit] of permits.entries()) {
+            if (Array.isArray(holders) && holders[index]) continue;
+            outcome = await this.#attempt(permit, ttl, options);
+            if (!(outcome instanceof Error)) break;
+        }
+        return outcome;
+    }
+
+    /** Resolves to the error if another client has this permit. */
+    #attempt(permit: string, ttl: number, options: LockOptions): Promise<Lock | AcquireError> {
+        return this.#redlatch
+            .tryAcquire(permit, ttl, options)
+            .catch((error) => (isContended(error) ? error : Promise.reject(error)));
+    }
+
+    /** Clients begin at different permits, so that most find a free one at once. */
+    #order(): string[] {
+        const [count, first] = [this.#permits, Math.floor(Math.random() * this.#permits)];
+        return Array.from(
+            { length: count },
+            (_, at) => `${this.#name}#${((first + at) % count) + 1}`,
+        );
+    }
+
+    /** Publishes `redlatch:other-permits` if another client has another number. */
+    async #compare(): Promise<void> {
+        if (this.#isCompared) return;
+        this.#isCompared = true;
+        const [semaphore, ours] = [this.#name, this.#permits];
+        const context = await this.#redlatch.ready();
+        const key = `${context.keyPrefix}${semaphore}#permits`;
+        const previous = await askAll(context, ["SET", key, `${ours}`, "EX", `${DAY_S}`, "GET"]);
+        const theirs = previous.find((text) => text && Number(text) !== ours);
+        if (theirs) publish("other-permits", () => ({ semaphore, ours, theirs: Number(theirs) }));
+    }
+}

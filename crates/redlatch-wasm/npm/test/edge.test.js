@@ -1,0 +1,330 @@
+// What edge workers and functions need: few requests, and nothing left behind when one ends.
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { after, afterEach, before, describe, test } from "node:test";
+import { Lock as UpstashLock } from "@upstash/lock";
+import { Redis } from "@upstash/redis";
+import { ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, Semaphore, adopt, handOver, isDone, once, upstash, upstashFromEnv } from "redlatch";
+import Redlock from "redlatch/redlock";
+import { startFleet } from "./lib/fleet.js";
+import { run, until } from "./lib/processes.js";
+import { startMiniflare } from "./lib/worker.js";
+
+const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
+const [MINUTE, DAY] = [60_000, 86_400_000];
+/** Longer than any test takes. A call that waits for a hung node does not end. */
+const patience = { nodeTimeout: DAY };
+const never = () => new Promise(() => {});
+let fleet;
+let access;
+
+before(async () => {
+    fleet = await startFleet(["stub", "stub", "stub"]);
+    access = fleet.config.nodes.map(({ url, token }) => ({ url, token, insecure: true }));
+    // The nodes get the scripts.
+    await once(client(), "warm", 1, DAY, patience, (_, lock) => lock.check());
+    const lock = await client().acquire("warm", MINUTE, patience);
+    await lock.release();
+    await lock.settled;
+});
+
+afterEach(() => link([0, 1, 2], undefined));
+after(() => fleet?.close());
+
+const client = (more) => new Redlatch(access.map((node) => upstash({ ...node, ...more })));
+const link = (nodes, before) => nodes.map((node) => (fleet.nodes[node].stub.link.before = before));
+const all = (...args) => Promise.all(fleet.nodes.map(({ redis }) => redis.client.call(...args)));
+const isFree = (name) => async () => !(await all("EXISTS", name)).includes(1);
+
+/** A client, the bodies of its requests, and options that collect its work in the background. */
+function metered() {
+    const [bodies, answers, background] = [[], [], []];
+    const send = async (url, init) => {
+        const response = await fetch(url, init);
+        const text = await response.text();
+        return { status: response.status, text: async () => text };
+    };
+    const redlatch = client({ fetch: (url, init) => (bodies.push(init.body), answers.push(send(url, init)), answers.at(-1)) });
+    return { redlatch, bodies, answers, background, options: { ...patience, waitUntil: (work) => background.push(work) } };
+}
+
+/** Lets the requests of these nodes wait until the result is called. */
+function hold(nodes, matches = () => true) {
+    let open;
+    const gate = new Promise((resolve) => (open = resolve));
+    link(nodes, (body) => (matches(body) ? gate : undefined));
+    return () => open();
+}
+
+describe("cost", () => {
+    test("a new client locks and releases with 6 requests and 2,500 bytes", async () => {
+        const { redlatch, bodies, background, options, answers } = metered();
+        await redlatch.using("cost", MINUTE, options, async () => {
+            assert.equal(bodies.length, 3);
+            // A node that accepts after the release would get another one.
+            await Promise.all(answers);
+            await new Promise((resolve) => setImmediate(resolve));
+        });
+        await Promise.all(background);
+        assert.ok(bodies.length === 6 && bodies.join("").length <= 2500, bodies.join("\n"));
+    });
+
+    test("the text of a script follows NOSCRIPT, and serves later clients", async () => {
+        const commands = async () => {
+            const bodies = [];
+            const node = upstash({ ...access[0], fetch: (url, init) => (bodies.push(init.body), fetch(url, init)) });
+            await new Redlatch([node]).inspect("script");
+            return bodies.map((body) => JSON.parse(body)[0]);
+        };
+        await fleet.nodes[0].redis.client.script("FLUSH");
+        assert.deepEqual([await commands(), await commands()], [["EVALSHA", "EVAL"], ["EVALSHA"]]);
+    });
+
+    test("the hash for Upstash is that of the text with its line for key locking", async () => {
+        const sent = [];
+        const answer = async (_, { body }) => (sent.push(JSON.parse(body)), Response.json({ error: "NOSCRIPT No matching script" }, { status: 400 }));
+        await new Redlatch([upstash({ url: "https://one.upstash.io", token: "secret", fetch: answer })]).inspect("a");
+        const [[, hash], [, text]] = sent;
+        assert.match(text, /^#!lua flags=allow-key-locking\n[^#]/);
+        assert.equal(hash, createHash("sha1").update(text).digest("hex"));
+    });
+
+    for (const refusal of [[403, "Forbidden"], [400, "ERR Command is not available: 'EVALSHA'"]]) {
+        test(`a proxy that answers hashes by "${refusal[1]}" gets the text`, async () => {
+            link([0, 1, 2], (body) => (body.startsWith('["EVALSHA"') ? refusal : undefined));
+            assert.equal(await client().using("no hashes", MINUTE, patience, () => "held"), "held");
+        });
+    }
+
+    test("a semaphore of 100 permits that are all taken costs 40 requests at most", async () => {
+        for (let permit = 1; permit <= 100; permit += 1) await all("SET", `full#${permit}`, "another");
+        const { redlatch, bodies, background, options } = metered();
+        const semaphore = new Semaphore(redlatch, "full", 100);
+        await assert.rejects(semaphore.acquire(MINUTE, { ...options, wait: 1000 }), ContendedError);
+        await Promise.all(background);
+        assert.ok(bodies.length <= 40, `${bodies.length}`);
+        await all("DEL", "full#77");
+        assert.deepEqual((await semaphore.tryAcquire(MINUTE, patience)).resources, ["full#77"]);
+    });
+
+    test("a semaphore finds its free permit if the user may not send MGET", async () => {
+        for (const permit of [1, 2, 3]) await all("SET", `few#${permit}`, "another");
+        link([0, 1, 2], (body) => (body.startsWith('["MGET"') ? [400, "NOPERM no permissions to run the 'mget' command"] : undefined));
+        assert.deepEqual((await new Semaphore(client(), "few", 4).tryAcquire(MINUTE, patience)).resources, ["few#4"]);
+    });
+});
+
+describe("errors", () => {
+    test("a quota that is used up ends the wait", async () => {
+        link([0, 1, 2], () => [400, "ERR max requests limit exceeded. Limit: 500000"]);
+        await assert.rejects(client().acquire("quota", MINUTE, { wait: DAY }), { name: "NoQuorumError", message: /limit exceeded/ });
+    });
+
+    test("nodes that are too slow for the timeout make the error name it", async () => {
+        link([0, 1], never);
+        await assert.rejects(client().tryAcquire("far", 300), { name: "NoQuorumError", message: /`nodeTimeout`/ });
+    });
+});
+
+describe("the end of a request", () => {
+    test("a failed attempt has released its keys when it rejects", async () => {
+        let accept;
+        const accepted = new Promise((resolve) => (accept = resolve));
+        const [first, ...others] = access.map((node) => upstash(node));
+        const nodes = [
+            { ...first, send: (...args) => first.send(...args).then((reply) => (setImmediate(accept), reply)) },
+            ...others.map((node) => ({ ...node, send: () => accepted.then(() => Promise.reject(new Error("down"))) })),
+        ];
+        await assert.rejects(new Redlatch(nodes).tryAcquire("failed", DAY, patience), NoQuorumError);
+        assert.ok(await isFree("failed")());
+    });
+
+    test("the keys of a `once` that failed and was frozen make no other replica skip the job", async () => {
+        let isFrozen = false;
+        // Its acquires arrive after its releases.
+        const resume = hold([0, 1, 2], (body) => body.includes('"5000"'));
+        const frozen = client({ fetch: (url, init) => (isFrozen ? never() : fetch(url, { ...init, signal: undefined })) });
+        await assert.rejects(once(frozen, "webhook", 1, DAY, { nodeTimeout: 200 }, assert.fail), NoQuorumError);
+        isFrozen = true;
+        resume();
+        await until("they have arrived", async () => !(await isFree("webhook@1")()));
+        assert.equal(await once(client(), "webhook", 1, DAY, patience, () => "ran"), "ran");
+        assert.ok((await all("PTTL", "webhook@1")).filter((ms) => ms > DAY / 2).length >= 2);
+    });
+
+    test("no call waits for a hung node", async (t) => {
+        link([2], never);
+        assert.equal(await client().using("hung", MINUTE, patience, () => "held"), "held");
+        // No timeout can end a wait.
+        t.mock.timers.enable({ apis: ["setTimeout"] });
+        assert.equal(await once(client(), "hung", 1, DAY, patience, () => "ran"), "ran");
+        assert.equal(await isDone(client(), "hung", 1), true);
+        t.mock.timers.reset();
+        assert.equal(await once(client(), "hung", 1, DAY, { ...patience, wait: DAY / 2 }, assert.fail), null);
+    });
+
+    test("`releaseInBackground` leaves the release, and the mark of `once`, to `waitUntil`", async () => {
+        const { redlatch, background, options } = metered();
+        let resume;
+        const work = () => ((resume = hold([0, 1, 2])), "done");
+        const hurried = { ...options, releaseInBackground: true };
+        for (const call of [() => redlatch.using("later", MINUTE, hurried, work), () => once(redlatch, "later", 1, DAY, hurried, work)]) {
+            assert.equal(await call(), "done");
+            resume();
+            await Promise.all(background);
+        }
+        assert.deepEqual([await isFree("later")(), await isDone(redlatch, "later", 1)], [true, true]);
+        await assert.rejects(redlatch.using("later", MINUTE, { releaseInBackground: true }, work), InvalidRequestError);
+    });
+
+    test("a lock that is left to expire does not prolong its request", async () => {
+        const { redlatch, background, options } = metered();
+        await redlatch.acquire("throttle", MINUTE, { ...options, signal: new AbortController().signal });
+        assert.equal(background.length, 0);
+    });
+});
+
+describe("in workerd", () => {
+    let worker;
+    const call = async (path) => (await fetch(`${worker.url}/${path}`)).json();
+
+    before(async () => {
+        writeFileSync("edge-worker.js", `
+            import { connect } from "cloudflare:sockets";
+            import { Redlatch, resp, upstash } from "redlatch";
+            const [access, ports] = ${JSON.stringify([access, fleet.config.redis])};
+            const redlatch = new Redlatch(access.map((node) => upstash(node)));
+            const kept = [];
+            let isWorking;
+            const work = (signal) => ((isWorking = true), scheduler.wait(20_000, { signal }));
+            const routes = {
+                using: (options) => redlatch.using("using", ${DAY}, options, work),
+                async acquire(options) {
+                    const lock = await redlatch.acquire("acquire", ${DAY}, options);
+                    await work(options.signal).finally(() => lock.release());
+                },
+                async leave(_, env, route) {
+                    const caller = new AbortController();
+                    isWorking = false;
+                    const answer = env.SELF.fetch("http://self/" + route, { signal: caller.signal });
+                    while (!isWorking) await scheduler.wait(10);
+                    caller.abort();
+                    return answer.catch(() => "gone");
+                },
+                async sockets(options) {
+                    let connections = 0;
+                    const nodes = ports.map((port) => resp(() => (connections += 1, connect("127.0.0.1:" + port))));
+                    const { name } = await new Redlatch(nodes).acquire("sockets", ${DAY}, { ...options, wait: 3000 }).catch((error) => error);
+                    return { name, connections };
+                },
+                keep: async (_, __, name) => kept.push(await redlatch.acquire(name, 3_600_000, { nodeTimeout: ${DAY} })),
+                // Only the check for locks of ended requests reads this clock.
+                async later(_, __, ms) {
+                    const { now } = Date;
+                    Date.now = () => now() + Number(ms);
+                    await new Redlatch([{ send: async () => "OK" }], { plain: true }).tryAcquire("other", 1000).finally(() => (Date.now = now));
+                    return kept.map((lock) => lock.isValid);
+                },
+            };
+            export default {
+                async fetch(request, env, ctx) {
+                    const [, route, argument] = new URL(request.url).pathname.split("/");
+                    const options = { nodeTimeout: ${DAY}, signal: request.signal, waitUntil: (work) => ctx.waitUntil(work) };
+                    return Response.json((await routes[route](options, env, argument)) ?? null);
+                },
+            };`);
+        worker = await startMiniflare("edge-worker.js", { name: "main", serviceBindings: { SELF: "main" }, compatibilityFlags: ["enable_request_signal"] });
+    });
+
+    after(() => worker?.close());
+
+    for (const route of ["using", "acquire"]) {
+        test(`the lock of \`${route}\` is released when the caller goes away`, async () => {
+            assert.equal(await call(`leave/${route}`), "gone");
+            await until("the lock is free", isFree(route));
+        });
+    }
+
+    test("a wait over sockets keeps to the budget of requests", async () => {
+        await all("SET", "sockets", "another");
+        const { name, connections } = await call("sockets");
+        assert.ok(name === "ContendedError" && connections <= 40, `${name} after ${connections}`);
+    });
+
+    test("a lock whose timers have ended with its request is forgotten, but not before it has expired", async () => {
+        await call("keep/kept");
+        assert.deepEqual([await call("later/600000"), await call("later/7200000")], [[true], [false]]);
+    });
+});
+
+describe("a lease", () => {
+    const env = () => ({ ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join() });
+
+    test("is extended and released by a later invocation", async () => {
+        const first = await client().acquire("handed", MINUTE, patience);
+        const text = JSON.stringify(handOver(first));
+        assert.throws(() => handOver(first), InvalidRequestError);
+        const second = await adopt(client(), text, patience);
+        assert.ok(second.fence === first.fence && second.remaining() < MINUTE && !first.isValid);
+        await second.extend();
+        await (await adopt(client(), handOver(second), patience)).release();
+        await until("it is free", isFree("handed"));
+    });
+
+    test("goes to the command and comes from it, in both forms", async () => {
+        const name = "deploy 100% é=";
+        for (const flags of [[], ["--json"]]) {
+            const acquired = await run(cli, ["acquire", "--ttl", "10m", "--node-timeout", "20s", ...flags, name], { env: env() });
+            const lock = await adopt(client(), `\ufeff${acquired.out}\r\n`, patience);
+            assert.deepEqual(lock.resources, [name]);
+            await lock.extend();
+            writeFileSync("lease.json", JSON.stringify(handOver(lock)));
+            const { code, log } = await run(cli, ["release", "--node-timeout", "20s", "--lease-file", "lease.json"], { env: env() });
+            assert.equal(code, 0, log);
+        }
+    });
+
+    test("of a reader stays one", async () => {
+        const shared = { ...patience, shared: true };
+        const [one, other] = [await client().acquire("read", MINUTE, shared), await client().acquire("read", MINUTE, shared)];
+        const adopted = await adopt(client(), handOver(one), patience);
+        await adopted.extend();
+        await adopted.release();
+        await other.extend();
+    });
+
+    test("that has expired is lost, and other input is refused without being repeated", async () => {
+        const lease = handOver(await client().acquire("stale", MINUTE, patience));
+        await assert.rejects(adopt(client(), { ...lease, valid_until_ms: Date.now() }), LostError);
+        for (const input of ["sesame", "null", "", undefined, { ...lease, version: 2 }, { ...lease, ttl_ms: "sesame" }, { ...lease, token: "sesame" }]) {
+            await assert.rejects(adopt(client(), input), (error) => error instanceof InvalidRequestError && !error.message.includes("sesame"));
+        }
+    });
+});
+
+describe("one database", () => {
+    const redis = () => new Redis({ url: access[0].url, token: access[0].token, enableTelemetry: false });
+    const locks = (node) => new Redlatch([node]).using("one", MINUTE, patience, () => "held");
+
+    test("is named by the variables of Upstash or Vercel", async () => {
+        for (const prefix of ["UPSTASH_REDIS_REST", "KV_REST_API"]) {
+            const env = { [`${prefix}_URL`]: access[0].url, [`${prefix}_TOKEN`]: access[0].token };
+            assert.equal(await locks(upstashFromEnv(env, { insecure: true })), "held");
+        }
+        assert.throws(() => upstashFromEnv({ KV_REST_API_URL: access[0].url }), /UPSTASH_REDIS_REST_URL/);
+    });
+
+    test("is named by a client of @upstash/redis, and other uses of that client say so", async () => {
+        assert.equal(await locks(upstash(redis())), "held");
+        for (const Library of [Redlatch, Redlock]) assert.throws(() => new Library([redis()]), /upstash\(client\)/);
+    });
+
+    test("is shared with @upstash/lock", async () => {
+        const [redlatch, theirs] = [new Redlatch([upstash(redis())]), new UpstashLock({ id: "moving", redis: redis(), lease: MINUTE, retry: { attempts: 1 } })];
+        await redlatch.using("moving", MINUTE, patience, async () => assert.equal(await theirs.acquire(), false));
+        assert.equal(await theirs.acquire(), true);
+        await assert.rejects(redlatch.tryAcquire("moving", MINUTE, patience), ContendedError);
+        assert.equal(await theirs.release(), true);
+    });
+});
