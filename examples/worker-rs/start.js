@@ -1,7 +1,11 @@
-// Three Redis servers, a proxy before each, and the worker: all on this machine, until Ctrl-C.
+// Three Redis servers, a proxy before each, a token server and the worker: all on this machine,
+// until Ctrl-C.
 import { startFleet } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
 import { startRustWorker } from "../../crates/redlatch-wasm/npm/test/lib/worker.js";
+import { startProvider } from "../worker/provider.js";
 
-const fleet = await startFleet(["peer", "peer", "peer"]);
-const worker = await startRustWorker(process.argv[2], fleet.config.nodes, Number(process.env.PORT ?? 8787));
-console.log(`try: curl -X POST ${worker.url}/count/visits`);
+const [fleet, provider] = await Promise.all([startFleet(["peer", "peer", "peer"]), startProvider({ log: console.log })]);
+await fleet.actions.redis({ node: 0, args: ["HSET", "account:demo", "json", JSON.stringify(provider.logIn())] });
+const port = Number(process.env.PORT ?? 8787);
+const worker = await startRustWorker(process.argv[2], fleet.config.nodes, { port, tokenUrl: provider.url });
+console.log(`try: curl -X POST ${worker.url}/call`);

@@ -1,4 +1,5 @@
-// Three Redis servers, a Webdis before each, and the worker: all on this machine, until Ctrl-C.
+// Three Redis servers, a Webdis before each, a token server and the worker: all on this machine,
+// until Ctrl-C.
 import { build } from "esbuild";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -9,6 +10,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { Miniflare } from "miniflare";
+import { webdis } from "redlatch";
+import { startProvider } from "./provider.js";
+import { storeOf } from "./store.js";
 
 const require = createRequire(import.meta.url);
 
@@ -21,7 +25,7 @@ async function freePort() {
     return port;
 }
 
-/** A Redis and its Webdis, which lets nobody do more than lock. */
+/** A Redis and its Webdis, which allows only what the worker needs. */
 async function startNode(folder, index, children) {
     const [redisPort, port] = [await freePort(), await freePort()];
     const [user, password] = ["locker", `local-${index}`];
@@ -29,7 +33,7 @@ async function startNode(folder, index, children) {
     writeFileSync(config, JSON.stringify({
         redis_host: "127.0.0.1", redis_port: redisPort, http_host: "127.0.0.1", http_port: port,
         threads: 2, pool_size: 10, daemonize: false, websockets: false, verbosity: 0, logfile: join(folder, `webdis-${index}.log`),
-        acl: [{ disabled: ["*"] }, { http_basic_auth: `${user}:${password}`, enabled: ["EVAL", "PING"] }],
+        acl: [{ disabled: ["*"] }, { http_basic_auth: `${user}:${password}`, enabled: ["EVAL", "EVALSHA", "SET", "HGET", "PING"] }],
     }));
     for (const [command, args] of [
         ["redis-server", ["--port", String(redisPort), "--bind", "127.0.0.1", "--save", "", "--dir", folder]],
@@ -59,17 +63,21 @@ async function answers({ url, user, password }) {
 }
 
 /** Starts everything; `close` ends it. */
-export async function startExample({ port = 0 } = {}) {
+export async function startExample({ port = 0, ...options } = {}) {
+    const provider = await startProvider(options);
     const folder = mkdtempSync(join(tmpdir(), "redlatch-worker-"));
     const children = [];
     let miniflare;
     const end = () => {
+        provider.close();
         for (const child of children) child.kill("SIGKILL");
         rmSync(folder, { recursive: true, force: true });
     };
     process.once("exit", end);
     try {
         const nodes = await Promise.all([0, 1, 2].map((index) => startNode(folder, index, children)));
+        const logIn = () => storeOf(webdis(nodes[0]), "account:demo").write(provider.logIn(), Date.now() * 1000);
+        await logIn();
         await build({
             entryPoints: [join(import.meta.dirname, "worker.js")], outfile: join(folder, "worker.js"), bundle: true,
             format: "esm", conditions: ["workerd"], external: ["*.wasm"], loader: { ".html": "text" }, logLevel: "error",
@@ -81,7 +89,7 @@ export async function startExample({ port = 0 } = {}) {
             ],
             modulesRoot: folder,
             compatibilityDate: "2026-04-01",
-            bindings: { NODES: JSON.stringify(nodes) },
+            bindings: { NODES: JSON.stringify(nodes), TOKEN_URL: provider.url },
             cf: false,
             host: "127.0.0.1",
             port,
@@ -89,6 +97,8 @@ export async function startExample({ port = 0 } = {}) {
         const url = (await miniflare.ready).href;
         return {
             url,
+            provider,
+            logIn,
             async close() {
                 process.off("exit", end);
                 await miniflare.dispose();
@@ -103,7 +113,7 @@ export async function startExample({ port = 0 } = {}) {
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) {
-    const { url, close } = await startExample({ port: Number(process.env.PORT ?? 8787) });
+    const { url, close } = await startExample({ port: Number(process.env.PORT ?? 8787), log: console.log });
     console.log(`open ${url}`);
     for (const signal of ["SIGINT", "SIGTERM"]) {
         process.once(signal, () => close().then(() => process.exit(0)));

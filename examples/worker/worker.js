@@ -1,33 +1,29 @@
-// Work that only one request at a time may do, wherever in the world it runs.
-import { ContendedError, Redlatch, upstash, webdis } from "redlatch";
+// A Worker that calls an API for a user, with a token that it has to refresh now and then.
+import { Redlatch, upstash, upstashFromEnv, webdis } from "redlatch";
 import page from "./page.html";
+import { storeOf } from "./store.js";
+import { validAccount } from "./token.js";
 
-/** Built once for all requests; nothing is connected before a lock is asked for. */
-let redlatch;
-
-function client(env) {
+function nodesOf(env) {
+    if (!env.NODES) return [upstashFromEnv(env)];
     // [{ "url": …, "token": … }] for Upstash, [{ "url": …, "user": …, "password": … }] for Webdis.
-    redlatch ??= new Redlatch(JSON.parse(env.NODES).map((node) => ("token" in node ? upstash(node) : webdis(node))));
-    return redlatch;
+    return JSON.parse(env.NODES).map((node) => ("token" in node ? upstash(node) : webdis(node)));
 }
 
-async function work(request, env, ctx) {
-    const hold = Math.min(Number(new URL(request.url).searchParams.get("hold") ?? 1500), 5000);
-    const asked = Date.now();
-    const options = { signal: request.signal, wait: 20_000, retryDelay: [20, 100], waitUntil: (rest) => ctx.waitUntil(rest) };
+async function call(env, ctx) {
+    const [asked, nodes] = [Date.now(), nodesOf(env)];
     try {
-        const [fence, from] = await client(env).using("report", 2000, options, async (signal, lock) => {
-            const from = Date.now();
-            // Stands for work; the signal would end it if the lock were lost.
-            await new Promise((resolve, reject) => {
-                setTimeout(resolve, hold);
-                signal.addEventListener("abort", () => reject(signal.reason), { once: true });
-            });
-            return [lock.fence, from];
+        const account = await validAccount({
+            redlatch: new Redlatch(nodes),
+            store: storeOf(nodes[0], "account:demo"),
+            tokenUrl: env.TOKEN_URL,
+            waitUntil: (work) => ctx.waitUntil(work),
         });
-        return Response.json({ fence, asked, from, until: Date.now() });
+        if (!account) return Response.json({ error: "the token was not refreshed; log in again" }, { status: 401 });
+        // Call the API with `account.accessToken` here.
+        return Response.json({ version: account.version, asked, answered: Date.now() });
     } catch (error) {
-        return Response.json({ error: error.message }, { status: error instanceof ContendedError ? 423 : 500 });
+        return Response.json({ error: error.message }, { status: 503 });
     }
 }
 
@@ -36,8 +32,8 @@ export default {
         switch (`${request.method} ${new URL(request.url).pathname}`) {
             case "GET /":
                 return new Response(page, { headers: { "content-type": "text/html; charset=utf-8" } });
-            case "POST /work":
-                return work(request, env, ctx);
+            case "POST /call":
+                return call(env, ctx);
             default:
                 return new Response("not found\n", { status: 404 });
         }

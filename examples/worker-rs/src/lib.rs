@@ -1,21 +1,24 @@
-//! A Cloudflare Worker that counts: `POST /count/NAME` reads a number, adds one, and writes it
-//! back.
+//! A Cloudflare Worker with two uses of a lock.
 //!
-//! Without a lock, two requests can read the same number, and only one of them counts.
+//! - `POST /call` needs an access token. If that has expired, one request refreshes it.
+//! - `POST /count/NAME` reads a number, adds one, and writes it back.
+
+mod store;
+mod token;
 
 use std::time::Duration;
 
-use redlatch_wasm::{Builder, Node, NodeError, Redlatch, Upstash, Value};
-use worker::{Context, Env, Method, Request, Response, Result, event};
+use redlatch_wasm::{Builder, Redlatch, Upstash};
+use worker::{Context, Date, Env, Method, Request, Response, Result, event};
+
+use crate::store::Store;
+
+type Failure = Box<dyn std::error::Error>;
 
 #[event(fetch)]
 async fn fetch(request: Request, env: Env, context: Context) -> Result<Response> {
-    let path = request.path();
-    let (Method::Post, Some(name)) = (request.method(), path.strip_prefix("/count/")) else {
-        return Response::error("POST /count/NAME", 404);
-    };
     let databases = databases(&env)?;
-    let counter = Counter { database: databases[0].clone(), key: format!("count:{name}") };
+    let store = Store(databases[0].clone());
     let redlatch = databases
         .into_iter()
         .fold(Redlatch::builder(), Builder::node)
@@ -24,11 +27,34 @@ async fn fetch(request: Request, env: Env, context: Context) -> Result<Response>
         .build()
         .map_err(|error| error.to_string())?;
 
+    let path = request.path();
+    match (request.method(), &*path, path.strip_prefix("/count/")) {
+        (Method::Post, "/call", _) => call(&redlatch, &store, &env).await,
+        (Method::Post, _, Some(name)) => count(&redlatch, &store, name).await,
+        _ => Response::error("POST /call, or POST /count/NAME", 404),
+    }
+}
+
+async fn call(redlatch: &Redlatch, store: &Store, env: &Env) -> Result<Response> {
+    let token_url = env.var("TOKEN_URL")?.to_string();
+    match token::valid_account(redlatch, store, "account:demo", &token_url).await {
+        // Call the API with `account.access_token` here.
+        Ok(Some(account)) => Response::from_json(
+            &serde_json::json!({ "version": account.version, "answered": Date::now().as_millis() }),
+        ),
+        Ok(None) => Response::error("the token was not refreshed; log in again", 401),
+        Err(error) => Response::error(error.to_string(), 503),
+    }
+}
+
+/// Without a lock, two requests can read the same number, and only one of them counts.
+async fn count(redlatch: &Redlatch, store: &Store, name: &str) -> Result<Response> {
+    let key = format!("count:{name}");
     let count = redlatch
         .using(&format!("lock:{name}"), Duration::from_secs(10), async |lock| {
-            let count = counter.read().await? + 1;
-            counter.write(count, lock.fence().unwrap_or_default()).await?;
-            Ok::<_, NodeError>(count)
+            let count = store.read::<u64>(&key).await? + 1;
+            store.write(&key, &count, &lock).await?;
+            Ok::<_, Failure>(count)
         })
         .await;
     match count {
@@ -47,42 +73,4 @@ fn databases(env: &Env) -> Result<Vec<Upstash>> {
         Ok(Upstash::new(url, token))
     };
     (1..=3).map(database).collect()
-}
-
-/// A number in the first database. It stands for data that one request at a time may change.
-struct Counter {
-    database: Upstash,
-    key: String,
-}
-
-impl Counter {
-    async fn read(&self) -> Result<u64, NodeError> {
-        match self.send(&["HGET", &self.key, "count"]).await? {
-            Value::Nil => Ok(0),
-            Value::Text(text) => {
-                let count = str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-                count.ok_or_else(|| NodeError::new("it is not a number"))
-            }
-            Value::Int(_) | Value::Array(_) => Err(NodeError::new("it is not a number")),
-        }
-    }
-
-    /// Writes the count, unless a later holder of the lock has written. A request can be delayed on
-    /// its way to the database, until its lock has expired.
-    async fn write(&self, count: u64, fence: u64) -> Result<(), NodeError> {
-        const SCRIPT: &str = "
-            if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) > tonumber(ARGV[1]) then return 0 end
-            redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'count', ARGV[2])
-            return 1";
-        let (fence, count) = (fence.to_string(), count.to_string());
-        match self.send(&["EVAL", SCRIPT, "1", &self.key, &fence, &count]).await? {
-            Value::Int(1) => Ok(()),
-            _ => Err(NodeError::new("another request was faster")),
-        }
-    }
-
-    async fn send(&self, command: &[&str]) -> Result<Value, NodeError> {
-        let command = command.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-        self.database.send(command, Duration::from_secs(5)).await
-    }
 }

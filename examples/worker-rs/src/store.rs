@@ -1,0 +1,50 @@
+//! Stands for the application's database. Reads must see the latest write, which Workers KV does
+//! not promise.
+
+use std::time::Duration;
+
+use redlatch_wasm::{LeaseView, Node, Upstash, Value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::Failure;
+
+const WRITE: &str = "
+    if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) > tonumber(ARGV[1]) then return 0 end
+    redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'json', ARGV[2])
+    return 1";
+
+/// Values as JSON in a Redis.
+pub(crate) struct Store(pub(crate) Upstash);
+
+impl Store {
+    pub(crate) async fn read<T: DeserializeOwned + Default>(
+        &self,
+        key: &str,
+    ) -> Result<T, Failure> {
+        match self.send(&["HGET", key, "json"]).await? {
+            Value::Text(json) => Ok(serde_json::from_slice(&json)?),
+            Value::Nil | Value::Int(_) | Value::Array(_) => Ok(T::default()),
+        }
+    }
+
+    /// Writes the value, unless a later holder of the lock has written. A request can be delayed on
+    /// its way to the database, until its lock has expired.
+    pub(crate) async fn write(
+        &self,
+        key: &str,
+        value: &impl Serialize,
+        lock: &LeaseView,
+    ) -> Result<(), Failure> {
+        let fence = lock.fence().unwrap_or_default().to_string();
+        match self.send(&["EVAL", WRITE, "1", key, &fence, &serde_json::to_string(value)?]).await? {
+            Value::Int(1) => Ok(()),
+            _ => Err("another request was faster".into()),
+        }
+    }
+
+    async fn send(&self, command: &[&str]) -> Result<Value, Failure> {
+        let command = command.iter().map(|arg| arg.as_bytes().to_vec()).collect();
+        Ok(self.0.send(command, Duration::from_secs(5)).await?)
+    }
+}
