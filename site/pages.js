@@ -14,6 +14,7 @@ export const sections = [
         text: "Use it",
         pages: [
             { text: "Recipes", file: "docs/recipes.md" },
+            { text: "Edge workers", file: "docs/edge.md" },
             { text: "Node services", file: "docs/node-services.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
             { text: "Operating guide", file: "docs/guide.md" },
@@ -43,6 +44,7 @@ export const sections = [
         text: "Migrate from",
         pages: [
             { text: "node-redlock", file: "docs/migrating-from-node-redlock.md" },
+            { text: "@upstash/lock", file: "docs/migrating-from-upstash-lock.md" },
             { text: "rslock", file: "docs/migrating-from-rslock.md" },
             { text: "Python, Ruby or Go", file: "docs/other-languages.md" },
             { text: "flock", file: "docs/migrating-from-flock.md" },
