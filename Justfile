@@ -14,7 +14,22 @@ setup:
 
 # Everything that CI runs: all checks, all tests, the npm package in every runtime, the harness
 [group('test')]
-test: setup check prove cargo-test edge-test npm-test promises site-test harness live
+test: setup fmt-check lint build-tests \
+    (beside "cargo-test" "clippy doc-check bare prove build-modules") \
+    (beside "live edge-test npm-test promises site-test" "harness")
+
+[private]
+beside RECIPES OTHERS:
+    @scripts/beside.sh "{{ just_executable() }}" "{{ RECIPES }}" "{{ OTHERS }}"
+
+[private]
+build-tests:
+    cargo test --locked --quiet --workspace --all-features --no-run
+
+[private]
+build-modules: wasm
+    scripts/worker-rs.sh
+    scripts/playground.sh
 
 # The protocol, its model and the client's test double: a green result in minutes, with nothing but Rust
 [group('test')]
@@ -57,7 +72,7 @@ soak *ARGS: (doubt "soak " + ARGS)
 # One command of the harness as the tests build it, e.g. `just run "live --adapter rslock"`
 [group('test')]
 run ARGS:
-    @cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch
+    @scripts/commands.sh
     target/debug/redlatch-harness {{ ARGS }}
 
 # docs/scorecard.md, from runs of every client that comes with the harness: 45 minutes on a machine that does nothing else
@@ -110,14 +125,14 @@ edge-test *FILTER:
 # The npm package in every runtime, from its tarball, e.g. `just npm-test redlock.test.js`
 [group('test')]
 npm-test *ARGS:
-    cargo build --locked --quiet --workspace --all-features --bin redlatch
+    scripts/commands.sh
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/test.js {{ ARGS }}
 
 # Programs, files and clients of earlier releases against today's, e.g. `just promises -k Surface`
 [group('test')]
 promises *ARGS:
-    cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch
+    scripts/commands.sh
     node crates/redlatch-wasm/npm/scripts/test.js --prepare
     python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}
 

@@ -195,9 +195,9 @@ setup_adapters() {
     local name
     if has_adapters; then return; fi
     say "setup: lock clients to test: $tested_adapters (a few minutes, once)"
-    # With the features that the tests have, so that it is built once.
+    wait
     # shellcheck disable=SC2086 # a list of words
-    if cargo build --locked --quiet --workspace --all-features --bin redlatch-harness >&2 &&
+    if scripts/commands.sh >&2 &&
         target/debug/redlatch-harness adapter install $tested_adapters >&2; then
         for name in $tested_adapters; do touch "target/adapters/$name/installed"; done
     fi
@@ -233,6 +233,8 @@ setup_newer_servers() {
 
 setup_rust
 setup_packages
+# The adapters need the harness. It is built while the rest is downloaded; they report its errors.
+if has cargo && has cc && has_python && ! has_adapters; then scripts/commands.sh >/dev/null 2>&1 & fi
 setup_newer_servers
 if has cargo && has cc; then
     setup_bare_target
@@ -244,13 +246,13 @@ if has_python; then
         "a lock of another language takes part in the tests, and a solver checks the proof"
     setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
 fi
-if has cargo && has cc && has_python; then setup_adapters; fi
 if has_node; then
     setup_npm browser harness/simulator/tests/browser playwright-core "they drive the browser"
     setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
 fi
 . scripts/setup-npm.sh
 . scripts/setup-docker.sh
+if has cargo && has cc && has_python; then setup_adapters; fi
 if [ "$missing" -gt 0 ]; then
     say "setup: install the above and run it again"
     exit 1

@@ -96,7 +96,7 @@ export class Semaphore {
         return this.#next(await this.#redlatch.ready(), others, outcome, ttl, options);
     }
 
-    /** Tries these permits; over HTTP, only those that look free to a node of the last `refusal`. */
+    /** Tries these permits; over HTTP, only those that look free to a node of the `refusal`. */
     async #next(
         context: Context,
         permits: string[],

@@ -132,7 +132,7 @@ impl Inner {
         join_all(answers).await.into_iter().map(|answer| answer.map(text)).collect()
     }
 
-    /// Sends all nodes the same, and waits until a majority has answered or all have had their time.
+    /// Sends all nodes the same, and waits until a majority has answered or the time is over.
     pub(super) async fn tell_majority(self: &Rc<Self>, command: &[&[u8]]) {
         let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
         let (sender, answers) = mpsc::unbounded();
