@@ -14,8 +14,8 @@ setup:
 
 # Everything that CI runs: all checks, all tests, the npm package in every runtime, the harness
 [group('test')]
-test: setup fmt-check lint build-tests \
-    (beside "cargo-test" "clippy doc-check bare prove build-modules") \
+test: setup fmt-check lint prove build-tests \
+    (beside "cargo-test" "clippy doc-check bare build-modules") \
     (beside "live edge-test npm-test promises site-test" "harness")
 
 [private]

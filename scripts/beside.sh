@@ -27,6 +27,6 @@ each "$others" "${lowly[@]}" >"$logs/others" 2>&1 </dev/null &
 set +m
 trap 'kill -- "-$!" 2>/dev/null || true; rm -rf "$logs"' EXIT
 each "$recipes"
-wait
+wait "$!"
 cat "$logs/others" "$logs/results"
 ! grep -q FAILED "$logs/results"
