@@ -1,6 +1,6 @@
 // An access token whose refresh token may be used only once. Many requests find it expired at the
 // same time: one refreshes it, and the others wait for the result.
-import { once } from "redlatch";
+import { isDone, once } from "redlatch";
 
 /** How long the nodes remember a refresh. */
 const KEEP_MS = 600_000;
@@ -9,7 +9,8 @@ const KEEP_MS = 600_000;
 export async function validAccount({ redlatch, store, tokenUrl, waitUntil }) {
     const seen = await store.read();
     if (seen.expiresAt > Date.now()) return seen;
-    await once(redlatch, `refresh:${store.key}`, seen.version, KEEP_MS, { wait: 10_000, waitUntil }, async (_signal, { fence }) => {
+    const job = `refresh:${store.key}`;
+    await once(redlatch, job, seen.version, KEEP_MS, { wait: 10_000, waitUntil }, async (_signal, { fence }) => {
         const account = await store.read();
         if (account.version !== seen.version || !account.refreshToken) return;
         // From here on the token may be used, so no other request must find it.
@@ -23,5 +24,7 @@ export async function validAccount({ redlatch, store, tokenUrl, waitUntil }) {
         await store.write({ version: account.version + 1, accessToken, refreshToken, expiresAt: Date.now() + 1000 * seconds }, fence);
     });
     const account = await store.read();
-    return account.version > seen.version ? account : undefined;
+    if (account.version > seen.version) return account;
+    if (!(await isDone(redlatch, job, seen.version))) throw new Error("the refresh takes long; try again");
+    return undefined;
 }

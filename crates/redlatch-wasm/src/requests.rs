@@ -22,7 +22,7 @@ pub(crate) fn spread(
     others: u32,
 ) -> (Retry, u32) {
     if wait.is_zero() {
-        return (Retry::never(), MAX_REQUESTS);
+        return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
     let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, others));
     let delay = wait / attempts.get();

@@ -63,7 +63,12 @@ pub(crate) async fn valid_account(
         store.write(key, &account.next(response.json().await?), &lock).await
     });
     refresh.await?;
-    Ok(Some(store.read::<Account>(key).await?).filter(|account| account.version > seen.version))
+    let account: Account = store.read(key).await?;
+    if account.version > seen.version {
+        return Ok(Some(account));
+    }
+    let is_done = redlatch.is_done(&job, seen.version).await?;
+    if is_done { Ok(None) } else { Err("the refresh takes long; try again".into()) }
 }
 
 impl Account {

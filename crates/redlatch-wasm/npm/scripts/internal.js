@@ -2,7 +2,7 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "agree claim_ttl compare input judge look look_after needs_server_check poll_lists postpone_lists queue reply",
+    "agree claim_ttl compare input is_denied judge look look_after needs_server_check poll_lists postpone_lists queue reply",
     "same_server script_after script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.

@@ -81,6 +81,8 @@ export type ModuleLoader = () => WebAssembly.Module | Promise<WebAssembly.Module
 
 /** What the builds of this package for different runtimes share. */
 export class Client {
+    /** Set in the test double, which knows which resources are not worth a wait. @internal */
+    declare readonly fake?: { isHopeless(names: readonly string[]): boolean };
     readonly #nodes: readonly NamedNode[];
     readonly #isHttp: boolean;
     readonly #options: ClientOptions;

@@ -65,6 +65,8 @@ export interface Adopted {
     readonly token: string;
     readonly remaining: number;
     readonly fence?: number;
+    /** For each node, the answer that the first command waits for. */
+    readonly after?: readonly Promise<unknown>[];
 }
 
 /** Follows how each node votes, for statistics. @internal */
@@ -135,6 +137,11 @@ export function overdue(): NodeError {
     return new NodeError("no answer in time", "ETIMEDOUT");
 }
 
+/** Whether a node would answer the same again. @internal */
+export function isDenied(core: Core, { code, message }: NodeError): boolean {
+    return core.is_denied(encode(`${code} ${message}`));
+}
+
 function isOverdue({ error }: Vote): boolean {
     return error?.code === "ETIMEDOUT";
 }
@@ -150,6 +157,8 @@ const MOMENT_MS = 200;
 const timers = new Map<LockLoop, number>();
 /** A timer that is overdue by this much has ended with its request. */
 const OVERDUE_MS = 60_000;
+/** How many of them each new lock looks at, in turn. */
+const MAX_CHECKS = 8;
 
 interface SentRelease {
     readonly args: string[];
@@ -172,6 +181,9 @@ export class LockLoop {
     fence = 0;
     token = "";
     readonly ttl: number;
+    /** For each node, the answer to its latest command. */
+    readonly latest: Promise<unknown>[] = [];
+    #after: (Promise<unknown> | undefined)[] = [];
     readonly #context: Context;
     readonly #options: LoopOptions;
     readonly #isRenewed: boolean;
@@ -214,7 +226,12 @@ export class LockLoop {
         this.#options = options;
         this.ttl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
-        for (const [loop, due] of timers) loop.#forgetIfAbandoned(Date.now() - due);
+        let checks = MAX_CHECKS;
+        for (const [loop, due] of timers) {
+            if (checks-- === 0) break;
+            timers.delete(loop);
+            if (!loop.#forgetIfAbandoned(Date.now() - due)) timers.set(loop, due);
+        }
         // Holes become NaN.
         const list = Float64Array.from(Object.assign([], settings));
         nameAll(context, names);
@@ -277,9 +294,10 @@ export class LockLoop {
     }
 
     /** Takes over a lease. */
-    adopt({ token, remaining, fence = 0 }: Adopted, signal: Signal | undefined): void {
+    adopt({ token, remaining, fence = 0, after = [] }: Adopted, signal: Signal | undefined): void {
         this.token = token;
         this.fence = fence;
+        this.#after = [...after];
         this.#isHeld = true;
         const found = this.#context.core.adopt(this.#lock as number, encode(token), remaining);
         if (found !== 0) this.detach();
@@ -443,14 +461,14 @@ export class LockLoop {
      * Frees the memory of a lock whose request has ended. It sends nothing and settles no promise,
      * because this runs in another request.
      */
-    #forgetIfAbandoned(overdue: number): void {
+    #forgetIfAbandoned(overdue: number): boolean {
         // A later request may still extend or release a lock that is held.
-        if (overdue < OVERDUE_MS + (this.#isHeld ? this.ttl : 0)) return;
+        if (overdue < OVERDUE_MS + (this.#isHeld ? this.ttl : 0)) return false;
         if (this.#isHeld) this.#loss = new LostError(this.#names(), [], "expired");
         this.#input(Input.Forget);
         this.#isHeld = false;
         this.#lock = undefined;
-        timers.delete(this);
+        return true;
     }
 
     /**
@@ -483,15 +501,17 @@ export class LockLoop {
             this.#releases[node] = undefined;
             this.#context.notifications.distrust(node);
             round.answered(node, Answer.Failed, error);
-            if (this.#lock !== undefined)
-                core.fail(this.#lock, id, error, encode(`${error.code} ${error.message}`));
+            if (this.#lock !== undefined) core.fail(this.#lock, id, error, isDenied(core, error));
         };
         // Where commands keep their order, a second release does nothing that the first does not.
         // And it could follow the application's QUIT, which fails then.
         const [target, args, latest] = [nodes[node] as Peer, this.#args, this.#releases[node]];
         const { retries } = target;
         const isRepeated = latest?.args === args && latest.retries === retries;
-        const answer = isRepeated ? latest.reply : target.send(args, round.options);
+        const send = (): Promise<Reply> => target.send(args, round.options);
+        const answer = isRepeated ? latest.reply : (this.#after[node]?.then(send, send) ?? send());
+        this.#after[node] = undefined;
+        this.latest[node] = answer;
         this.#releases[node] =
             target.isOrdered && op === Op.Release ? { args, reply: answer, retries } : undefined;
         answer.then(
@@ -787,7 +807,7 @@ export const ASK_MS = 1000;
 
 /**
  * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
- * answer. Resolves when `enough` of them have answered, or all have had their time. @internal
+ * answer. Resolves when `enough` of them have a text, or all have had their time. @internal
  */
 export function askAll(
     { nodes }: Context,
@@ -798,17 +818,17 @@ export function askAll(
     return new Promise((resolve) => {
         const asked = nodes.map(async (node, index) => {
             texts[index] = await ask(node, args).then(textOf, () => undefined);
-            if (texts.filter((text) => text !== undefined).length >= enough) resolve([...texts]);
+            if (texts.filter(Boolean).length >= enough) resolve([...texts]);
         });
         void Promise.all(asked).then(() => resolve(texts));
     });
 }
 
 /** Asks one node something that no lock depends on. @internal */
-export function ask(node: Peer, args: readonly string[]): Promise<Reply> {
+export function ask(node: Peer, args: readonly string[], timeout = ASK_MS): Promise<Reply> {
     const controller = new AbortController();
     return new Promise((resolve, reject) => {
-        const timer = wakeAfter(ASK_MS, () => (controller.abort(overdue()), reject(overdue())));
+        const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));
         node.send(args, { signal: controller.signal as Signal })
             .then(resolve, reject)
             .finally(() => clearTimeout(timer));

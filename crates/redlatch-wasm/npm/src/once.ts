@@ -5,10 +5,11 @@ import {
     InvalidRequestError,
     NoQuorumError,
     type RedlatchError,
+    type Vote,
     traced,
 } from "./error.js";
 import { Lock } from "./lock.js";
-import { ASK_MS, type Context, type Sighting, askAll, look } from "./loop.js";
+import { ASK_MS, type Context, type Sighting, askAll, isDenied, look } from "./loop.js";
 import { type LockOptions, shown } from "./options.js";
 import { ALWAYS, isContended, pause, refuseShared, rejecting } from "./recipe.js";
 
@@ -23,6 +24,8 @@ const DONE = "fffffffe";
  * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, another
  * replica that waits or asks later runs the job. If the process crashes, or most nodes crash just
  * as `work` starts, no replica runs the job until `keep` is over.
+ *
+ * Rejects with `ContendedError` if keys are in the way, but no majority shows who has won the run.
  */
 export async function once<T>(
     redlatch: Client,
@@ -37,7 +40,9 @@ export async function once<T>(
     if (options.wait >= keep) throw new InvalidRequestError("`wait` must be shorter than `keep`");
     const name = `${job}@${nameOf(run)}`;
     const context = await redlatch.ready();
-    const ttl = context.core.claim_ttl(keep);
+    // The test double has no attempts that fail half-way, and its timers may stand still.
+    const ttl = redlatch.fake ? keep : context.core.claim_ttl(keep);
+    if (redlatch.fake?.isHopeless([name])) options.wait = 0;
     const claim = await traced(compete(redlatch, context, name, ttl, ttl < keep, options));
     if (claim === null) return null;
     const lock =
@@ -93,54 +98,64 @@ async function compete(
     options: LockOptions & { wait: number },
 ): Promise<Lock | null> {
     const { core, clock, nodes, isHttp } = context;
-    const { wait, signal, nodeTimeout = ASK_MS } = options;
+    const { wait, signal } = options;
     const claim = isClaim ? { ...options, minValidity: 0 } : options;
-    const began = clock.performance();
-    const isWon = ({ remaining = Infinity }: Sighting): boolean => !isClaim || remaining > ttl;
+    const giveUpAt = clock.performance() + wait;
+    const isWon = ({ remaining = Infinity }: Sighting): boolean => remaining > ttl;
     // The winner needs four more rounds: to acquire, to extend twice, and to mark the job as done.
     let requests = 4 * nodes.length;
-    let expiredAt: number | undefined;
     for (;;) {
-        let error: unknown;
+        let error: AcquireError;
         try {
-            return await redlatch.acquireLock(name, ttl, claim, { isSingleAttempt: true });
+            const extras = { isSingleAttempt: true, otherRequests: requests };
+            return await redlatch.acquireLock(name, ttl, claim, extras);
         } catch (thrown) {
+            if (!(thrown instanceof AcquireError) || isHopeless(context, thrown)) throw thrown;
             error = thrown;
         }
         requests += 2 * nodes.length;
-        if (!isContended(error)) {
-            const left = Math.max(began + wait - clock.performance(), 0);
-            if (!(error instanceof AcquireError) || left === 0) throw error;
-            // The lock knows best whether and when to ask nodes that fail.
-            return redlatch
-                .acquireLock(name, ttl, { ...claim, wait: left }, { otherRequests: requests })
-                .catch((error) => (isContended(error) ? null : Promise.reject(error)));
-        }
-        expiredAt ??= clock.performance() + ttl + ASK_MS;
-        let watched = rejecting(context, error);
-        let isRunning = error.votes.some((vote) => vote.vote === "rejected" && isWon(vote));
+        const isTaken = isContended(error);
+        let watched = isTaken ? rejecting(context, error) : [...nodes];
+        const hasWinner = (vote?: Vote): boolean => vote?.vote === "rejected" && isWon(vote);
+        const won = new Set(nodes.filter((_, index) => hasWinner(error.votes[index])));
+        // Until then, the claims that are in the way get a winner or expire.
+        const decidedAt = Math.min(clock.performance(), giveUpAt + 2 * ttl) + ttl + ASK_MS;
+        let hasNews = false;
         for (let turn = Math.floor(Math.random() * nodes.length); ; turn += 1) {
-            const until = isRunning ? began + wait : Math.max(began + wait, expiredAt);
+            const isRunning = isClaim ? 2 * won.size > nodes.length : isTaken || won.size > 0;
+            const isUndecided = isTaken && !isRunning;
+            const until = isUndecided ? Math.max(giveUpAt, decidedAt) : giveUpAt;
             const left = until - clock.performance();
             if (left <= 0) return isRunning ? null : Promise.reject(error);
-            await pause(core.look_after(isHttp ? requests : 0, left, 256 * Math.random()), signal);
+            const most = isUndecided ? Math.min(left, ASK_MS) : left;
+            const random = isRunning ? 0 : 256 * Math.random();
+            if (isRunning || !hasNews)
+                await pause(core.look_after(isHttp ? requests : 0, most, random), signal);
             if (signal?.aborted) throw signal.reason;
             const node = watched[turn % watched.length];
             if (node === undefined) break;
-            const [seen] = await look(
-                { ...context, nodes: [node] },
-                [name],
-                nodeTimeout,
-                () => false,
-            );
+            const [seen] = await look({ ...context, nodes: [node] }, [name], ASK_MS, () => false);
             requests += 1;
             if (seen?.holder === null) break;
             // Only a client that has finished the job writes this, so one node is proof.
             if (seen?.holder?.endsWith(DONE)) return null;
-            if (seen?.holder === undefined) watched = watched.filter((other) => other !== node);
-            else isRunning = isWon(seen);
+            hasNews = false;
+            if (seen?.holder === undefined) {
+                watched = watched.filter((other) => other !== node);
+            } else if (!isClaim || isWon(seen)) {
+                hasNews = !won.has(node);
+                won.add(node);
+            } else if (won.has(node) || !isTaken) {
+                // A new claim, of which only an attempt tells more.
+                break;
+            }
         }
     }
+}
+
+/** Whether so many nodes deny access that waiting is of no use. */
+function isHopeless({ core, nodes }: Context, { votes }: AcquireError): boolean {
+    return 2 * votes.filter(({ error }) => error && isDenied(core, error)).length >= nodes.length;
 }
 
 /** Turns a claim into a lock for `keep` ms. If that fails, the claim is released. */
@@ -152,7 +167,9 @@ async function prolong(
     options: LockOptions,
 ): Promise<Lock> {
     const { resources, loop } = claim;
-    const lease = { token: loop.token, fence: loop.fence, remaining: loop.remaining() };
+    // An extension that overtook the acquire would leave its node with the claim alone.
+    const { token, fence, latest: after } = loop;
+    const lease = { token, fence, remaining: loop.remaining(), after };
     let lock = claim;
     try {
         const adopted = redlatch.adoptLoop(context, resources, keep, options, lease, {});

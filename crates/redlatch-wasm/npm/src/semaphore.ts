@@ -3,7 +3,7 @@ import { type Client, type Work, workOf } from "./client.js";
 import { type AcquireError, InvalidRequestError } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
-import { type Context, ask, askAll } from "./loop.js";
+import { ask, askAll } from "./loop.js";
 import { type LockOptions, number } from "./options.js";
 import { ALWAYS, DAY_S, isContended, pause, refuseShared, rejecting } from "./recipe.js";
 
@@ -14,6 +14,8 @@ const TURN_MS = 10_000;
 const LOOK_MS = 100;
 /** The looks that a wait over HTTP can afford. They are spread over it. */
 const HTTP_LOOKS = 5;
+/** The nodes that a call asks before it refuses or waits. One alone may have a stale key. */
+const FIRST_LOOKS = 2;
 /** A long wait is worth more of them. */
 const MAX_LOOK_MS = 5000;
 
@@ -42,10 +44,9 @@ export class Semaphore {
         let refusal = await this.#first(ttl, options);
         if (!(refusal instanceof Error)) return refusal;
         if (wait === 0) throw refusal;
-        const context = await this.#redlatch.ready();
-        const { isHttp, nodes } = context;
+        const { isHttp, nodes } = await this.#redlatch.ready();
         // The rounds that compare the permits, try one, renew the turn, and take and release one.
-        const otherRequests = 6 * nodes.length + HTTP_LOOKS + 1;
+        const otherRequests = 6 * nodes.length + FIRST_LOOKS + HTTP_LOOKS;
         // Only the client whose turn it is looks for the next free permit.
         const turn = await this.#redlatch.acquireLock(
             `${this.#name}#next`,
@@ -56,7 +57,7 @@ export class Semaphore {
         try {
             for (let looks = HTTP_LOOKS; ; looks = Math.max(looks - 1, 1)) {
                 const left = giveUpAt - Date.now();
-                refusal = await this.#next(context, this.#order(), refusal, ttl, options);
+                refusal = await this.#next(this.#order(), refusal, 1, ttl, options);
                 if (!(refusal instanceof Error)) return refusal;
                 if (left <= 0) throw refusal;
                 const spread = Math.min(left / Math.max(looks - 1, 1), MAX_LOOK_MS);
@@ -93,25 +94,34 @@ export class Semaphore {
         const [first = "", ...others] = this.#order();
         const outcome = await this.#attempt(first, ttl, options);
         if (!(outcome instanceof Error) || others.length === 0) return outcome;
-        return this.#next(await this.#redlatch.ready(), others, outcome, ttl, options);
+        return this.#next(others, outcome, FIRST_LOOKS, ttl, options);
     }
 
-    /** Tries these permits; over HTTP, only those that look free to a node of the `refusal`. */
+    /**
+     * Tries these permits. Over HTTP, it first `looks` at so many nodes of the `refusal`, and
+     * leaves out those that all of them have.
+     */
     async #next(
-        context: Context,
         permits: string[],
         refusal: AcquireError,
+        looks: number,
         ttl: number,
         options: LockOptions,
     ): Promise<Lock | AcquireError> {
+        const context = await this.#redlatch.ready();
         const nodes = context.isHttp ? rejecting(context, refusal) : [];
-        const node = nodes[Math.floor(Math.random() * nodes.length)];
-        const keys = permits.map((permit) => context.keyPrefix + permit);
+        if (Math.random() < 0.5) nodes.reverse();
+        const command = ["MGET", ...permits.map((permit) => context.keyPrefix + permit)];
         // A user who may not send this command, or a cluster, leaves all of them to be tried.
-        const holders = node && (await ask(node, ["MGET", ...keys]).catch(() => undefined));
+        const answers = await Promise.all(
+            nodes
+                .slice(0, looks)
+                .map((node) => ask(node, command, options.nodeTimeout).catch(() => {})),
+        );
+        const holders = answers.filter(Array.isArray);
         let outcome: Lock | AcquireError = refusal;
         for (const [index, permit] of permits.entries()) {
-            if (Array.isArray(holders) && holders[index]) continue;
+            if (holders.length > 0 && holders.every((ofNode) => ofNode[index])) continue;
             outcome = await this.#attempt(permit, ttl, options);
             if (!(outcome instanceof Error)) break;
         }

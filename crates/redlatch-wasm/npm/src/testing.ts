@@ -8,6 +8,11 @@ import type { LockOptions } from "./options.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {
+    /** @internal */
+    override readonly fake = {
+        isHopeless: (names: readonly string[]): boolean =>
+            this.#node.isDown || names.some((name) => this.#node.get(name) === STRANGER),
+    };
     readonly #node: MemoryNode;
     /** The latest lock on each resource. */
     readonly #locks = new Map<string, LockLoop[]>();
@@ -52,11 +57,9 @@ export class FakeRedlatch extends Redlatch {
         options: LockOptions,
         extras: Extras,
     ): Promise<LockLoop> {
-        const isHopeless =
-            this.#node.isDown || names.some((name) => this.#node.get(name) === STRANGER);
         const lock = await super.acquireLoop(names, ttl, options, {
             ...extras,
-            ...(isHopeless && { isSingleAttempt: true }),
+            ...(this.fake.isHopeless(names) && { isSingleAttempt: true }),
         });
         return this.#remember(names, lock);
     }

@@ -5,8 +5,9 @@ import { writeFileSync } from "node:fs";
 import { after, afterEach, before, describe, test } from "node:test";
 import { Lock as UpstashLock } from "@upstash/lock";
 import { Redis } from "@upstash/redis";
-import { ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, Semaphore, adopt, handOver, isDone, once, upstash, upstashFromEnv } from "redlatch";
+import { AcquireError, ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, Semaphore, adopt, handOver, isDone, once, upstash, upstashFromEnv } from "redlatch";
 import Redlock from "redlatch/redlock";
+import { FakeRedlatch } from "redlatch/testing";
 import { startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { startMiniflare } from "./lib/worker.js";
@@ -74,7 +75,7 @@ describe("cost", () => {
         const commands = async () => {
             const bodies = [];
             const node = upstash({ ...access[0], fetch: (url, init) => (bodies.push(init.body), fetch(url, init)) });
-            await new Redlatch([node]).inspect("script");
+            await new Redlatch([node]).acquire(`script ${Math.random()}`, MINUTE, patience);
             return bodies.map((body) => JSON.parse(body)[0]);
         };
         await fleet.nodes[0].redis.client.script("FLUSH");
@@ -108,6 +109,16 @@ describe("cost", () => {
         assert.deepEqual((await semaphore.tryAcquire(MINUTE, patience)).resources, ["full#77"]);
     });
 
+    test("a semaphore finds a permit of which one node has a stale key", async () => {
+        await all("SET", "stale#1", "another");
+        await fleet.nodes[0].redis.client.set("stale#2", "another");
+        for (let round = 0; round < 12; round += 1) {
+            const permit = await new Semaphore(client(), "stale", 2).tryAcquire(MINUTE, patience);
+            await permit.release();
+            await permit.settled;
+        }
+    });
+
     test("a semaphore finds its free permit if the user may not send MGET", async () => {
         for (const permit of [1, 2, 3]) await all("SET", `few#${permit}`, "another");
         link([0, 1, 2], (body) => (body.startsWith('["MGET"') ? [400, "NOPERM no permissions to run the 'mget' command"] : undefined));
@@ -119,11 +130,43 @@ describe("errors", () => {
     test("a quota that is used up ends the wait", async () => {
         link([0, 1, 2], () => [400, "ERR max requests limit exceeded. Limit: 500000"]);
         await assert.rejects(client().acquire("quota", MINUTE, { wait: DAY }), { name: "NoQuorumError", message: /limit exceeded/ });
+        await assert.rejects(once(client(), "quota", 1, DAY, { wait: DAY / 2 }, assert.fail), NoQuorumError);
     });
 
     test("nodes that are too slow for the timeout make the error name it", async () => {
         link([0, 1], never);
         await assert.rejects(client().tryAcquire("far", 300), { name: "NoQuorumError", message: /`nodeTimeout`/ });
+    });
+});
+
+describe("once", () => {
+    test("a waiter whose first attempt met failing nodes still learns that the job is done", async () => {
+        await once(client(), "blip", 1, DAY, patience, () => {});
+        let failures = 3;
+        link([0, 1, 2], () => (failures-- > 0 ? [502, "bad gateway"] : undefined));
+        assert.equal(await once(client(), "blip", 1, DAY, { ...patience, wait: DAY / 2 }, assert.fail), null);
+    });
+
+    test("the winner's key lives long on a node that gets the acquire late", async () => {
+        const resume = hold([2], (body) => body.includes('"5000"'));
+        await once(client(), "overtaken", 1, DAY, patience, async () => {
+            resume();
+            await until("all nodes keep it", async () => (await all("PTTL", "overtaken@1")).every((ms) => ms > DAY / 2));
+        });
+    });
+
+    test("a key on a minority is no reason to skip the job", async () => {
+        await fleet.nodes[0].redis.client.set("minority@1", "a".repeat(40), "PX", DAY);
+        link([2], () => [502, "bad gateway"]);
+        await assert.rejects(once(client(), "minority", 1, DAY, patience, assert.fail), AcquireError);
+    });
+
+    test("the test double skips a job without a timer", async (t) => {
+        t.mock.timers.enable({ apis: ["setTimeout"] });
+        const redlatch = new FakeRedlatch();
+        assert.deepEqual(await Promise.all([1, 2].map((output) => once(redlatch, "job", 1, DAY, () => output))), [1, null]);
+        redlatch.contend("job@2");
+        assert.equal(await once(redlatch, "job", 2, DAY, { wait: MINUTE }, assert.fail), null);
     });
 });
 

@@ -174,6 +174,7 @@ impl Guard {
         driver.run();
         let lease = lease.ok_or_else(|| self.view.lost_error())?;
         let host = Host::adopting(client.clone(), resources.clone(), &lease);
+        host.follow(&driver.host);
         Ok(Self::new(Driver::new(host, target, Session::adopt(config, now, &lease))))
     }
 

@@ -10,7 +10,8 @@ use std::vec::Vec;
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, abortable};
 use redlatch_core::{
-    Command, Event, Fence, Instant, Lease, Loss, NodeList, Op, OtherList, Released, Response,
+    Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, Op, OtherList, Released,
+    Response,
 };
 use redlatch_types::{Error, Resources, Vote, Votes};
 
@@ -19,6 +20,7 @@ use crate::driver::{self, Driver};
 use crate::nodes::NodeError;
 
 type Caller<T> = oneshot::Sender<T>;
+type Ends = [Option<oneshot::Receiver<()>>; MAX_NODES];
 
 /// One lock, and the callers that wait for it.
 pub(super) struct Host {
@@ -33,6 +35,9 @@ pub(super) struct Host {
     losers: RefCell<Vec<Caller<Loss>>>,
     enders: RefCell<Vec<Caller<()>>>,
     timer: Cell<Option<AbortHandle>>,
+    /// For each node, the end of its latest command; and of one that its next command waits for.
+    latest: RefCell<Ends>,
+    after: RefCell<Ends>,
     /// The latest command in its encoded form. It is the same for all nodes.
     encoded: RefCell<Option<(Op, Vec<Vec<u8>>)>>,
     /// Why the acquire has failed, while the caller waits for the releases.
@@ -55,6 +60,8 @@ impl Host {
             losers: RefCell::default(),
             enders: RefCell::default(),
             timer: Cell::new(None),
+            latest: RefCell::default(),
+            after: RefCell::default(),
             encoded: RefCell::default(),
             failure: Cell::new(None),
         }
@@ -63,6 +70,12 @@ impl Host {
     /// The host of a lease that another lock was granted.
     pub(super) fn adopting(client: Rc<Inner>, resources: Resources, lease: &Lease) -> Self {
         Self { fence: Cell::new(lease.fence), ..Self::new(client, resources, None) }
+    }
+
+    /// Makes the first command to each node wait for the answer that the `other` lock expects. An
+    /// extension that overtook the acquire would leave its node with the old ttl.
+    pub(super) fn follow(&self, other: &Self) {
+        self.after.replace(other.latest.take());
     }
 
     pub(super) fn client(&self) -> &Rc<Inner> {
@@ -175,8 +188,14 @@ impl driver::Host for Host {
         let timeout = command.deadline.saturating_duration_since(command.id.sent());
         let driver = driver.clone();
         let client = host.client.clone();
+        let (index, (running, end)) = (command.id.node().index(), oneshot::channel());
+        host.latest.borrow_mut()[index] = Some(end);
+        let after = host.after.borrow_mut()[index].take();
         host.client.runtime.spawn(Box::pin(async move {
-            let Some(node) = client.nodes.get(command.id.node().index()) else { return };
+            let (Some(node), _running) = (client.nodes.get(index), running) else { return };
+            if let Some(after) = after {
+                after.await.unwrap_or_default();
+            }
             match node.send(args, timeout).await {
                 Ok(value) => {
                     let unexpected = || NodeError::new("unexpected answer");

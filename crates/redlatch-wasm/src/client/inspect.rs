@@ -132,14 +132,14 @@ impl Inner {
         join_all(answers).await.into_iter().map(|answer| answer.map(text)).collect()
     }
 
-    /// Sends all nodes the same, and waits until a majority has answered or the time is over.
+    /// Sends all nodes the same, and waits until a majority has said `OK` or the time is over.
     pub(super) async fn tell_majority(self: &Rc<Self>, command: &[&[u8]]) {
         let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
         let (sender, answers) = mpsc::unbounded();
         for node in 0..self.nodes.len() {
             let (this, command, sender) = (self.clone(), command.clone(), sender.clone());
             self.runtime.spawn(Box::pin(async move {
-                if this.ask(node, command).await.is_ok() {
+                if let Ok(Value::Text(_)) = this.ask(node, command).await {
                     // The majority may have answered already.
                     let _gone = sender.unbounded_send(());
                 }

@@ -263,11 +263,16 @@ impl Core {
         response.map_or(Vote::Pending, |response| Vote::of(&response)) as u32
     }
 
-    /// Notes that there will be no answer to a command. The `text` begins with the error's code.
-    pub fn fail(&self, lock: usize, id: u32, failure: JsValue, text: &[u8]) {
+    /// Notes that there will be no answer to a command.
+    pub fn fail(&self, lock: usize, id: u32, failure: JsValue, is_denied: bool) {
         if let Some((driver, command)) = self.0.take(lock, id) {
-            driver.fail(&command, failure, requests::is_denied(text));
+            driver.fail(&command, failure, is_denied);
         }
+    }
+
+    /// As [`requests::is_denied`].
+    pub fn is_denied(&self, error: &[u8]) -> bool {
+        requests::is_denied(error)
     }
 
     /// Passes on the command that asks a node who holds the lock on the resources that were named.

@@ -11,9 +11,10 @@ export function testRefresh(example) {
     }
 
     /** On a busy machine, nodes may be too slow for some requests. Their users try again. */
-    async function callUntilAnswered(count) {
+    async function callUntilAnswered(count, tries = 10) {
+        assert.ok(tries > 0, "the worker answers 503 again and again");
         const statuses = (await call(count)).filter((status) => status !== 503);
-        return statuses.length === count ? statuses : [...statuses, ...(await callUntilAnswered(count - statuses.length))];
+        return statuses.length === count ? statuses : [...statuses, ...(await callUntilAnswered(count - statuses.length, tries - 1))];
     }
 
     for (const [what, count, faults, status] of [

@@ -2,11 +2,13 @@
 
 use std::fmt;
 use std::format;
+use std::mem;
 use std::time::Duration;
+use std::vec::Vec;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::Config;
+use redlatch_core::{Config, wire};
 use redlatch_types::{Error, Options, Resources, Vote, Votes};
 
 use crate::client::{Guard, Inner, LeaseView, Redlatch, inspect};
@@ -25,7 +27,8 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other, `work` was not started.
+    /// done; with any other, `work` was not started. [`Error::Contended`] means that keys are in
+    /// the way, but no majority shows who has won the run.
     pub async fn once<T, E: From<Error>>(
         &self,
         job: &str,
@@ -88,50 +91,58 @@ impl Redlatch {
         is_claim: bool,
     ) -> Result<Option<Guard>, Error> {
         let inner = &self.inner;
-        let (target, nodes) = (inner.target(&name)?, inner.nodes.len() as u32);
+        let (target, nodes, ttl) = (inner.target(&name)?, inner.nodes.len(), options.ttl);
         let give_up_at = inner.now().saturating_add(options.max_wait());
-        let is_won = |left: Option<Duration>| !is_claim || left.is_none_or(|it| it > options.ttl);
+        let is_won = |left: Option<Duration>| left.is_none_or(|left| left > ttl);
         // The winner needs four more rounds: to acquire, to extend twice, and to mark the job.
-        let (mut requests, mut expired_at) = (4 * nodes, None);
+        let mut requests = 4 * nodes as u32;
         loop {
-            let error = match self.try_acquire(&name, options).await {
+            let error = match self.start(name.clone(), &options.clone().once(), requests).await {
                 Ok(guard) => return Ok(Some(guard)),
                 Err(error) => error,
             };
-            requests += 2 * nodes;
-            if !error.is_contended() {
-                let left = give_up_at.saturating_duration_since(inner.now());
-                if error.votes().is_none() || left.is_zero() {
-                    return Err(error);
-                }
-                // The lock knows best whether and when to ask nodes that fail.
-                return match self.start(name, &options.clone().wait(left), requests).await {
-                    Err(error) if error.is_contended() => Ok(None),
-                    result => result.map(Some),
-                };
-            }
-            let expired_at = *expired_at
-                .get_or_insert_with(|| inner.now().saturating_add(options.ttl + inspect::TIMEOUT));
-            let mut watched = Inner::rejecting(&error);
-            let mut is_running = error.votes().into_iter().flat_map(Votes::iter).any(
-                |(_, vote)| matches!(vote, Vote::Rejected { remaining } if is_won(*remaining)),
-            );
+            let Some(votes) = error.votes().filter(|votes| !is_hopeless(votes)) else {
+                return Err(error);
+            };
+            requests += 2 * nodes as u32;
+            let is_taken = error.is_contended();
+            let mut watched =
+                if is_taken { Inner::rejecting(&error) } else { (0..nodes).collect() };
+            let has_winner = |(_, vote): (_, &Vote)| matches!(vote, Vote::Rejected { remaining } if is_won(*remaining));
+            let mut won: Vec<_> = votes.iter().map(has_winner).collect();
+            // Until then, the claims that are in the way get a winner or expire.
+            let decided_at = inner.now().min(give_up_at.saturating_add(2 * ttl));
+            let decided_at = decided_at.saturating_add(ttl + inspect::TIMEOUT);
+            let mut has_news = false;
             for turn in usize::from(inner.random_byte()?).. {
-                let until = if is_running { give_up_at } else { give_up_at.max(expired_at) };
+                let count = won.iter().filter(|it| **it).count();
+                let is_running = if is_claim { 2 * count > nodes } else { is_taken || count > 0 };
+                let is_undecided = is_taken && !is_running;
+                let until = if is_undecided { give_up_at.max(decided_at) } else { give_up_at };
                 let left = until.saturating_duration_since(inner.now());
                 if left.is_zero() {
                     return if is_running { Ok(None) } else { Err(error) };
                 }
-                let spent = if inner.is_http { requests } else { 0 };
-                inner.runtime.sleep(once::look_after(spent, left, inner.random_byte()?)).await;
+                let most = if is_undecided { left.min(inspect::TIMEOUT) } else { left };
+                if is_running || !has_news {
+                    let spent = if inner.is_http { requests } else { 0 };
+                    let random = if is_running { 0 } else { inner.random_byte()? };
+                    inner.runtime.sleep(once::look_after(spent, most, random)).await;
+                }
                 let Some(place) = turn.checked_rem(watched.len()) else { break };
-                requests += 1;
-                match inner.sight(watched[place], &target).await {
+                let node = watched[place];
+                (requests, has_news) = (requests + 1, false);
+                match inner.sight(node, &target).await {
+                    Err(_) => drop(watched.remove(place)),
                     Ok(seen) if seen.key.holder.is_none() => break,
                     // Only a client that has finished the job writes this, so one node is proof.
                     Ok(seen) if seen.token.is_some_and(|token| token.is_done()) => return Ok(None),
-                    Ok(seen) => is_running = is_won(seen.key.remaining),
-                    Err(_) => drop(watched.remove(place)),
+                    Ok(seen) if !is_claim || is_won(seen.key.remaining) => {
+                        has_news = !mem::replace(&mut won[node], true);
+                    }
+                    // A new claim, of which only an attempt tells more.
+                    Ok(_) if won[node] || !is_taken => break,
+                    Ok(_) => {}
                 }
             }
         }
@@ -148,4 +159,13 @@ impl Redlatch {
             None => error,
         })
     }
+}
+
+/// Whether so many nodes deny access that waiting is of no use.
+fn is_hopeless(votes: &Votes) -> bool {
+    let is_denied =
+        |part: &str| matches!(part, "HTTP 401" | "HTTP 403") || wire::is_denied(part.as_bytes());
+    let denies =
+        |vote: &Vote| matches!(vote, Vote::Failed(text) if text.split(": ").any(is_denied));
+    2 * votes.iter().filter(|(_, vote)| denies(vote)).count() >= votes.iter().len()
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
+use futures_util::future::join_all;
 use redlatch_types::{Error, InvalidInput, Options, Resources};
 
 use crate::client::{Guard, Inner, LeaseView, Redlatch};
@@ -21,6 +22,8 @@ const TURN_TTL: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 /// The looks that a wait over HTTP can afford. They are spread over it.
 const HTTP_LOOKS: u32 = 5;
+/// The nodes that a call asks before it refuses or waits. One alone may have a stale key.
+const FIRST_LOOKS: u32 = 2;
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -65,13 +68,13 @@ impl Semaphore {
         let wait = give_up_at.saturating_duration_since(inner.now());
         let turn = Options::new(TURN_TTL).wait(wait).renew_up_to(Duration::MAX).without_fence();
         // The rounds that try one permit, renew the turn, and take and release a permit.
-        let others = 5 * inner.nodes.len() as u32 + HTTP_LOOKS + 1;
+        let others = 5 * inner.nodes.len() as u32 + FIRST_LOOKS + HTTP_LOOKS;
         let turn = self.redlatch.start(self.lock("next").into(), &turn, others).await;
         let turn = turn.map_err(|error| self.explain(error))?;
         let mut looks = HTTP_LOOKS;
         let result = loop {
             let left = give_up_at.saturating_duration_since(inner.now());
-            match self.try_others(&self.order(), refusal, &options).await {
+            match self.try_others(&self.order(), refusal, 1, &options).await {
                 Err(error) if error.is_contended() && !left.is_zero() => refusal = error,
                 result => break result,
             }
@@ -96,7 +99,7 @@ impl Semaphore {
         // The first one is usually free, so it is not worth a look.
         match self.try_permit(&permits.remove(0), &options).await {
             Err(error) if error.is_contended() && !permits.is_empty() => {
-                self.try_others(&permits, error, &options).await
+                self.try_others(&permits, error, FIRST_LOOKS, &options).await
             }
             result => result,
         }
@@ -115,26 +118,32 @@ impl Semaphore {
         guard.run_and_release(work).await
     }
 
-    /// Tries these permits; over HTTP, only those that look free to a node of the last `refusal`.
+    /// Tries these permits. Over HTTP, it first `looks` at so many nodes of the `refusal`, and
+    /// leaves out those that all of them have.
     async fn try_others(
         &self,
         permits: &[String],
         mut refusal: Error,
+        looks: u32,
         options: &Options,
     ) -> Result<Guard, Error> {
         let inner = &self.redlatch.inner;
-        let nodes = if inner.is_http { Inner::rejecting(&refusal) } else { Vec::new() };
-        let mut holders = Vec::new();
-        if let Some(place) = usize::from(inner.random_byte()?).checked_rem(nodes.len()) {
-            let keys = permits.iter().map(|permit| [&inner.key_prefix, permit.as_bytes()].concat());
-            let command = iter::once(b"MGET".to_vec()).chain(keys).collect();
-            // A user who may not send this command, or a cluster, leaves all of them to be tried.
-            if let Ok(Value::Array(values)) = inner.ask(nodes[place], command).await {
-                holders = values;
-            }
+        let mut nodes = if inner.is_http { Inner::rejecting(&refusal) } else { Vec::new() };
+        if inner.random_byte()? % 2 == 1 {
+            nodes.reverse();
         }
+        let keys = permits.iter().map(|permit| [&inner.key_prefix, permit.as_bytes()].concat());
+        let command: Vec<_> = iter::once(b"MGET".to_vec()).chain(keys).collect();
+        let asked = nodes.iter().take(looks as usize).map(|it| inner.ask(*it, command.clone()));
+        // A user who may not send this command, or a cluster, leaves all of them to be tried.
+        let holders = join_all(asked).await.into_iter().filter_map(|answer| match answer {
+            Ok(Value::Array(values)) => Some(values),
+            Ok(_) | Err(_) => None,
+        });
+        let holders: Vec<_> = holders.collect();
         for (index, permit) in permits.iter().enumerate() {
-            if !matches!(holders.get(index), Some(Value::Text(_))) {
+            let is_taken = |values: &Vec<Value>| matches!(values.get(index), Some(Value::Text(_)));
+            if holders.is_empty() || !holders.iter().all(is_taken) {
                 match self.try_permit(permit, options).await {
                     Err(error) if error.is_contended() => refusal = error,
                     result => return result,
