@@ -115,7 +115,7 @@ function bundle(runtime, options) {
         setup({ onResolve }) {
             onResolve({ filter: /\/module\/inlined\.js$/ }, () => ({ path: join(here, "src/module", `${runtime}.ts`) }));
             // Node's is one file; the others have the module beside them.
-            onResolve({ filter: /\/core(\.wasm|_deflated\.js)/ }, ({ path }) =>
+            onResolve({ filter: /\/core(.*\.wasm|_deflated\.js)/ }, ({ path }) =>
                 path.endsWith("?bytes") ? { path: join(dist, "core.wasm") } : { path: path.replace("../", "./"), external: true });
         },
     };
@@ -128,7 +128,8 @@ function bundle(runtime, options) {
 }
 const entryPoints = ["src/index.ts", "src/redlock.ts", "src/testing.ts"];
 await bundle("inlined", { entryPoints: [...entryPoints, "src/web.ts"] });
-for (const runtime of ["workerd", "edge-light"]) {
+copyFileSync(join(dist, "core.wasm"), join(dist, "core.set-nitro.experimental.wasm-to-true.wasm"));
+for (const runtime of ["workerd", "edge-light", "nitro"]) {
     await bundle(runtime, { entryPoints });
 }
 

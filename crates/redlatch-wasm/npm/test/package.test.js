@@ -85,10 +85,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 47_900],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 12_000],
-    ["all that there is", 'export * from "redlatch"', {}, 53_900],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 49_200],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 48_000],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 12_100],
+    ["all that there is", 'export * from "redlatch"', {}, 54_200],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 49_300],
 ];
 
 for (const [what, code, options, max] of bundles) {
@@ -107,11 +107,18 @@ test("the README tells the size", () => {
 test("what is not used is not in a bundle", async () => {
     assert.equal(await bundle('import { Redlatch } from "redlatch"; import Redlock from "redlatch/redlock"; console.log(1)', { external: ["events"] }), "console.log(1);\n");
     const part = await bundle('import { upstash } from "redlatch"; console.log(upstash)');
-    assert.ok(part.length < 4500 && !part.includes("WebAssembly"), `${part.length} bytes`);
+    assert.ok(part.length < 5000 && !part.includes("WebAssembly"), `${part.length} bytes`);
     for (const code of ['export { Redlatch } from "redlatch"', 'export { default } from "redlatch/redlock"']) {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");
     }
+});
+
+test("Nitro's conditions lead to a file whose name has the setting, unless that is on", async () => {
+    const ofNitro = (...more) => bundle('export { Redlatch } from "redlatch"', { conditions: ["workerd", "edge-routine", ...more], external: ["*.wasm"] });
+    const [, file] = /"\.\/(core[^"]*experimental\.wasm[^"]*)"/.exec(await ofNitro());
+    assert.deepEqual(readFileSync(join(root, "dist", file)), readFileSync(require.resolve("redlatch/core.wasm")));
+    assert.match(await ofNitro("unwasm"), /"\.\/core\.wasm"/);
 });
 
 test("a program that imports and requires it has each class once", async () => {
