@@ -71,15 +71,14 @@ export function httpProxy(
                 // Next.js caches the answers to POST, too. Older Workers reject the option `cache`.
                 // `fetchCache = "force-cache"` overrides `revalidate`, but the fragment is part of
                 // the key of its cache, and is not sent.
-                const unique =
-                    "__nextPatched" in Object(globalThis.fetch) ? `#${Math.random()}` : "";
-                const response = await send(base + path + unique, {
+                const isNext = "__nextPatched" in Object(globalThis.fetch);
+                const response = await send(base + path + (isNext ? `#${Math.random()}` : ""), {
                     method: "POST",
                     headers,
                     body,
                     redirect: "manual",
                     signal,
-                    ...{ next: { revalidate: 0 } },
+                    ...(isNext && { next: { revalidate: 0 } }),
                 });
                 // Always read: an unread body keeps its connection busy.
                 const text = await bodyText(response);
