@@ -5,7 +5,7 @@ import { isDone, once } from "redlatch";
 /** How long the nodes remember a refresh. */
 const KEEP_MS = 600_000;
 
-/** Resolves to the account with a valid `accessToken`, or to `undefined` if there is none. */
+/** Resolves to the account with a valid token, or to `undefined` if the user has to log in. */
 export async function validAccount({ redlatch, store, tokenUrl, waitUntil }) {
     const seen = await store.read();
     if (seen.expiresAt > Date.now()) return seen;

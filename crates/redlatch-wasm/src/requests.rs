@@ -55,7 +55,7 @@ pub(crate) fn node_timeout(ttl: Duration) -> Duration {
     Duration::from_millis((millis(ttl) / 3).clamp(50, 1_500))
 }
 
-/// The arithmetic of `Duration` would add 2 kB to the bundles of the npm package.
+/// Whole milliseconds, rounded down.
 pub(crate) fn millis(time: Duration) -> u64 {
     time.as_secs().saturating_mul(1_000).saturating_add(time.subsec_millis().into())
 }

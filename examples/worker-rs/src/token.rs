@@ -31,7 +31,7 @@ struct Tokens {
     expires_in: u64,
 }
 
-/// Returns the account with a valid access token, if there is one.
+/// Returns the account with a valid access token, or `None` if the user has to log in.
 pub(crate) async fn valid_account(
     redlatch: &Redlatch,
     store: &Store,

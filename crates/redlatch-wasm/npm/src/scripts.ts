@@ -23,7 +23,7 @@ const TEXT = 1;
 const OTHER_FAILURE = -1;
 
 /**
- * The first two arguments, by call and hash, or by a text with a header. Decoding or hashing a
+ * The first two arguments, by call and hash, or by header and hash. Decoding or hashing a
  * script for each command would be slow.
  */
 const heads: Record<string, string[]> = {};
@@ -46,8 +46,10 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
                 try {
                     let head = headOf(core, call, sha1);
                     if (scriptHeader && head[1] === sha1) {
-                        const text = scriptHeader + headOf(core, TEXT, sha1)[1];
-                        head = heads[text] ??= [command, await hashOf(text)];
+                        head = heads[scriptHeader + sha1] ??= [
+                            command,
+                            await hashOf(scriptHeader + headOf(core, TEXT, sha1)[1]),
+                        ];
                     }
                     const reply = await node.send([...head, ...rest], options);
                     if (call !== first) {

@@ -37,7 +37,7 @@ export class Semaphore {
         this.#permits = number("the number of permits", permits, 1, MAX_PERMITS);
     }
 
-    /** Acquires a permit. If there is none, waits as {@link Client.acquire} does. */
+    /** Acquires a permit. If all are taken, waits as {@link Client.acquire} does. */
     async acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
         const { wait = 10_000, signal } = options;
         const giveUpAt = Date.now() + wait;
