@@ -16,7 +16,7 @@ setup:
 [group('test')]
 test: setup fmt-check lint prove build-tests \
     (beside "cargo-test" "clippy doc-check bare build-modules") \
-    (beside "live edge-test npm-test promises site-test" "harness")
+    (beside "live edge-test npm-test conformance promises site-test" "harness")
 
 [private]
 beside RECIPES OTHERS:
@@ -128,6 +128,11 @@ npm-test *ARGS:
     scripts/commands.sh
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/test.js {{ ARGS }}
+
+# One table of behaviour with all four clients, e.g. `just conformance --test-name-pattern=revoke`
+[group('test')]
+conformance *ARGS:
+    scripts/conformance.sh {{ ARGS }}
 
 # Programs, files and clients of earlier releases against today's, e.g. `just promises -k Surface`
 [group('test')]

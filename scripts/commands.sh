@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds target/debug/redlatch and target/debug/redlatch-harness as `cargo test` does.
+# Builds the programs in target/debug that tests run, as `cargo test` does.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 # With an example, cargo gives the dependencies the features that the tests switch on. Otherwise it
 # would build most of them twice.
-cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch --example quick_start
+cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch \
+    --bin redlatch-conformance --example quick_start

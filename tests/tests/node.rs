@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
+use redlatch_core::inspection::Replacement;
 use redlatch_core::wire::{
     Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
@@ -87,7 +88,17 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
     let args = match rng.u8(..40) {
         0 => encode_declare_fresh(b"", form, &mut buffer)?,
         1..=5 => wire.encode_inspect(form, &mut buffer)?,
-        6.. => wire.encode(&draw_op(rng), form, &mut buffer)?,
+        6 => {
+            let token = draw_op(rng).token();
+            let replacement = match rng.u8(..4) {
+                0 => Replacement::revoke(token.nonce(), rng.bool()),
+                1.. => Replacement::done(token),
+            };
+            return Ok(
+                replacement.encode(names[0], |args| args.iter().map(|it| it.to_vec()).collect())
+            );
+        }
+        7.. => wire.encode(&draw_op(rng), form, &mut buffer)?,
     };
     Ok(args.as_slice().iter().map(|arg| arg.to_vec()).collect())
 }

@@ -5,10 +5,11 @@ use std::future::pending;
 use std::time::Duration;
 
 use redlatch::{
-    Error, Guard, Inspection, InvalidInput, LockState, Options, Redlatch, Resources, Vote,
+    Error, Guard, Inspection, InvalidInput, LockState, Options, Outcome, Redlatch, Resources, Vote,
 };
 use tokio::time::sleep;
 
+use crate::config::RESOURCE;
 use crate::exit::{Exit, Failure};
 use crate::output::{Log, human};
 
@@ -25,19 +26,63 @@ pub(crate) async fn acquire(
 ) -> Result<Guard, Failure> {
     let acquire = async {
         match (permits, resources) {
-            (None, resources) => redlatch.acquire(resources.to_vec(), options).await,
+            (None, resources) => match redlatch.acquire(resources.to_vec(), &options).await {
+                // The library names the holder only after a wait.
+                Err(error) if !options.can_wait() => Err(redlatch.with_holder(error).await),
+                result => result,
+            },
             (Some(permits), [name]) => {
                 redlatch.semaphore(name.as_str(), permits)?.acquire(options).await
             }
             (Some(_), _) => Err(InvalidInput::Options("--limit takes one resource").into()),
         }
     };
+    wait_for(acquire, redlatch, resources, permits, log).await
+}
+
+/// Takes the lock of a job that runs once, unless another host has won it.
+pub(crate) async fn compete(
+    redlatch: &Redlatch,
+    resources: &[String],
+    options: Options,
+    log: Log,
+) -> Result<Outcome<Guard>, Failure> {
+    // Cron sends mail for each line, and a race may take a while.
+    let log = if options.can_wait() { log } else { Log::QUIET };
+    let compete = redlatch.compete(resources.iter().collect(), options);
+    wait_for(compete, redlatch, resources, None, log).await
+}
+
+/// Waits until this host is elected, for the first time unless it `has_led`.
+pub(crate) async fn elect(
+    redlatch: &Redlatch,
+    resources: &[String],
+    options: Options,
+    has_led: bool,
+    log: Log,
+) -> Result<Guard, Failure> {
+    let report = |error: Error| {
+        if !error.is_contended() {
+            log.fail(&error.into());
+        }
+    };
+    let role = resources.iter().collect();
+    wait_for(redlatch.elect(&role, &options, has_led, report), redlatch, resources, None, log).await
+}
+
+async fn wait_for<T>(
+    acquire: impl Future<Output = Result<T, Error>>,
+    redlatch: &Redlatch,
+    resources: &[String],
+    permits: Option<usize>,
+    log: Log,
+) -> Result<T, Failure> {
     let result = tokio::select! {
         result = acquire => result,
         never = report_wait(redlatch, resources, permits, log) => match never {},
     };
     match result {
-        Ok(guard) => Ok(guard),
+        Ok(acquired) => Ok(acquired),
         Err(error) => Err(explain(redlatch, resources, error).await),
     }
 }
@@ -68,6 +113,9 @@ async fn report_wait(
         (Ok(Inspection { state: LockState::Shared { .. }, .. }), None) => {
             format!("waiting for lock {lock}, held by readers")
         }
+        (Ok(Inspection { state: LockState::Done { .. }, .. }), None) => {
+            format!("waiting for lock {lock}, whose job is finished (--once)")
+        }
         (Ok(_) | Err(_), None) => format!("waiting for lock {lock}"),
     });
     pending().await
@@ -81,6 +129,13 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
     {
         let message = format!("{error}. If this is one name, put quotation marks around it");
         return Failure::usage(message);
+    }
+    if error.is_contended() && is_held_above(resources) {
+        let lock: Resources = resources.iter().collect();
+        let message = format!(
+            "lock {lock} is taken, and this command runs under it; locks are not re-entrant"
+        );
+        return Failure::new(Exit::Contended, message);
     }
     let is_late = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
     if !is_late && !matches!(error, Error::NoQuorum { .. }) {
@@ -99,6 +154,12 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
         }
         Ok(_) | Err(_) => error.into(),
     }
+}
+
+/// Whether redlatch was started by another one that holds a lock on one of these resources.
+fn is_held_above(resources: &[String]) -> bool {
+    let held = std::env::var(RESOURCE).unwrap_or_default();
+    held.lines().any(|name| resources.iter().any(|resource| resource == name))
 }
 
 /// Whether a majority of the nodes answered.
@@ -133,6 +194,7 @@ fn still_locked(inspection: &Inspection) -> String {
             format!("is held by another client, and expires in {left} unless it is renewed")
         }
         LockState::Shared { .. } => "is held by readers".to_owned(),
+        LockState::Done { .. } => "is held by a job that is finished".to_owned(),
         LockState::Held { remaining: None } => {
             "is held, and its keys never expire; check which program has set them".to_owned()
         }

@@ -100,6 +100,12 @@ pub(crate) struct RunArgs {
     /// it has succeeded
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "ttl")]
     pub(crate) once: Option<Duration>,
+    /// With --once: exit with this code if another host has finished the job [default: 0]
+    #[arg(long, value_name = "CODE", requires = "once")]
+    pub(crate) exit_if_done: Option<u8>,
+    /// With --once: exit with this code if another host is still running the job [default: 0]
+    #[arg(long, value_name = "CODE", requires = "once")]
+    pub(crate) exit_if_running: Option<u8>,
     /// Run up to N commands at the same time, on all hosts together
     #[arg(long, value_name = "N", conflicts_with = "once")]
     pub(crate) limit: Option<usize>,
@@ -124,9 +130,11 @@ Examples:
   redlatch run -n redis://a -n redis://b -n redis://c deploy -- \\
     sh -c 'echo fence $REDLATCH_FENCE'
 
---once: if the command fails, another host that waits (--wait) or starts later may
-run it. If redlatch is killed, no host runs it until the time is over. All hosts
-have to start within this time.
+--once: a host skips the command only if a majority of the nodes shows that another
+one runs it or has run it. Anything else in the way is an error. If the command fails,
+or a signal stops it, another host that waits (--wait) or starts later may run it. If
+redlatch is killed, no host runs it until the time is over. All hosts have to start
+within this time.
 
 Losing the lock: a lock is lost if it cannot be renewed, or reaches --max-hold.
 The command gets SIGTERM --grace before that, and SIGKILL if it has not stopped
@@ -164,7 +172,8 @@ that begins with `redlatch:`.";
 /// Waits until this host is elected, and then runs the command. If the lock is lost, the command is
 /// stopped, and started again when this host is elected again. When the command ends, redlatch
 /// exits with its code, and another host is elected. The environment of the command has the fencing
-/// token in REDLATCH_FENCE, which is higher for each new leader.
+/// token in REDLATCH_FENCE, which is higher for each new leader. Redlatch waits through outages,
+/// but exits with 69 if the nodes keep rejecting its password or rights for 5 s.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch lead scheduler -- ./scheduler --port 8080")]
 pub(crate) struct LeadArgs {

@@ -21,6 +21,8 @@ const FIRST_WAIT: Duration = Duration::from_millis(200);
 
 /// The environment variable with the URLs of the nodes.
 pub(crate) const NODES: &str = "REDLATCH_NODES";
+/// The environment variable in which a command finds its resources, one on each line.
+pub(crate) const RESOURCE: &str = "REDLATCH_RESOURCE";
 /// The default ttl.
 pub(crate) const TTL: Duration = Duration::from_secs(30);
 
@@ -60,7 +62,7 @@ impl Settings {
         let from_env = nodes_of_environment()?;
         let sources = [from_flags, from_env, file.nodes];
         let nodes: Vec<_> = sources.into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default();
-        if nodes.is_empty() && std::env::var_os("REDLATCH_RESOURCE").is_some() {
+        if nodes.is_empty() && std::env::var_os(RESOURCE).is_some() {
             return Err(Failure::usage(
                 "there are no nodes: pass each with -n URL, or let the `redlatch` that runs this \
                  command pass REDLATCH_NODES on with --keep-nodes",
@@ -137,12 +139,14 @@ impl Settings {
     }
 
     /// Creates a client that says which parts of the nodes' addresses have no effect, and warns of
-    /// clients with other nodes.
+    /// clients with other nodes or permits.
     pub(crate) fn connect_to_lock(&self, log: Log) -> Result<Redlatch, Failure> {
         let builder = self.builder().on_diagnostic(move |diagnostic| {
             if matches!(
                 diagnostic.problem,
-                Problem::UnusedAddressParts { .. } | Problem::OtherNodes { .. }
+                Problem::UnusedAddressParts { .. }
+                    | Problem::OtherNodes { .. }
+                    | Problem::OtherPermits { .. }
             ) {
                 log.warn(diagnostic);
             }

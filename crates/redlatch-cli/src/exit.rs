@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use redlatch::{Error, Vote};
+use redlatch::{Error, Obstacle, Vote};
 
 /// How the process ends. The numbers are stable. Where `sysexits.h` has one, it is used, because
 /// few programs return those.
@@ -17,7 +17,7 @@ pub(crate) enum Exit {
     Problems,
     /// The arguments or settings are wrong. No node was asked.
     Usage,
-    /// The input is not a lease, or what is to be revoked is no lock.
+    /// The input is not a lease, or the key of a lock has something else.
     Data,
     /// Too few nodes answered, or vote.
     NoQuorum,
@@ -42,7 +42,7 @@ Exit codes:
       0  success; `run`: the command ended with 0; `status`: the lock is held; `doctor`: no problems
       1  `status`: the lock is free; `doctor`: there are problems
      64  bad usage: an argument, a setting, or the configuration file
-     65  the input is not a lease; `revoke`: there is something that is no lock
+     65  the input is not a lease; `revoke`, `run --once`: there is something that is no lock
      69  too few nodes are reachable, or vote after a restart
      70  the system denied redlatch a thread, a signal, or random bytes
      74  a file or stream could not be read or written
@@ -112,7 +112,8 @@ impl fmt::Display for Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {
-            Error::Contended { .. } => Exit::Contended,
+            Error::Blocked { obstacle: Obstacle::Foreign | Obstacle::Record, .. } => Exit::Data,
+            Error::Contended { .. } | Error::Blocked { .. } => Exit::Contended,
             Error::NoQuorum { .. }
             | Error::TooLate { .. }
             | Error::Quarantined { .. }

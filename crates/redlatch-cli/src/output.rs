@@ -21,6 +21,8 @@ enum Level {
 }
 
 impl Log {
+    pub(crate) const QUIET: Self = Self { level: Level::Quiet };
+
     pub(crate) fn new(verbosity: &Verbosity) -> Self {
         let level = match (verbosity.quiet, verbosity.verbose) {
             (true, _) => Level::Quiet,

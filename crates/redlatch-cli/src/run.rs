@@ -7,14 +7,14 @@ use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use redlatch::{Guard, Loss, Options, Redlatch};
+use redlatch::{Guard, Loss, Options, Outcome, Redlatch};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::acquire;
 use crate::args::{LeadArgs, ProgramFlags, RunArgs};
 use crate::child::{self, Running};
-use crate::config::{NODES, Settings};
+use crate::config::{NODES, RESOURCE, Settings};
 use crate::exit::{Exit, Failure};
 use crate::lease::{AFTER_FAILURE, AFTER_SUCCESS};
 use crate::output::{Log, human};
@@ -25,12 +25,10 @@ const GRACE: Duration = Duration::from_secs(10);
 /// How long to wait for a majority to confirm the release, so that slow nodes do not delay the
 /// result of the command.
 const MAX_RELEASE: Duration = Duration::from_secs(1);
-/// How long `lead` waits before it joins the queues of the nodes again.
-const CAMPAIGN: Duration = Duration::from_secs(3_600);
-/// How long `lead` waits after an error.
-const PAUSE: Duration = Duration::from_secs(1);
 /// When to explain why redlatch goes on after the command has ended.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long a signal that has arrived may take to reach the event loop.
+const SIGNAL_DELAY: Duration = Duration::from_millis(2);
 /// How long to wait for processes that were killed.
 const AFTER_KILL: Duration = Duration::from_secs(1);
 
@@ -56,82 +54,29 @@ impl Limits {
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
-    if args.acquire.shared && args.once.is_some() {
-        return Err(Failure::usage("a job that runs --once cannot be --shared"));
-    }
     let mut settings = Settings::load(&args.nodes)?.with(&args.acquire).with_ttl(args.once);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
-    if let Some(keep) = args.once {
-        let wait = args.acquire.wait.unwrap_or_default();
-        if wait >= keep {
-            return Err(Failure::usage(
-                "--wait must be shorter than --once, or the command runs again",
-            ));
-        }
-        settings.wait = Some(wait);
+    if args.once.is_some() {
+        // The wait of the configuration file is for locks.
+        settings.wait = Some(args.acquire.wait.unwrap_or_default());
     }
     let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, args.resources, args.program, max_hold, log)?;
-    let (redlatch, name) = (runner.redlatch.clone(), runner.resources.iter().collect());
-    let acquired = tokio::select! {
-        acquired = runner.acquire(args.limit) => acquired,
-        Ok(()) = redlatch.until_done(name), if args.once.is_some() => {
-            Err(Failure::new(Exit::Contended, "the command is done"))
-        }
+    let result = match args.once {
+        Some(_) => runner.run_once(args.exit_if_done, args.exit_if_running).await,
+        None => runner.run(args.limit).await,
     };
-    let guard = match acquired {
-        Ok(Ok(guard)) => guard,
-        Ok(Err(interrupted)) => return runner.end(AFTER_FAILURE, Ok(interrupted)).await,
-        Err(failure) if args.once.is_some() && failure.exit == Exit::Contended => {
-            log.info("not started: another client runs the command, or has run it");
-            return runner.end(AFTER_FAILURE, Ok(Exit::Done)).await;
-        }
-        Err(failure) => return runner.end(AFTER_FAILURE, Err(failure)).await,
-    };
-    let mut result = runner.run(&guard).await;
-    if args.once.is_some() && matches!(result, Ok(Exit::Command(0))) {
-        redlatch.mark_done(guard).await;
-    } else if let Err(lost) = release(guard, log).await {
-        result = result.and(Err(lost));
-    }
-    runner.end(AFTER_SUCCESS, result).await
+    runner.end(result).await
 }
 
 /// Runs a command whenever this host is elected.
 pub(crate) async fn lead(args: LeadArgs) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.nodes)?.with_ttl(args.ttl);
     settings.is_shared = args.shared;
-    settings.wait = Some(CAMPAIGN);
     let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, vec![args.role], args.program, Duration::MAX, log)?;
-    loop {
-        match runner.acquire(None).await {
-            Ok(Ok(guard)) => {
-                let result = runner.run(&guard).await;
-                if let Err(failure) = release(guard, log).await {
-                    log.fail(&failure);
-                }
-                match result {
-                    Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
-                        log.fail(&failure);
-                    }
-                    result => return runner.end(AFTER_SUCCESS, result).await,
-                }
-            }
-            Ok(Err(interrupted)) => return runner.end(AFTER_FAILURE, Ok(interrupted)).await,
-            Err(failure) if failure.exit == Exit::Contended => {}
-            Err(failure) if failure.exit == Exit::NoQuorum => {
-                log.fail(&failure);
-                tokio::select! {
-                    signal = runner.signals.next_ending() => {
-                        return runner.end(AFTER_FAILURE, Ok(signals::exit(signal))).await;
-                    }
-                    () = sleep(PAUSE) => {}
-                }
-            }
-            Err(failure) => return runner.end(AFTER_FAILURE, Err(failure)).await,
-        }
-    }
+    let result = runner.lead().await;
+    runner.end(result).await
 }
 
 /// Acquires a lock and runs a command, once or more often.
@@ -143,6 +88,8 @@ struct Runner {
     options: Options,
     terminal: Terminal,
     signals: Signals,
+    /// Whether it has had a lock.
+    has_run: bool,
     log: Log,
 }
 
@@ -168,29 +115,85 @@ impl Runner {
             // Before the lock is taken, so that a signal cannot end redlatch while it holds the
             // lock.
             signals: Signals::for_command(terminal)?,
+            has_run: false,
             log,
         })
     }
 
-    /// Acquires the lock, or one of so many permits. Returns an exit code if a signal ends the
-    /// wait.
-    async fn acquire(&mut self, permits: Option<usize>) -> Result<Result<Guard, Exit>, Failure> {
-        let begun = Instant::now();
-        let options = self.options.clone();
+    /// Runs the command under the lock, or under one of so many permits.
+    async fn run(&mut self, permits: Option<usize>) -> Result<Exit, Failure> {
+        let (begun, options) = (Instant::now(), self.options.clone());
         let acquire = acquire::acquire(&self.redlatch, &self.resources, permits, options, self.log);
-        let guard = tokio::select! {
-            biased;
-            signal = self.signals.next_ending() => return Ok(Err(signals::exit(signal))),
-            guard = acquire => guard?,
+        let guard = match self.signals.unless_stopped(acquire).await {
+            Ok(guard) => guard?,
+            Err(signal) => return Ok(signals::exit(signal)),
         };
+        let ended = self.run_command(&guard, begun).await;
+        let released = release(guard, self.log).await;
+        ended.and_then(|ended| released.map(|()| ended.exit))
+    }
+
+    /// Runs the command unless another host has run it or is running it. Returns these codes then.
+    async fn run_once(
+        &mut self,
+        if_done: Option<u8>,
+        if_running: Option<u8>,
+    ) -> Result<Exit, Failure> {
+        let (begun, log) = (Instant::now(), self.log);
+        let compete = acquire::compete(&self.redlatch, &self.resources, self.options.clone(), log);
+        let skip = |why, code: Option<u8>| {
+            log.info(format_args!("not started: another client {why} the command"));
+            Ok(code.map_or(Exit::Done, Exit::Command))
+        };
+        let guard = match self.signals.unless_stopped(compete).await {
+            Ok(Ok(Outcome::Ran(guard))) => guard,
+            Ok(Ok(Outcome::DoneElsewhere)) => return skip("has run", if_done),
+            Ok(Ok(Outcome::RunningElsewhere)) => return skip("is running", if_running),
+            Ok(Err(failure)) => return Err(failure),
+            Err(signal) => return Ok(signals::exit(signal)),
+        };
+        let result = match self.run_command(&guard, begun).await {
+            Ok(Ended { exit: Exit::Command(0), stopped_by: None }) => {
+                self.redlatch.mark_done(guard).await?;
+                return Ok(Exit::Command(0));
+            }
+            // Many programs stop half-way and exit with 0.
+            Ok(Ended { exit: Exit::Command(0), stopped_by: Some(signal) }) => {
+                Err(Failure::new(signals::exit(signal), "the job was stopped, so it is not done"))
+            }
+            ended => ended.map(|ended| ended.exit),
+        };
+        let released = release(guard, log).await;
+        result.and_then(|exit| released.map(|()| exit))
+    }
+
+    async fn lead(&mut self) -> Result<Exit, Failure> {
+        loop {
+            let (begun, options, log) = (Instant::now(), self.options.clone(), self.log);
+            let elect = acquire::elect(&self.redlatch, &self.resources, options, self.has_run, log);
+            let guard = match self.signals.unless_stopped(elect).await {
+                Ok(guard) => guard?,
+                Err(signal) => return Ok(signals::exit(signal)),
+            };
+            let ended = self.run_command(&guard, begun).await;
+            if let Err(failure) = release(guard, log).await {
+                log.fail(&failure);
+            }
+            match ended {
+                Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
+                    log.fail(&failure);
+                }
+                ended => return ended.map(|ended| ended.exit),
+            }
+        }
+    }
+
+    /// Runs the command until it ends or the lock is lost. The wait for the lock had `begun` then.
+    async fn run_command(&mut self, guard: &Guard, begun: Instant) -> Result<Ended, Failure> {
+        self.has_run = true;
         let fence = guard.fence().map(|fence| format!(", with fence {fence}")).unwrap_or_default();
         let elapsed = human(begun.elapsed());
         self.log.info(format_args!("acquired {} after {elapsed}{fence}", guard.resources()));
-        Ok(Ok(guard))
-    }
-
-    /// Runs the command until it ends or the lock is lost.
-    async fn run(&mut self, guard: &Guard) -> Result<Exit, Failure> {
         if !guard.is_valid() {
             // Redlatch was paused after it acquired the lock.
             let why = "the lock expired before the command was started; try again";
@@ -198,7 +201,7 @@ impl Runner {
         }
         let nodes = if self.program.keep_nodes { env::var_os(NODES) } else { None };
         let environment = [
-            ("REDLATCH_RESOURCE", Some(OsString::from(self.resources.join("\n")))),
+            (RESOURCE, Some(OsString::from(self.resources.join("\n")))),
             ("REDLATCH_FENCE", guard.fence().map(|fence| fence.to_string().into())),
             (NODES, nodes),
         ];
@@ -210,16 +213,21 @@ impl Runner {
                     limits: self.limits,
                     close: self.program.close,
                     held_since: Instant::now(),
+                    stopped_by: None,
                     log: self.log,
                 };
                 supervisor.supervise(&mut self.signals).await
             }
-            Err(error) => Ok(child::exit_not_started(&self.program.command, &error)),
+            Err(error) => Ok(Ended {
+                exit: child::exit_not_started(&self.program.command, &error),
+                stopped_by: None,
+            }),
         }
     }
 
     /// Waits for releases, for a limited time.
-    async fn end(self, within: Duration, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
+    async fn end(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
+        let within = if self.has_run { AFTER_SUCCESS } else { AFTER_FAILURE };
         self.redlatch.shutdown_within(within).await;
         result
     }
@@ -241,6 +249,13 @@ async fn release(guard: Guard, log: Log) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The end of a command that has kept its lock.
+struct Ended {
+    exit: Exit,
+    /// The signal that asked it, or what it had started, to stop.
+    stopped_by: Option<Signal>,
+}
+
 /// Watches a running command, what it starts, and its lock.
 struct Supervisor<'a> {
     child: Running,
@@ -250,6 +265,7 @@ struct Supervisor<'a> {
     close: bool,
     /// When the lock was granted, or a little later.
     held_since: Instant,
+    stopped_by: Option<Signal>,
     log: Log,
 }
 
@@ -278,7 +294,7 @@ enum Why {
 impl Supervisor<'_> {
     /// Waits until the command has ended, and all that it has started, and stops them if the lock
     /// is being lost.
-    async fn supervise(mut self, signals: &mut Signals) -> Result<Exit, Failure> {
+    async fn supervise(mut self, signals: &mut Signals) -> Result<Ended, Failure> {
         let mut stage = Stage::Running;
         let mut latest = None;
         let status = loop {
@@ -286,7 +302,11 @@ impl Supervisor<'_> {
                 biased;
                 status = self.child.wait() => break status,
                 signal = signals.next() => {
-                    latest = Some(signal);
+                    // `timeout` and systemd send CONT after TERM.
+                    if STOPS.contains(&signal) {
+                        self.stopped_by = Some(signal);
+                    }
+                    latest = latest.filter(|_| signal == Signal::CONT).or(Some(signal));
                     self.relay(signal, signals);
                 }
                 next = next_stage(self.guard, self.limits, self.held_since, stage) => {
@@ -294,6 +314,10 @@ impl Supervisor<'_> {
                 }
             }
         };
+        // The terminal and systemd signal both processes, and the command may be the quicker one.
+        if let Ok(signal) = timeout(SIGNAL_DELAY, signals.next_ending()).await {
+            (latest, self.stopped_by) = (Some(signal), Some(signal));
+        }
         let status = status.map_err(|error| {
             Failure::new(Exit::Internal, format!("cannot wait for the command: {error}"))
         })?;
@@ -312,7 +336,9 @@ impl Supervisor<'_> {
         }
         match stage.loss() {
             Some(loss) => Err(stopped(loss, self.limits)),
-            None if self.guard.is_valid() => Ok(child::exit(status)),
+            None if self.guard.is_valid() => {
+                Ok(Ended { exit: child::exit(status), stopped_by: self.stopped_by })
+            }
             None => Err(Failure::new(
                 Exit::Lost,
                 "the lock was lost just before the command ended; another client may have held it",
@@ -362,6 +388,7 @@ impl Supervisor<'_> {
     }
 
     fn terminate_rest(&mut self, signal: Signal) -> Stage {
+        self.stopped_by = Some(signal);
         self.child.terminate_rest(signal);
         Stage::Terminated { why: Why::Signal, kill_at: Instant::now() + self.limits.grace }
     }

@@ -109,6 +109,18 @@ impl Signals {
         }
     }
 
+    /// Waits for `task`, unless a signal asks to end before.
+    pub(crate) async fn unless_stopped<T>(
+        &mut self,
+        task: impl Future<Output = T>,
+    ) -> Result<T, Signal> {
+        tokio::select! {
+            biased;
+            signal = self.next_ending() => Err(signal),
+            output = task => Ok(output),
+        }
+    }
+
     /// Whether the command gets the signal from the terminal, and not from us.
     pub(crate) fn is_from_terminal(&self, signal: Signal) -> bool {
         self.terminal == Terminal::Present && RELAYED.contains(&(signal, Relay::UnlessTerminal))

@@ -152,6 +152,11 @@ impl Config {
         self.drift.validity(self.ttl)
     }
 
+    /// The same with a ttl of at least a second, of which a grant may leave any part.
+    pub(crate) const fn with_short_ttl(self, ttl: Ttl) -> Self {
+        Self { ttl, min_validity_nanos: 0, ..self }
+    }
+
     /// This long after sending, a grant would leave less than the least validity (R2).
     pub(crate) const fn grant_limit_nanos(&self) -> u64 {
         self.validity_nanos().saturating_sub(self.min_validity_nanos)

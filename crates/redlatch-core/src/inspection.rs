@@ -1,9 +1,156 @@
-//! Who holds a lock, as seen from outside.
+//! The state of a lock as seen from outside, and which keys may be replaced.
 
 use core::time::Duration;
 
+use crate::lease::Token;
+use crate::names::{ANY_TEXT, ANY_TOKEN};
 use crate::quorum::{NodeId, Quorum};
-use crate::wire::KeyState;
+use crate::wire::{self, KeyState, REPLACE, Value};
+
+/// The code of the error for a key that is no text.
+pub const WRONG_TYPE: &str = "WRONGTYPE";
+/// [`Content::Foreign`] and [`Content::Record`], for people.
+pub const FOREIGN_TEXT: &str = "a text that expires, as the locks of other libraries are";
+pub const RECORD_TEXT: &str = "a value that is no lock at all";
+
+/// The content of a lock's key on one node. The later ones are less likely to go away.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Content {
+    /// There is no key.
+    Free,
+    /// The node keeps the key for the next waiter.
+    Reserved,
+    /// The token of an attempt or of a holder.
+    Lock,
+    /// The mark of a job that is done.
+    Done,
+    /// Readers hold the lock.
+    Readers,
+    /// An operator has taken the lock away.
+    Revoked,
+    /// Another text that expires, such as the lock of another library.
+    Foreign,
+    /// A value that never expires or is no text, such as the record of an application.
+    Record,
+}
+
+impl Content {
+    /// Whether an operator may take it away. With `is_foreign`, that holds for the locks of other
+    /// libraries too. One node with anything else stops the revocation on all.
+    #[must_use]
+    pub const fn may_revoke(self, is_foreign: bool) -> bool {
+        match self {
+            Self::Record => false,
+            Self::Foreign => is_foreign,
+            Self::Free
+            | Self::Reserved
+            | Self::Lock
+            | Self::Done
+            | Self::Readers
+            | Self::Revoked => true,
+        }
+    }
+}
+
+/// One node's answer to [`Wire::encode_look`](wire::Wire::encode_look).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sighting {
+    pub key: KeyState,
+    /// The value of the key, if it has the form of a token.
+    pub token: Option<Token>,
+}
+
+impl Sighting {
+    /// Reads an answer. Returns `None` if it is none to a look.
+    #[must_use]
+    pub fn of(value: &Value<'_>) -> Option<Self> {
+        let token = if let Value::Array([Value::Bytes(held), ..]) = value {
+            Token::from_hex(held).ok()
+        } else {
+            None
+        };
+        Some(Self { key: KeyState::of(value)?, token })
+    }
+
+    /// Reads the error that a node has answered. Returns `None` if it says nothing about the key.
+    #[must_use]
+    pub fn of_error(error: &[u8]) -> Option<Self> {
+        let key = KeyState { holder: Some(0), remaining: None, fence: None };
+        wire::contains(error, WRONG_TYPE.as_bytes()).then_some(Self { key, token: None })
+    }
+
+    #[must_use]
+    pub fn content(&self) -> Content {
+        match self.token {
+            _ if self.key.holder.is_none() => Content::Free,
+            // The SHA-1 of a file has the form of a token.
+            _ if self.key.remaining.is_none() => Content::Record,
+            None => Content::Foreign,
+            Some(Token::READERS) => Content::Readers,
+            Some(token) if token.is_revoked() => Content::Revoked,
+            Some(token) if token.is_done() => Content::Done,
+            Some(token) if token.is_reserved() => Content::Reserved,
+            Some(_) => Content::Lock,
+        }
+    }
+}
+
+/// A new value for a lock's key, and the values that it may replace.
+#[derive(Clone, Copy, Debug)]
+pub struct Replacement {
+    pub token: Token,
+    old: Old,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Old {
+    Token(Token),
+    AnyToken,
+    AnyText,
+}
+
+impl Replacement {
+    /// Notes that the holder of this token has finished its job.
+    #[must_use]
+    pub const fn done(token: Token) -> Self {
+        Self { token: token.done(), old: Old::Token(token) }
+    }
+
+    /// Takes a lock away from its holder: see [`Content::may_revoke`].
+    #[must_use]
+    pub const fn revoke(nonce: [u8; 16], is_foreign: bool) -> Self {
+        let old = if is_foreign { Old::AnyText } else { Old::AnyToken };
+        Self { token: Token::revoking(nonce), old }
+    }
+
+    /// Passes on the command with which a node checks and replaces `key` in one step.
+    pub fn encode<T>(&self, key: &[u8], read: impl FnOnce(&[&[u8]]) -> T) -> T {
+        let pattern: &[u8] = match self.old {
+            Old::Token(token) => &token.to_hex(),
+            Old::AnyToken => ANY_TOKEN.as_bytes(),
+            Old::AnyText => ANY_TEXT.as_bytes(),
+        };
+        read(&[b"EVALSHA", REPLACE.sha1.as_bytes(), b"1", key, &self.token.to_hex(), pattern])
+    }
+
+    /// Whether the answer to that command says that the key was replaced.
+    #[must_use]
+    pub fn is_accepted(answer: &Value<'_>) -> bool {
+        matches!(answer, Value::Array([Value::Int(crate::names::ACCEPTED)]))
+    }
+
+    /// The check of that command, for a user who cannot run it and has to look first.
+    #[must_use]
+    pub fn applies_to(&self, sighting: &Sighting) -> bool {
+        sighting.key.remaining.is_some()
+            && match self.old {
+                Old::Token(token) => sighting.token == Some(token),
+                Old::AnyToken => sighting.token.is_some(),
+                Old::AnyText => true,
+            }
+    }
+}
 
 /// The state of a lock on which a majority of the nodes agrees.
 ///

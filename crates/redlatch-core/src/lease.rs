@@ -4,6 +4,7 @@ use core::fmt;
 use core::num::NonZeroU64;
 use core::time::Duration;
 
+use crate::names;
 use crate::quorum::{MAX_NODES, Quorum};
 use crate::time::{Instant, nanos};
 
@@ -22,13 +23,16 @@ pub struct Token {
 
 impl Token {
     /// Bytes of a token on the wire.
-    pub const HEX_LEN: usize = 40;
+    pub const HEX_LEN: usize = names::TOKEN_DIGITS;
 
     /// The value of the lock key while readers have it (R19). To all other clients, it is taken.
-    pub const READERS: Self = Self::new([u8::MAX; 16], u32::MAX - 2);
+    pub const READERS: Self = Self::new([u8::MAX; 16], mark(names::READERS_MARK));
     /// The most attempts with one nonce. The first digit of the number is left for marks.
     pub(crate) const MAX_ATTEMPTS: u32 = 0x0FFF_FFFF;
-    const SHARED: u32 = 0xE000_0000;
+    const SHARED: u32 = mark(names::READER_DIGIT) << 28;
+    const RESERVED: u32 = mark(names::RESERVED_MARK);
+    const DONE: u32 = mark(names::DONE_MARK);
+    const REVOKED: u32 = mark(names::REVOKED_MARK);
 
     /// The token of one attempt.
     #[must_use]
@@ -57,25 +61,30 @@ impl Token {
     /// The token of an operator that takes a lock away from its holder. No attempt has its number.
     #[must_use]
     pub const fn revoking(nonce: [u8; 16]) -> Self {
-        Self { nonce, attempt: u32::MAX }
+        Self { nonce, attempt: Self::REVOKED }
     }
 
     /// Whether the lock was taken away from its holder.
     #[must_use]
     pub const fn is_revoked(&self) -> bool {
-        self.attempt == u32::MAX
+        self.attempt == Self::REVOKED
     }
 
     /// The token that replaces this one when its holder has finished a job that runs once.
     #[must_use]
     pub const fn done(self) -> Self {
-        Self { attempt: u32::MAX - 1, ..self }
+        Self { attempt: Self::DONE, ..self }
     }
 
     /// Whether the key only remembers that a job is done.
     #[must_use]
     pub const fn is_done(&self) -> bool {
-        self.attempt == u32::MAX - 1
+        self.attempt == Self::DONE
+    }
+
+    /// Whether the key is only reserved for a waiter (R18).
+    pub(crate) const fn is_reserved(&self) -> bool {
+        self.attempt == Self::RESERVED
     }
 
     /// The random bytes that all attempts of one `acquire` call share.
@@ -126,6 +135,13 @@ impl Token {
         nonce.copy_from_slice(&bytes[..16]);
         attempt.copy_from_slice(&bytes[16..]);
         Ok(Self { nonce, attempt: u32::from_be_bytes(attempt) })
+    }
+}
+
+const fn mark(digits: &str) -> u32 {
+    match u32::from_str_radix(digits, 16) {
+        Ok(number) => number,
+        Err(_) => panic!("a mark has up to eight hexadecimal digits"),
     }
 }
 

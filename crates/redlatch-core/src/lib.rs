@@ -160,17 +160,24 @@ mod command;
 mod config;
 mod event;
 mod hold;
-mod inspection;
+#[doc(hidden)]
+pub mod inspection;
 mod lease;
 pub mod lists;
 mod lock;
+#[doc(hidden)]
+pub mod names;
 mod node_list;
 mod pace;
 mod queue;
 mod quorum;
+#[doc(hidden)]
+pub mod recipes;
 mod renewal;
 mod round;
 mod session;
+#[doc(hidden)]
+pub mod settings;
 mod time;
 mod waiter;
 pub mod wire;
@@ -186,6 +193,7 @@ pub use lock::Lock;
 pub use node_list::{NodeList, OtherList};
 pub use queue::{QueuePosition, Standing, Waiting};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
+pub use recipes::once::Obstacle;
 pub use renewal::Renewal;
 pub use session::{Response, Session};
 pub use time::Instant;

@@ -346,8 +346,7 @@ impl<E> Session<E> {
             (true, Kind::Acquire | Kind::Seal | Kind::Extend) => self.denied.insert(id.node),
             (false, _) => self.denied.remove(id.node),
         }
-        let quorum = self.lock.config().quorum();
-        let is_hopeless = quorum.nodes().minus(self.denied).len() < quorum.majority();
+        let is_hopeless = self.is_denied();
         if is_hopeless && self.lock.is_waiting() {
             // The next attempt may be due, and would hide what the last one left.
             self.give_up(now, Cause::NoQuorum);
@@ -517,6 +516,13 @@ impl<E> Session<E> {
     #[must_use]
     pub const fn is_at_risk(&self) -> bool {
         self.is_at_risk
+    }
+
+    /// Whether so many nodes have denied access that the others are no majority.
+    #[must_use]
+    pub const fn is_denied(&self) -> bool {
+        let quorum = self.lock.config().quorum();
+        quorum.nodes().minus(self.denied).len() < quorum.majority()
     }
 
     /// Why the lock was lost, if it was.

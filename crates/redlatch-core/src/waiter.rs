@@ -16,11 +16,11 @@ use crate::clock::NodeClock;
 use crate::command::{Command, CommandId, Kind, Op};
 use crate::lease::Proposal;
 use crate::lock::{Lock, QueuedWait};
+use crate::names::{PLACE_MS, RESERVATION_MS};
 use crate::pace::Pace;
 use crate::queue::{QueuePosition, Standing, Waiting};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
-use crate::wire::names::{PLACE_MS, RESERVATION_MS};
 
 const MILLI: u64 = 1_000_000;
 const PLACE_NANOS: u64 = PLACE_MS * MILLI;

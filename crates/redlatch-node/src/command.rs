@@ -1,6 +1,6 @@
 //! Redis commands, as far as Redlatch sends them, and their replies.
 
-use redlatch_core::wire::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
+use redlatch_core::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
     PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, all_scripts,

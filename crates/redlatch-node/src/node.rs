@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use redlatch_core::wire::MARKER;
-use redlatch_core::wire::names::{JOIN, TURN};
+use redlatch_core::names::{JOIN, TURN};
+use redlatch_core::wire::{MARKER, REPLACE};
 use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry, is_peek};
@@ -88,19 +88,38 @@ impl Node {
     /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is
     /// there, as `PUBLISH` does.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
-        // Revokes a lock, or notes that its job is done.
-        if let [b"SET", name, token, b"XX", b"KEEPTTL"] = args
-            && let Ok(token) = Token::from_hex(token)
-        {
-            let key = self.read_key(now, name).map(|key| Key { token, ..key });
-            self.set_key(name, key);
-            return key.map_or(Value::Nil, |_| Value::Status("OK"));
+        if let Some(answer) = self.replace(now, args) {
+            return answer;
         }
         match Command::parse(args) {
             Ok(command) if wants_hints(args) => self.run_with_hints(now, &command, notify),
             Ok(command) => self.run(now, &command, notify),
             Err(text) => Value::Error(text.to_owned()),
         }
+    }
+
+    /// Runs a command that revokes a lock, or notes that its job is done. Returns `None` for all
+    /// others.
+    fn replace(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
+        let is_script = |it: &[u8]| [REPLACE.sha1, REPLACE.text].map(str::as_bytes).contains(&it);
+        let (name, token, pattern) = match *args {
+            [b"SET", name, token, b"XX", b"KEEPTTL"] => (name, token, None),
+            [b"EVALSHA" | b"EVAL", script, b"1", name, token, pattern] if is_script(script) => {
+                (name, token, Some(pattern))
+            }
+            _ => return None,
+        };
+        let token = Token::from_hex(token).ok()?;
+        // The model has only tokens, so a pattern that is not one token matches all of them.
+        let only = pattern.and_then(|pattern| Token::from_hex(pattern).ok());
+        let key = self.read_key(now, name).filter(|key| only.is_none_or(|only| key.token == only));
+        if let Some(key) = key {
+            self.set_key(name, Some(Key { token, ..key }));
+        }
+        Some(match pattern {
+            Some(_) => Value::ints([key.is_some().into()]),
+            None => key.map_or(Value::Nil, |_| Value::Status("OK")),
+        })
     }
 
     fn run_with_hints(

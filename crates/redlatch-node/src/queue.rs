@@ -2,7 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use redlatch_core::wire::names::{self, MAX_STEPS, PLACE_MS, RESERVATION_MS};
+use redlatch_core::names::{self, MAX_STEPS, PLACE_MS, RESERVATION_MS};
 use redlatch_core::{QueuePosition, Token, Waiting};
 
 use crate::WallMillis;

@@ -3,7 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use redlatch_core::wire::names;
+use redlatch_core::names;
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token, Waiting};
 
 use crate::cell::{

@@ -4,8 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::wire::{KeyState, KeysError, WireError};
-use redlatch_core::{Cause, ConfigError, Loss, ProposalError, QuorumError, Response, TtlError};
+use redlatch_core::inspection::{Content, FOREIGN_TEXT, RECORD_TEXT};
+use redlatch_core::recipes::{Failure, is_suspension};
+use redlatch_core::wire::{KeysError, WireError};
+use redlatch_core::{
+    Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, Response, Session, TtlError,
+};
 
 use crate::holder::Holder;
 use crate::human::Human;
@@ -106,6 +110,17 @@ pub enum Error {
         /// The content of the key.
         found: Found,
     },
+    /// A job that runs once was not started, although no majority shows that another client runs
+    /// it or has run it.
+    #[non_exhaustive]
+    Blocked {
+        /// The lock of the run.
+        resources: Resources,
+        /// What is in the way.
+        obstacle: Obstacle,
+        /// The answers to the last attempt.
+        votes: Votes,
+    },
     /// Another client has nodes so different that both could hold the lock.
     #[deprecated = "never returned: a lock that such a client holds is `Contended`"]
     #[non_exhaustive]
@@ -167,35 +182,14 @@ pub enum Found {
     Record,
 }
 
-/// What a node has at the place of a lock, for an operator who takes the lock away.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
-    Free,
-    /// A token that expires.
-    Lock,
-    Other(Found),
-}
-
-impl Place {
-    /// By what the node said of its key, or by its error. `is_token`: the key has a token of ours.
-    pub fn of(answer: Result<(KeyState, bool), String>) -> Result<Self, String> {
-        match answer {
-            Ok((KeyState { holder: None, .. }, _)) => Ok(Self::Free),
-            Ok((KeyState { remaining: None, .. }, _)) => Ok(Self::Other(Found::Record)),
-            Ok((_, is_token)) if is_token => Ok(Self::Lock),
-            Ok(_) => Ok(Self::Other(Found::ExpiringText)),
-            Err(error) if error.contains("WRONGTYPE") => Ok(Self::Other(Found::Record)),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Fails if the operator must not take it away. `is_foreign`: locks of other libraries may be.
-    pub fn check(self, is_foreign: bool) -> Result<(), Found> {
-        match self {
-            Self::Other(Found::ExpiringText) if is_foreign => Ok(()),
-            Self::Other(found) => Err(found),
-            Self::Free | Self::Lock => Ok(()),
+impl Found {
+    /// Fails if one of these contents of keys may not be revoked, and names the worst.
+    #[doc(hidden)]
+    pub fn check(contents: impl Iterator<Item = Content>, is_foreign: bool) -> Result<(), Self> {
+        match contents.filter(|content| !content.may_revoke(is_foreign)).max() {
+            Some(Content::Foreign) => Err(Self::ExpiringText),
+            Some(_) => Err(Self::Record),
+            None => Ok(()),
         }
     }
 }
@@ -203,8 +197,8 @@ impl Place {
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::ExpiringText => "a text that expires, as the locks of other libraries are",
-            Self::Record => "a value that is no lock at all",
+            Self::ExpiringText => FOREIGN_TEXT,
+            Self::Record => RECORD_TEXT,
         })
     }
 }
@@ -220,6 +214,7 @@ impl Error {
             | Self::TooLate { votes, .. }
             | Self::Quarantined { votes, .. }
             | Self::AtRisk { votes, .. }
+            | Self::Blocked { votes, .. }
             | Self::Unconfirmed { votes, .. } => Some(votes),
             Self::DeadlineExceeded { votes, .. } => votes.as_ref(),
             Self::Lost { .. }
@@ -249,11 +244,44 @@ impl Error {
             | Self::AtRisk { .. }
             | Self::Unconfirmed { .. }
             | Self::NotALock { .. }
+            | Self::Blocked { .. }
             | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
             | Self::System(_) => false,
         }
+    }
+
+    /// The meaning of this error of an acquire for a recipe.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failure(&self) -> Failure {
+        let suspends = |(_, vote): (&str, &Vote)| matches!(vote, Vote::Failed(error) if is_suspension(error.as_bytes()));
+        match self.votes() {
+            _ if matches!(self, Self::Invalid(_) | Self::System(_) | Self::Closed) => {
+                Failure::Invalid
+            }
+            Some(votes) if votes.is_denied && votes.iter().any(suspends) => Failure::Suspended,
+            Some(votes) if votes.is_denied => Failure::Denied,
+            _ if self.is_contended() => Failure::Contended,
+            Some(_) | None => Failure::Outage,
+        }
+    }
+
+    /// The error of a job that `obstacle` keeps from running, if this is that of its last attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blocked(self, resources: Resources, obstacle: Obstacle) -> Self {
+        let votes = self.votes().cloned().unwrap_or(Votes::new(Vec::new()));
+        Self::Blocked { resources, obstacle, votes }
+    }
+
+    /// The error of a job whose claim was not extended, if this is that of the extension.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn not_prolonged(self) -> Self {
+        let Self::AtRisk { resources, votes, .. } = self else { return self };
+        Self::NoQuorum { resources, votes }
     }
 
     /// Explains why `resources` were not acquired.
@@ -272,6 +300,13 @@ impl Error {
         }
     }
 
+    /// The error for a setting that the core has refused.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn refused(reason: &'static str) -> Self {
+        Self::Invalid(InvalidInput::Options(reason))
+    }
+
     /// The same error, about other resources.
     #[doc(hidden)]
     pub fn about(mut self, others: &Resources) -> Self {
@@ -284,6 +319,7 @@ impl Error {
             | Self::Lost { resources, .. }
             | Self::AtRisk { resources, .. }
             | Self::Unconfirmed { resources, .. }
+            | Self::Blocked { resources, .. }
             | Self::NotALock { resources, .. } => *resources = others.clone(),
             Self::OtherNodes { .. } | Self::Closed | Self::Invalid(_) | Self::System(_) => {}
         }
@@ -308,7 +344,10 @@ impl fmt::Display for Error {
                     None => f.write_str("another client")?,
                 }
                 if let Some(after) = retry_after {
-                    write!(f, ", and expires in {} unless it is renewed", Human(*after))?;
+                    write!(f, ", and expires in {}", Human(*after))?;
+                    if holder.as_ref().is_none_or(Holder::may_renew) {
+                        f.write_str(" unless it is renewed")?;
+                    }
                 }
                 write!(f, " ({votes})")
             }
@@ -344,6 +383,9 @@ impl fmt::Display for Error {
             }
             Self::NotALock { resources, found } => {
                 write!(f, "{resources} is no lock of Redlatch, and was not revoked: it has {found}")
+            }
+            Self::Blocked { resources, obstacle, votes } => {
+                write!(f, "job {resources} was not run: {} ({votes})", obstacle.reason())
             }
             Self::Unconfirmed { resources, expires_in, votes } => {
                 let expires_in = Human(*expires_in);
@@ -505,9 +547,21 @@ impl fmt::Display for Vote {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes {
     nodes: Vec<(Arc<str>, Vote)>,
+    /// So many nodes deny access that the others are no majority.
+    is_denied: bool,
 }
 
 impl Votes {
+    /// The latest responses to a session, from the nodes with these names.
+    #[doc(hidden)]
+    pub fn of<E: fmt::Display>(
+        names: impl Iterator<Item = Arc<str>>,
+        session: &Session<E>,
+    ) -> Self {
+        let nodes = names.zip(session.responses().map(Vote::of)).collect();
+        Self { nodes, is_denied: session.is_denied() }
+    }
+
     /// Whether a lock was taken away from its holder, by the answers of all nodes.
     #[doc(hidden)]
     pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
@@ -523,7 +577,7 @@ impl Votes {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
-        Self { nodes }
+        Self { nodes, is_denied: false }
     }
 
     /// The name and the vote of each node.

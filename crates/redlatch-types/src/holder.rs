@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use redlatch_core::Fence;
+use redlatch_core::inspection::Content;
 
 use crate::human::Human;
 
@@ -16,6 +17,8 @@ pub struct Holder {
     pub name: Arc<str>,
     /// When it acquired the lock, by the clocks of the nodes. `None` if the lock has no fence.
     pub since: Option<SystemTime>,
+    /// It stands for a mark in the key, which no client renews.
+    is_mark: bool,
 }
 
 impl Holder {
@@ -25,14 +28,37 @@ impl Holder {
     pub fn new(name: Arc<str>, fence: Option<Fence>) -> Self {
         // Fences are the time of the grant in microseconds, or a little more.
         let since = fence.map(|fence| Duration::from_micros(fence.get()));
-        Self { name, since: since.map(|since| SystemTime::UNIX_EPOCH + since) }
+        Self { name, since: since.map(|since| SystemTime::UNIX_EPOCH + since), is_mark: false }
     }
 
     /// The client that asks.
     #[doc(hidden)]
     #[must_use]
     pub fn this_client() -> Self {
-        Self { name: "this client".into(), since: None }
+        Self::new("this client".into(), None)
+    }
+
+    /// The holder of a key with this content, unless that is one client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_content(content: Content) -> Option<Self> {
+        let (name, is_mark) = match content {
+            Content::Readers => ("readers", false),
+            Content::Done => ("a job that is finished", true),
+            Content::Revoked => ("an operator who has revoked it", true),
+            Content::Free
+            | Content::Reserved
+            | Content::Lock
+            | Content::Foreign
+            | Content::Record => {
+                return None;
+            }
+        };
+        Some(Self { name: name.into(), since: None, is_mark })
+    }
+
+    pub(crate) const fn may_renew(&self) -> bool {
+        !self.is_mark
     }
 }
 

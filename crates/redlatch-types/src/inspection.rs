@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::inspection::{Content, Sighting};
 use redlatch_core::wire::KeyState;
-use redlatch_core::{Fence, Token};
+use redlatch_core::{Agreement, Fence, Quorum};
 
 use crate::holder::Holder;
 
@@ -53,15 +54,22 @@ pub enum LockState {
 }
 
 impl LockState {
-    /// The state of a lock of which a majority has the key, with this token if it is one of ours.
+    /// The state by the answers of all nodes, and the answer that shows its holder if that is one
+    /// client.
     #[doc(hidden)]
     #[must_use]
-    pub const fn of(token: Option<Token>, remaining: Option<Duration>) -> Self {
-        match token {
-            Some(Token::READERS) => Self::Shared { remaining },
-            Some(token) if token.is_revoked() => Self::Revoked { remaining },
-            Some(token) if token.is_done() => Self::Done { remaining },
-            Some(_) | None => Self::Held { remaining },
+    pub fn of(quorum: Quorum, answers: &[Option<Sighting>]) -> (Self, Option<Sighting>) {
+        let keys: Vec<_> = answers.iter().map(|answer| answer.map(|it| it.key)).collect();
+        let (remaining, sighting) = match Agreement::of(quorum, &keys) {
+            Agreement::Free => return (Self::Free, None),
+            Agreement::Undecided => return (Self::Undecided, None),
+            Agreement::Held { remaining, node } => (remaining, answers[node.index()]),
+        };
+        match sighting.map(|sighting| sighting.content()) {
+            Some(Content::Readers) => (Self::Shared { remaining }, None),
+            Some(Content::Revoked) => (Self::Revoked { remaining }, None),
+            Some(Content::Done) => (Self::Done { remaining }, None),
+            Some(_) | None => (Self::Held { remaining }, sighting),
         }
     }
 }

@@ -6,19 +6,21 @@
 //!
 //! Methods that only drivers call are public, but hidden from this documentation.
 
-mod dialect;
 mod error;
 mod holder;
 mod human;
 mod inspection;
+mod keys;
 mod options;
+mod recipes;
 mod redact;
 mod resources;
 
-pub use dialect::{dialect, settings_key};
-pub use error::{Error, Found, InvalidInput, Place, Vote, Votes};
+pub use error::{Error, Found, InvalidInput, Vote, Votes};
 pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};
+pub use keys::{client_key, settings_key};
 pub use options::Options;
+pub use recipes::{Outcome, semaphore_key};
 pub use redact::redact;
 pub use resources::Resources;

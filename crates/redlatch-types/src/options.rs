@@ -3,9 +3,11 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
+use redlatch_core::recipes::{NOT_SHARED, lead, once, semaphore};
+use redlatch_core::wire::Dialect;
+use redlatch_core::{Config, Drift, Quorum, Retry, Ttl, settings};
 
-use crate::error::{Error, InvalidInput};
+use crate::error::Error;
 
 /// How to lock. A [`Duration`] converts to options with that ttl and the defaults for everything
 /// else.
@@ -33,6 +35,8 @@ pub struct Options {
     max_hold: Option<Duration>,
     has_fence: bool,
     is_shared: bool,
+    /// The lock is taken as a claim to a run.
+    is_claim: bool,
 }
 
 /// When the first attempt ends.
@@ -46,9 +50,9 @@ enum FirstAttempt {
 
 impl Options {
     /// The default for [`wait`](Self::wait): 10 s.
-    pub const WAIT: Duration = Duration::from_secs(10);
+    pub const WAIT: Duration = settings::WAIT;
     /// How long `Redlatch::using` renews a lock by default: 1 h.
-    pub const MAX_HOLD: Duration = Duration::from_secs(60 * 60);
+    pub const MAX_HOLD: Duration = settings::MAX_HOLD;
 
     /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds. The lock expires
     /// after this time unless it is renewed, so that it becomes free when its holder crashes.
@@ -66,6 +70,7 @@ impl Options {
             max_hold: None,
             has_fence: true,
             is_shared: false,
+            is_claim: false,
         }
     }
 
@@ -142,8 +147,7 @@ impl Options {
     /// For what would have no effect as a shared lock.
     #[doc(hidden)]
     pub fn exclusive(self) -> Result<Self, Error> {
-        let reason = "a permit, or a job that runs once, cannot be shared";
-        if self.is_shared { Err(InvalidInput::Options(reason).into()) } else { Ok(self) }
+        if self.is_shared { Err(Error::refused(NOT_SHARED)) } else { Ok(self) }
     }
 
     /// Whether the lock gets a fence.
@@ -209,20 +213,29 @@ impl Options {
     /// For a job that one of many clients runs, and that the nodes remember for the ttl.
     #[doc(hidden)]
     pub fn for_run(self) -> Result<Self, Error> {
-        let options =
-            self.exclusive()?.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
-        if options.max_wait() >= options.ttl {
-            let reason =
-                "the wait must be shorter than the time for which the nodes remember the run";
-            return Err(InvalidInput::Options(reason).into());
-        }
+        let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
+        once::check_settings(options.ttl, options.max_wait(), options.is_shared)
+            .map_err(Error::refused)?;
         Ok(options)
     }
 
-    /// For a candidate, who joins the queues of the nodes again after an hour.
+    /// For one attempt at such a run.
+    #[doc(hidden)]
+    pub fn for_claim(&self) -> Self {
+        Self { is_claim: true, ..self.clone().once() }
+    }
+
+    /// For a candidate.
     #[doc(hidden)]
     pub fn for_term(self) -> Self {
-        self.wait(Duration::from_secs(3_600)).renewed_up_to(Duration::MAX)
+        self.wait(lead::CAMPAIGN).renewed_up_to(Duration::MAX)
+    }
+
+    /// For the turn of a client that waits for a permit with these options, for `left` more.
+    #[doc(hidden)]
+    pub fn for_turn(&self, dialect: Dialect, left: Duration) -> Self {
+        let turn = Self::new(semaphore::turn_ttl(dialect)).wait(left);
+        Self { node_timeout: self.node_timeout, ..turn.renew_up_to(Duration::MAX).without_fence() }
     }
 
     /// Ends all attempts within `left`, also the first one.
@@ -256,7 +269,10 @@ impl Options {
             config = config.with_node_timeout(node_timeout)?;
         }
         if let Some(max_hold) = self.max_hold {
-            config = config.with_renewal(Renewal::up_to(max_hold));
+            config = config.with_renewal(settings::renewal(max_hold).map_err(Error::refused)?);
+        }
+        if self.is_claim {
+            config = once::claim(config);
         }
         Ok(if self.is_shared { config.shared() } else { config })
     }

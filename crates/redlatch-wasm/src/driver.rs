@@ -176,17 +176,26 @@ impl Target {
         }
     }
 
-    /// Passes on the arguments of a command; without an `op`, of the one that asks who holds the
-    /// lock. They name the script by its hash.
-    pub(crate) fn encode(&self, op: Option<&Op>, read: impl FnOnce(&[&[u8]])) {
+    /// Passes on the arguments of a command. They name the script by its hash.
+    pub(crate) fn encode(&self, question: Question<'_>, read: impl FnOnce(&[&[u8]])) {
         let Ok(wire) = self.wire() else { return };
         let mut buffer = alloc::vec![0; wire.buffer_len()];
-        let args = match op {
-            Some(op) => wire.encode(op, Form::Sha1, &mut buffer),
-            None => wire.encode_inspect(Form::Sha1, &mut buffer),
+        let args = match question {
+            Question::Op(op) => wire.encode(op, Form::Sha1, &mut buffer),
+            Question::Look { wants_fence } => wire.encode_look(wants_fence, &mut buffer),
         };
         if let Ok(args) = args {
             read(args.as_slice());
         }
     }
+}
+
+/// A command about a [`Target`].
+#[derive(Clone, Copy)]
+pub(crate) enum Question<'a> {
+    Op(&'a Op),
+    /// Asks who holds the lock.
+    Look {
+        wants_fence: bool,
+    },
 }

@@ -64,8 +64,6 @@ mod nodes;
 #[cfg(feature = "npm")]
 mod npm;
 #[cfg(any(feature = "client", feature = "npm"))]
-mod once;
-#[cfg(any(feature = "client", feature = "npm"))]
 mod requests;
 
 #[cfg(feature = "client")]
@@ -73,9 +71,9 @@ pub use client::{Builder, Guard, LeaseView, Redlatch, Runtime, Semaphore, Task};
 #[cfg(feature = "client")]
 pub use nodes::{Node, NodeError, Upstash, Value, Webdis};
 #[cfg(feature = "client")]
-pub use redlatch_core::{Drift, Loss};
+pub use redlatch_core::{Drift, Loss, Obstacle};
 #[cfg(feature = "client")]
 pub use redlatch_types::{
     Error, Found, Holder, Inspection, InvalidInput, LockState, NodeInspection, NodeState, Options,
-    Resources, Vote, Votes,
+    Outcome, Resources, Vote, Votes,
 };

@@ -4,12 +4,7 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 
 use redlatch_core::Retry;
-
-/// The free plan of Cloudflare Workers has 50 requests for each call of a Worker, and its work
-/// needs some, too.
-pub(crate) const MAX_REQUESTS: u32 = 40;
-/// A long wait is worth more requests: a lock that was released should not stay free for minutes.
-pub(crate) const MAX_DELAY_SECS: u64 = 5;
+use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
 
 /// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
 /// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which the
@@ -21,7 +16,8 @@ pub(crate) fn spread(
     max_attempts: Option<NonZeroU32>,
     others: u32,
 ) -> (Retry, u32) {
-    if wait.is_zero() {
+    // A single attempt is repeated at once after a split vote, and not at the end of the wait.
+    if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
     let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, others));
@@ -45,7 +41,8 @@ const fn commands(attempts: u32, nodes: u32) -> u32 {
 /// How many attempts fit into [`MAX_REQUESTS`] beside so many `others`.
 fn attempts(wait: Duration, nodes: u32, others: u32) -> NonZeroU32 {
     let affordable = MAX_REQUESTS.saturating_sub(others).saturating_sub(nodes) / (2 * nodes);
-    let useful = u32::try_from(wait.as_secs().div_ceil(MAX_DELAY_SECS)).unwrap_or(u32::MAX);
+    let useful =
+        u32::try_from(wait.as_secs().div_ceil(MAX_POLL_DELAY.as_secs())).unwrap_or(u32::MAX);
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)
 }
 
@@ -56,7 +53,7 @@ pub(crate) fn node_timeout(ttl: Duration) -> Duration {
 }
 
 /// Whole milliseconds, rounded down.
-pub(crate) fn millis(time: Duration) -> u64 {
+fn millis(time: Duration) -> u64 {
     time.as_secs().saturating_mul(1_000).saturating_add(time.subsec_millis().into())
 }
 

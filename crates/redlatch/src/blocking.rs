@@ -17,7 +17,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::{Error, HealthReport, Inspection, LeaseParts, LeaseView, Loss, Options, Resources};
+use crate::{
+    Error, HealthReport, Inspection, LeaseParts, LeaseView, Loss, Options, Outcome, Resources,
+};
 
 /// A client for independent Redis nodes, like [`crate::Redlatch`].
 #[derive(Clone, Debug)]
@@ -103,6 +105,20 @@ impl Redlatch {
         pollster::block_on(self.0.once(job, run, keep, async move |lease| work(lease)))
     }
 
+    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    ///
+    /// # Errors
+    /// The error of `work`, or an [`Error`].
+    pub fn run_once<T, E: From<Error>>(
+        &self,
+        job: &str,
+        run: impl fmt::Display,
+        keep: impl Into<Options>,
+        work: impl FnOnce(LeaseView) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
+        pollster::block_on(self.0.run_once(job, run, keep, async move |lease| work(lease)))
+    }
+
     /// Whether a client has finished `job` for this `run`, like [`crate::Redlatch::is_done`].
     ///
     /// # Errors
@@ -118,7 +134,7 @@ impl Redlatch {
     /// is lost. Call [`shutdown`](Self::shutdown) on another thread to end the candidacy.
     ///
     /// # Errors
-    /// [`Error::Closed`] after `shutdown`, [`Error::Invalid`], and [`Error::System`].
+    /// As [`crate::Redlatch::lead`]: [`Error::Closed`] after `shutdown`.
     pub fn lead<T>(
         &self,
         role: impl Into<Resources>,

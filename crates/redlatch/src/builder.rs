@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redlatch_core::{NodeClock, NodeList, Quorum};
-use redlatch_types::{Error, InvalidInput, dialect, settings_key};
+use redlatch_types::{Error, InvalidInput, settings_key};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
@@ -345,7 +345,12 @@ impl Builder {
     }
 
     fn dialect(&self) -> Result<ClientDialect, Error> {
-        let dialect = dialect(self.is_plain, self.restart_guard, self.fence_retention)?;
+        let dialect = redlatch_core::settings::dialect(
+            self.is_plain,
+            self.restart_guard,
+            self.fence_retention,
+        )
+        .map_err(Error::refused)?;
         Ok(if self.is_plain { ClientDialect::Plain } else { ClientDialect::Scripts(dialect) })
     }
 

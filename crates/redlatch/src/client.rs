@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::wire::{Compare, Dialect, WireError};
-use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Quorum};
-use redlatch_types::{Error, Holder, Inspection, InvalidInput, Options, Resources};
+use redlatch_core::wire::{Compare, WireError};
+use redlatch_core::{Fence, Instant, Lease, Loss, NodeClock, Quorum, Ttl, settings};
+use redlatch_types::{Error, Holder, Inspection, Options, Resources};
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
@@ -23,7 +23,7 @@ use crate::inspect;
 use crate::lease::LeaseParts;
 use crate::node::{Node, SharedSettings};
 use crate::notify::{Notifications, Waiter, client_of};
-use crate::recorder::{ClientMetrics, LockMetrics};
+use crate::recorder::{ClientMetrics, End, LockMetrics};
 
 /// A client that takes locks on a majority of independent Redis nodes.
 ///
@@ -55,6 +55,10 @@ pub(crate) struct Inner {
     pub(crate) adjust_options: Option<AdjustOptions>,
 }
 
+/// How many of the client's own locks a call that does not wait looks through to explain its error.
+/// The engine stands still meanwhile, and such calls may fail thousands of times a second.
+const QUICK_SEARCH: usize = 256;
+
 pub(crate) type AdjustOptions = Box<dyn Fn(&Resources, Options) -> Options + Send + Sync>;
 
 impl Redlatch {
@@ -79,7 +83,7 @@ impl Redlatch {
         let is_ready_to_wait = options.can_wait();
         match self.start(resources.into(), options)?.await {
             Err(error) if is_ready_to_wait => Err(self.with_holder(error).await),
-            result => result,
+            result => result.map_err(|error| self.with_own_lock(error, QUICK_SEARCH)),
         }
     }
 
@@ -106,7 +110,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), options.into().once())?.await
+        self.acquire(resources, options.into().once()).await
     }
 
     /// Acquires the lock on `resources`. If another client holds it, waits until `deadline`.
@@ -124,7 +128,8 @@ impl Redlatch {
         if left.is_zero() {
             return Err(Error::DeadlineExceeded { resources, votes: None });
         }
-        self.start(resources, options.into().within(left))?.await
+        let acquire = self.start(resources, options.into().within(left))?;
+        acquire.await.map_err(|error| self.with_own_lock(error, usize::MAX))
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
@@ -259,22 +264,16 @@ impl Redlatch {
     pub(crate) fn start(
         &self,
         resources: Resources,
-        mut options: Options,
+        options: Options,
     ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
-        let Inner { is_closed, adjust_options, notifications, metrics, dialect, .. } = &*self.inner;
+        let Inner { is_closed, notifications, metrics, dialect, .. } = &*self.inner;
         self.inner.engine.check_process()?;
         if is_closed.load(Ordering::Relaxed) {
             return Err(Error::Closed);
         }
-        if let Some(adjust) = adjust_options {
-            options = adjust(&resources, options);
-        }
-        if let ClientDialect::Scripts(Dialect::Scripts { restart_guard: Some(max_ttl), .. }) =
-            dialect
-            && options.ttl > max_ttl.as_duration()
-        {
-            return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
-        }
+        let options = self.adjusted(&resources, options);
+        settings::check_ttl(dialect.with(Compare::Script), Ttl::new(options.ttl)?)
+            .map_err(Error::refused)?;
         let context = self.context(resources.prefixed(&self.inner.key_prefix));
         let has_fence = self.has_fence(&context, &options)?;
         let (now, nonce) = (clock::now(), self.nonce()?);
@@ -308,6 +307,36 @@ impl Redlatch {
             let lease = granted.await.unwrap_or(Err(Error::Closed));
             this.check_servers(node_timeout).await?;
             Ok(guard.with_fence(lease?.fence))
+        })
+    }
+
+    pub(crate) fn adjusted(&self, resources: &Resources, options: Options) -> Options {
+        match &self.inner.adjust_options {
+            Some(adjust) => adjust(resources, options),
+            None => options,
+        }
+    }
+
+    /// Lets time pass on any executor. Fails if the client is closed then.
+    pub(crate) async fn pause(&self, time: Duration) -> Result<(), Error> {
+        if !time.is_zero() {
+            self.spawn(async move { clock::sleep(time).await }).await?;
+        }
+        if self.inner.is_closed.load(Ordering::Relaxed) { Err(Error::Closed) } else { Ok(()) }
+    }
+
+    /// Goes on with a lock under other options, such as a longer ttl for its next extension.
+    pub(crate) fn with_options(&self, guard: Guard, options: &Options) -> Result<Guard, Error> {
+        let (config, resources) = (options.config(self.inner.quorum)?, guard.resources().clone());
+        let (lease, now) = (guard.into_lease(End::Continued)?, clock::now());
+        self.drive(NewLock {
+            context: self.context(resources.prefixed(&self.inner.key_prefix)),
+            resources,
+            ttl: options.ttl,
+            fence: lease.fence,
+            session: LockSession::adopt(config, now, &lease),
+            metrics: LockMetrics::adopted(&self.inner.metrics, now),
+            acquirer: None,
         })
     }
 
@@ -425,15 +454,23 @@ impl Redlatch {
     }
 
     /// Adds who holds the lock to an error.
-    async fn with_holder(&self, mut error: Error) -> Error {
-        if let Error::Contended { resources, holder, .. } = &mut error {
+    #[doc(hidden)]
+    pub async fn with_holder(&self, error: Error) -> Error {
+        let mut error = self.with_own_lock(error, usize::MAX);
+        if let Error::Contended { resources, holder: holder @ None, .. } = &mut error {
             let context = self.context(resources.prefixed(&self.inner.key_prefix));
-            *holder = if self.inner.engine.holds(&context.resources) {
-                Some(Holder::this_client())
-            } else {
-                let find = inspect::find_holder(context, self.inner.names.clone());
-                self.spawn(find).await.ok().flatten()
-            };
+            let find = inspect::find_holder(context, self.inner.names.clone());
+            *holder = self.spawn(find).await.ok().flatten();
+        }
+        error
+    }
+
+    /// Adds to an error that this client holds the lock, if it does. That takes no request.
+    fn with_own_lock(&self, mut error: Error, max_locks: usize) -> Error {
+        if let Error::Contended { resources, holder, .. } = &mut error
+            && self.inner.engine.holds(&resources.prefixed(&self.inner.key_prefix), max_locks)
+        {
+            *holder = Some(Holder::this_client());
         }
         error
     }
@@ -459,6 +496,12 @@ impl Redlatch {
     pub(crate) fn nonce(&self) -> Result<[u8; 16], Error> {
         let no_random = |error| Error::System(format!("the system has no random bytes: {error}"));
         self.inner.notifications.nonce().map_err(no_random)
+    }
+
+    /// Creates a context for each of these resources, which lack the key prefix.
+    pub(crate) fn keys(&self, resources: &Resources) -> Vec<Arc<LockContext>> {
+        let prefixed = resources.prefixed(&self.inner.key_prefix);
+        prefixed.names().map(|name| self.context(name.into())).collect()
     }
 
     /// Creates the context for these resources, which have the key prefix.

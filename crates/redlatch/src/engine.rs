@@ -47,6 +47,7 @@ use self::request::Outbox;
 use crate::clock;
 use crate::node::Socket;
 use crate::node::inbox::{Inbox, LockId, Message};
+use crate::recorder::End;
 use crate::sync;
 
 /// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond
@@ -264,17 +265,18 @@ impl Engine {
         unreleased.unwrap_or_default()
     }
 
-    /// Whether a lock of this client is held on one of these resources.
-    pub(crate) fn holds(&self, resources: &Resources) -> bool {
+    /// Whether one of up to `max_locks` locks of this client is held on one of these resources.
+    pub(crate) fn holds(&self, resources: &Resources, max_locks: usize) -> bool {
         let holds = self.shared.change(|state| {
-            state.locks.values().any(|lock| resources.names().any(|name| lock.holds(name)))
+            let mut locks = state.locks.values().take(max_locks);
+            locks.any(|lock| resources.names().any(|name| lock.holds(name)))
         });
         holds.unwrap_or_default()
     }
 
     /// Takes the lease out of the engine. Returns `None` if the lock is not held any more.
-    pub(crate) fn hand_over(&self, id: LockId) -> Option<Lease> {
-        self.shared.change_lock(id, |lock| lock.hand_over(clock::now()))?
+    pub(crate) fn hand_over(&self, id: LockId, end: End) -> Option<Lease> {
+        self.shared.change_lock(id, |lock| lock.hand_over(clock::now(), end))?
     }
 
     /// Runs `task` on the runtime of the engine, also if the result is dropped. Returns `None` if

@@ -15,6 +15,7 @@ use crate::clock;
 use crate::engine::{Engine, Status};
 use crate::lease::LeaseParts;
 use crate::node::inbox::LockId;
+use crate::recorder::End;
 
 /// A lock that is held until it is released, dropped, or lost.
 ///
@@ -137,14 +138,16 @@ impl Guard {
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
-    pub fn into_parts(mut self) -> Result<LeaseParts, Error> {
-        let lease = self.lock.take().and_then(|lock| self.engine.hand_over(lock));
-        let Some(Lease { token, fence, valid_until }) = lease else {
-            return Err(self.lost_error());
-        };
-        let valid_until = clock::system_time() + clock::until(valid_until);
+    pub fn into_parts(self) -> Result<LeaseParts, Error> {
         let (resources, ttl) = (self.resources.clone(), self.ttl);
+        let Lease { token, fence, valid_until } = self.into_lease(End::HandedOver)?;
+        let valid_until = clock::system_time() + clock::until(valid_until);
         Ok(LeaseParts { resources, token, fence: fence.map(Fence::get), ttl, valid_until })
+    }
+
+    pub(crate) fn into_lease(mut self, end: End) -> Result<Lease, Error> {
+        let lease = self.lock.take().and_then(|lock| self.engine.hand_over(lock, end));
+        lease.ok_or_else(|| self.lost_error())
     }
 
     /// Runs `work` until it is done or the lock is lost.

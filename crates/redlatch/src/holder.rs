@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlatch_core::Instant;
 use redlatch_core::wire::CLIENT_NAME_RETENTION;
-use redlatch_types::redact;
+use redlatch_types::{client_key, redact};
 
 use crate::node::{Node, lookup};
 use crate::sync::lock;
@@ -53,7 +53,7 @@ impl ClientNames {
     }
 
     fn key(&self, client: u64) -> Vec<u8> {
-        [b"redlatch:client:", &*self.key_prefix, format!("{client:016x}").as_bytes()].concat()
+        client_key(&self.key_prefix, client)
     }
 }
 

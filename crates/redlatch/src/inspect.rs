@@ -6,30 +6,21 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::wire::names::{POLLER, POLLER_SCORE};
-use redlatch_core::wire::{Form, KeyState, Value, all_scripts, encode_declare_fresh};
-use redlatch_core::{Agreement, Quorum, Token};
-use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState, Place};
+use redlatch_core::inspection::Sighting;
+use redlatch_core::names::{POLLER, POLLER_SCORE};
+use redlatch_core::settings::ASK_TIMEOUT;
+use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
+use redlatch_core::{Quorum, Token};
+use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
 
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
 use crate::holder::ClientNames;
-use crate::node::{Connection, Node, NodeError, run_script, value};
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
 use crate::notify::{client_of, parse};
 
-/// How long a node may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an error may wait for the name of the holder.
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A node's answer.
-struct Sighting {
-    key: KeyState,
-    /// The token of the holder, if it is one of ours.
-    token: Option<Token>,
-    /// The ids of the clients that wait.
-    waiters: Vec<u64>,
-}
 
 pub(crate) async fn inspect(
     context: Arc<LockContext>,
@@ -38,30 +29,21 @@ pub(crate) async fn inspect(
 ) -> Inspection {
     let nodes = &context.nodes;
     let ask = |node| ask(node, |connection| sight(&context, node, connection));
-    let sightings = join_all(nodes.iter().map(ask)).await;
-    let keys: Vec<_> = sightings.iter().map(|sighting| Some(sighting.as_ref().ok()?.key)).collect();
-    let (state, holder) = match Agreement::of(quorum, &keys) {
-        Agreement::Free => (LockState::Free, None),
-        Agreement::Undecided => (LockState::Undecided, None),
-        Agreement::Held { remaining, node } => {
-            let by = sightings.get(node.index()).and_then(|sighting| sighting.as_ref().ok());
-            match (LockState::of(by.and_then(|by| by.token), remaining), by) {
-                (state @ LockState::Held { .. }, Some(by)) => {
-                    (state, name_holder(by, nodes, &names).await)
-                }
-                (state, _) => (state, None),
-            }
-        }
+    let answers = join_all(nodes.iter().map(ask)).await;
+    let sightings: Vec<_> = answers.iter().map(|answer| Some(answer.as_ref().ok()?.0)).collect();
+    let (state, holder) = match LockState::of(quorum, &sightings) {
+        (state, Some(sighting)) => (state, name_holder(&sighting, nodes, &names).await),
+        (state, None) => (state, None),
     };
-    let waiters = sightings.iter().flatten().map(|sighting| &sighting.waiters);
+    let waiters = answers.iter().flatten().map(|(_, waiters)| waiters);
     let waiters = waiters.max_by_key(|waiters| waiters.len()).into_iter().flatten();
     let anonymous = || "anonymous".into();
     let name = async |client: &u64| names.read(nodes, *client).await.unwrap_or_else(anonymous);
     let waiters = join_all(waiters.map(name)).await;
-    let nodes = nodes.iter().zip(&sightings).map(|(node, sighting)| NodeInspection {
+    let nodes = nodes.iter().zip(&answers).map(|(node, answer)| NodeInspection {
         node: node.name().clone(),
-        state: match sighting {
-            Ok(sighting) => Ok(NodeState::of(&sighting.key)),
+        state: match answer {
+            Ok((sighting, _)) => Ok(NodeState::of(&sighting.key)),
             Err(error) => Err(error.to_string()),
         },
     });
@@ -77,7 +59,7 @@ pub(crate) async fn find_holder(
         let ask = |node| ask(node, |connection| sight(&context, node, connection));
         let mut sightings: FuturesUnordered<_> = context.nodes.iter().map(ask).collect();
         while let Some(sighting) = sightings.next().await {
-            if let Ok(sighting) = sighting
+            if let Ok((sighting, _)) = sighting
                 && sighting.token.is_some()
             {
                 return name_holder(&sighting, &context.nodes, &names).await;
@@ -88,11 +70,54 @@ pub(crate) async fn find_holder(
     clock::timeout(HOLDER_TIMEOUT, find).await.ok()?
 }
 
-/// What a node has at the place of a lock.
-pub(crate) async fn look_at(context: &LockContext, node: &Arc<Node>) -> Result<Place, String> {
-    let sighting = ask(node, |connection| sight(context, node, connection)).await;
-    let key = sighting.map(|sighting| (sighting.key, sighting.token.is_some()));
-    Place::of(key.map_err(|error| error.to_string()))
+/// Asks one node for the key of a lock.
+pub(crate) async fn look(context: &LockContext, node: &Arc<Node>) -> Result<Sighting, NodeError> {
+    let read = |connection| async move { read_key(context, node, &connection, false).await };
+    match ask(node, read).await {
+        Ok(answer) => sighting(&answer),
+        Err(error) => Sighting::of_error(error.text.as_bytes()).ok_or(error),
+    }
+}
+
+/// Returns the value of a lock's key, its time to live and its fence, as `inspect.lua` does.
+pub(crate) async fn read_key(
+    context: &LockContext,
+    node: &Node,
+    connection: &Connection,
+    wants_fence: bool,
+) -> Result<redis::Value, NodeError> {
+    let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
+    let mut buffer = vec![0; wire.buffer_len()];
+    let look = command(&wire.encode_look(wants_fence, &mut buffer).map_err(NodeError::new)?);
+    if context.dialect.has_scripts(connection.compare) {
+        return run_script(node, connection, look).await;
+    }
+    let name = context.resources.names().next().unwrap_or_default();
+    let held = match node
+        .send(connection, redis::cmd("GET").arg(name).clone())
+        .await
+        .map_err(NodeError::from)
+    {
+        // The least rights of the plain dialect lack `+get`. This returns the value too, and can
+        // only replace an empty text by itself.
+        Err(error) if error.kind == NodeErrorKind::Forbidden => {
+            let mut get = redis::cmd("SET");
+            get.arg(name).arg(&["", "IFEQ", "", "GET", "KEEPTTL"]);
+            node.send(connection, get).await.map_err(NodeError::from)
+        }
+        held => held,
+    };
+    let left = node.send(connection, look).await?;
+    Ok(match held {
+        // The key has gone in between, or the user may only ask how long it lives.
+        Ok(_) if left == redis::Value::Int(-2) => left,
+        Err(error) if error.kind == NodeErrorKind::Forbidden => left,
+        held => redis::Value::Array(vec![held?, left, redis::Value::Int(0)]),
+    })
+}
+
+pub(crate) fn sighting(answer: &redis::Value) -> Result<Sighting, NodeError> {
+    value::with_value(answer, Sighting::of).ok_or_else(unexpected)
 }
 
 async fn name_holder(
@@ -100,22 +125,21 @@ async fn name_holder(
     nodes: &[Arc<Node>],
     names: &ClientNames,
 ) -> Option<Holder> {
-    if sighting.token == Some(Token::READERS) {
-        return Some(Holder::new("readers".into(), None));
+    if let Some(holder) = Holder::of_content(sighting.content()) {
+        return Some(holder);
     }
     let name = names.read(nodes, client_of(sighting.token?.nonce())).await?;
     Some(Holder::new(name, sighting.key.fence))
 }
 
+/// Returns the key of a lock on one node, and the ids of the clients that wait for it there.
 async fn sight(
     context: &LockContext,
     node: &Node,
     connection: Connection,
-) -> Result<Sighting, NodeError> {
+) -> Result<(Sighting, Vec<u64>), NodeError> {
     let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
-    let mut buffer = vec![0; wire.buffer_len() * 2];
-    let args = wire.encode_inspect(Form::Sha1, &mut buffer).map_err(NodeError::new)?;
-    let key = run_script(node, &connection, command(&args));
+    let key = read_key(context, node, &connection, true);
     let mut buffer = vec![0; wire.buffer_len()];
     let queue = wire
         .encode_waiters(&mut buffer)
@@ -123,20 +147,8 @@ async fn sight(
         .map(|it| command(&it).arg("WITHSCORES").clone());
     let waiters = async { node.send(&connection, queue?).await.ok() };
     let (answer, waiters) = join(key, waiters).await;
-    let answer = answer?;
-    let token = token(&answer);
-    Ok(Sighting {
-        key: value::with_value(&answer, |value| wire.decode_inspect(value))
-            .ok_or_else(unexpected)?,
-        token,
-        waiters: waiters.map(|queue| waiting_clients(&queue, token)).unwrap_or_default(),
-    })
-}
-
-fn token(answer: &redis::Value) -> Option<Token> {
-    let redis::Value::Array(items) = answer else { return None };
-    let redis::Value::BulkString(token) = items.first()? else { return None };
-    Token::from_hex(token).ok()
+    let sighting = sighting(&answer?)?;
+    Ok((sighting, waiters.map(|queue| waiting_clients(&queue, sighting.token)).unwrap_or_default()))
 }
 
 fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
@@ -191,11 +203,12 @@ async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), No
     Ok(())
 }
 
-async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
+/// Asks one node something that no lock depends on.
+pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     ask: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
-    let answer = node.ask(clock::now().saturating_add(TIMEOUT), ask);
+    let answer = node.ask(clock::now().saturating_add(ASK_TIMEOUT), ask);
     let timeout = |_| Err(NodeError::new("no answer within 1 s"));
-    clock::timeout(TIMEOUT, answer).await.unwrap_or_else(timeout)
+    clock::timeout(ASK_TIMEOUT, answer).await.unwrap_or_else(timeout)
 }

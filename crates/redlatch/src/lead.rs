@@ -4,14 +4,11 @@ use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
+use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
 use crate::client::Redlatch;
-use crate::clock;
 use crate::guard::{Guard, LeaseView};
-
-/// How long a candidate waits after an error.
-const PAUSE: Duration = Duration::from_secs(1);
 
 impl Redlatch {
     /// Takes part in the election for `role`, and runs `work` whenever this client is the leader,
@@ -41,9 +38,9 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`], [`Error::System`], and [`Error::Closed`] after
-    /// [`shutdown`](Self::shutdown). Everything else, such as an outage of the nodes, ends the
-    /// leadership but not the candidacy.
+    /// [`Error::Invalid`], [`Error::System`], [`Error::Closed`] after [`shutdown`](Self::shutdown),
+    /// and [`Error::NoQuorum`] if the nodes keep rejecting the client's password or rights for 5 s.
+    /// Everything else, such as an outage of the nodes, ends the leadership but not the candidacy.
     pub async fn lead<T, F: Future<Output = T>>(
         &self,
         role: impl Into<Resources>,
@@ -51,14 +48,15 @@ impl Redlatch {
         stop: impl Future<Output = ()>,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
-        let (role, options) = (role.into(), options.into().for_term());
-        let mut stop = pin!(stop);
+        let (role, options) = (role.into(), options.into());
+        let (mut stop, mut has_led) = (pin!(stop), false);
         loop {
             let guard = tokio::select! {
                 biased;
                 () = &mut stop => return Ok(None),
-                elected = self.elect(&role, &options) => elected?,
+                elected = self.elect(&role, &options, has_led, drop) => elected?,
             };
+            has_led = true;
             let output = tokio::select! {
                 biased;
                 () = &mut stop => None,
@@ -73,15 +71,29 @@ impl Redlatch {
         }
     }
 
-    async fn elect(&self, role: &Resources, options: &Options) -> Result<Guard, Error> {
+    /// Waits until this client is elected, and passes on the errors that it survives. A client that
+    /// `has_led` pauses first.
+    #[doc(hidden)]
+    pub async fn elect(
+        &self,
+        role: &Resources,
+        options: &Options,
+        has_led: bool,
+        on_error: impl Fn(Error),
+    ) -> Result<Guard, Error> {
+        let mut pause = if has_led { lead::SHORT_PAUSE } else { Duration::ZERO };
+        let mut candidacy = Candidacy::default();
         loop {
-            match self.start(role.clone(), options.clone())?.await {
-                Err(error @ (Error::Invalid(_) | Error::System(_) | Error::Closed)) => {
-                    return Err(error);
-                }
-                Err(error) if error.is_contended() => {}
-                Err(_) => self.spawn(async { clock::sleep(PAUSE).await }).await?,
+            self.pause(pause).await?;
+            match self.start(role.clone(), options.clone().for_term())?.await {
                 Ok(guard) => return Ok(guard),
+                Err(error) => {
+                    let Some(next) = candidacy.handle_failure(error.failure()) else {
+                        return Err(error);
+                    };
+                    pause = next;
+                    on_error(error);
+                }
             }
         }
     }

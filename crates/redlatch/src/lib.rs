@@ -68,7 +68,7 @@
 //!
 //! # What it does not do
 //!
-//! - There are no read-write locks and no re-entrant locks.
+//! - There are no re-entrant locks.
 //! - A primary with replicas is one node. Locks may be forgotten in its failover.
 
 pub mod blocking;
@@ -109,11 +109,11 @@ pub use lease::LeaseParts;
 pub use node::Credentials;
 #[cfg(fuzzing)]
 pub use node::fuzz_answers;
-pub use redlatch_core::{Drift, Loss, Token};
+pub use redlatch_core::{Drift, Loss, Obstacle, Token};
 #[doc(inline)]
 pub use redlatch_types::{
     Error, Found, Holder, Inspection, InvalidInput, LockState, NodeInspection, NodeState, Options,
-    Resources, Vote, Votes, redact,
+    Outcome, Resources, Vote, Votes, redact,
 };
 #[doc(hidden)]
 pub use renamed::*;

@@ -29,7 +29,7 @@ use futures_util::future::{BoxFuture, Shared, join};
 use redis::PushInfo;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::Instant;
-use redlatch_core::wire::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
+use redlatch_core::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
 use redlatch_core::wire::{Compare, ScriptCall};
 
 pub(crate) use self::connect::Connector;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
-use redlatch_core::wire::names::NOTIFY_CHANNEL;
+use redlatch_core::names::NOTIFY_CHANNEL;
 use redlatch_core::{Instant, NodeId, NodeList, NodeSet};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;

@@ -1,21 +1,23 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
+use std::future::ready;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use redlatch_types::{Error, LockState, Options, Resources};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::{NodeId, NodeSet};
+use redlatch_types::{Error, Options, Outcome, Resources, Vote};
 
 use crate::client::Redlatch;
 use crate::guard::{Guard, LeaseView};
-use crate::{clock, revoke};
-
-/// How often a replica that waits asks whether the job is done.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+use crate::{clock, inspect, revoke};
 
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
-    /// returns `None`, at once unless [`Options::wait`] is set.
+    /// returns `None`; with [`Options::wait`], when the job is done or that time has passed.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember it: longer than replicas can be late, clocks that differ and
@@ -45,7 +47,8 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other, `work` was not started.
+    /// done; with any other, `work` was not started. [`Error::Blocked`] says what is in the way if
+    /// no majority shows that another client has won the run.
     pub async fn once<T, E, W>(
         &self,
         job: &str,
@@ -57,54 +60,140 @@ impl Redlatch {
         E: From<Error>,
         W: AsyncFnOnce(LeaseView) -> Result<T, E>,
     {
-        let options = keep.into().for_run()?;
-        let name = Resources::from(format!("{job}@{run}"));
-        let guard = tokio::select! {
-            biased;
-            result = self.start(name.clone(), options)? => match result {
-                Err(error) if error.is_contended() => return Ok(None),
-                result => result?,
-            },
-            Ok(()) = self.until_done(name) => return Ok(None),
-        };
-        let output = guard.run(work(guard.view())).await??;
-        self.mark_done(guard).await;
-        Ok(Some(output))
+        self.run_once(job, run, keep, work).await.map(Outcome::into_output)
     }
 
-    /// Whether a client has finished `job` for this `run`. Ask after [`once`](Self::once) has
-    /// returned `None`: otherwise the other client is still at work, and may fail.
+    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    ///
+    /// # Errors
+    /// As [`once`](Self::once).
+    pub async fn run_once<T, E, W>(
+        &self,
+        job: &str,
+        run: impl fmt::Display,
+        keep: impl Into<Options>,
+        work: W,
+    ) -> Result<Outcome<T>, E>
+    where
+        E: From<Error>,
+        W: AsyncFnOnce(LeaseView) -> Result<T, E>,
+    {
+        let guard = match self.compete(Resources::of_run(job, run), keep.into()).await? {
+            Outcome::Ran(guard) => guard,
+            Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
+            Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
+        };
+        let output = guard.run(work(guard.view())).await??;
+        self.mark_done(guard).await?;
+        Ok(Outcome::Ran(output))
+    }
+
+    /// Whether a client has finished `job` for this `run`.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.
     pub async fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
-        let inspection = self.inspect(format!("{job}@{run}")).await?;
-        Ok(matches!(inspection.state, LockState::Done { .. }))
+        let (quorum, none) = (self.inner.quorum, Duration::ZERO);
+        let mut contest = Contest::new(clock::now(), quorum, Duration::MAX, none, false);
+        let is_enough = |node, sighting: &Sighting| {
+            contest.handle_sighting(node, sighting);
+            contest.is_done().is_some()
+        };
+        self.look(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
+        Ok(contest.is_done() == Some(true))
     }
 
-    /// Completes when the nodes say that the job with this lock is done.
+    /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
     #[doc(hidden)]
-    pub async fn until_done(&self, name: Resources) -> Result<(), Error> {
+    pub async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
+        let options = self.adjusted(&name, keep.for_run()?);
+        let wait = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
+        let mut contest = Contest::new(clock::now(), self.inner.quorum, options.ttl, wait, false);
+        let mut last_error = Error::Closed;
         loop {
-            self.spawn(async { clock::sleep(LOOK_EVERY).await }).await?;
-            if let LockState::Done { .. } = self.inspect(name.clone()).await?.state {
-                return Ok(());
+            match contest.next(clock::now(), self.nonce()?[15]) {
+                Step::Attempt { after } => {
+                    self.pause(after).await?;
+                    match self.start(name.clone(), options.for_claim())?.await {
+                        Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
+                        Err(error) => last_error = error,
+                    }
+                    contest.handle_failure(clock::now(), last_error.failure());
+                }
+                Step::Look { after, nodes } => {
+                    self.pause(after).await?;
+                    self.look(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
+                        .await?;
+                }
+                Step::Done => return Ok(Outcome::DoneElsewhere),
+                Step::Running => return Ok(Outcome::RunningElsewhere),
+                Step::Blocked(obstacle) => return Err(last_error.blocked(name, obstacle)),
+                Step::Fail => return Err(last_error),
             }
         }
     }
 
-    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done.
+    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done. Fails if the
+    /// lock turns out to be lost.
     #[doc(hidden)]
-    pub async fn mark_done(&self, guard: Guard) {
-        // If this fails, less of the ttl is left.
-        drop(guard.extend().await);
-        let Ok(lease) = guard.into_parts() else { return };
-        let (keys, token) = (lease.resources.prefixed(&self.inner.key_prefix), lease.token.done());
-        let nodes = self.inner.nodes.clone();
+    pub async fn mark_done(&self, guard: Guard) -> Result<(), Error> {
+        // If too few nodes answer, they remember the run for less time.
+        guard.extend().await.or_else(|error| error.loss().map_or(Ok(()), |_| Err(error)))?;
+        let lease = guard.into_parts()?;
+        let (keys, done) = (self.keys(&lease.resources), Replacement::done(lease.token));
+        let (nodes, majority) = (self.inner.nodes.clone(), self.inner.quorum.majority());
         let mark = async move {
-            join_all(nodes.iter().map(|node| revoke::replace_token(node, &keys, &token))).await;
+            let marks: FuturesUnordered<_> =
+                nodes.iter().map(|node| revoke::replace(node, &keys, done)).collect();
+            let mut marked = marks.filter(|vote| ready(*vote == Vote::Accepted));
+            marked.by_ref().take(majority).count().await;
+            // A short process would end before the others have the mark.
+            clock::timeout(once::PAUSE, marked.count()).await
         };
         // If this fails, the job looks as if it were still running.
         drop(self.spawn(mark).await);
+        Ok(())
+    }
+
+    /// Turns a claim into a lock with these options. If that fails, the claim is released.
+    async fn prolong(&self, claim: Guard, options: &Options) -> Result<Guard, Error> {
+        if options.ttl < once::MIN_KEEP {
+            return Ok(claim);
+        }
+        let guard = self.with_options(claim, options)?;
+        while let Err(error) = guard.extend().await {
+            if guard.remaining() <= once::LAST_EXTENSION {
+                drop(guard.release().await);
+                return Err(error.not_prolonged());
+            }
+            self.pause(once::PAUSE).await?;
+        }
+        Ok(guard)
+    }
+
+    /// Looks at a lock on these nodes, until one's answer `is_enough` or all have had their time.
+    async fn look(
+        &self,
+        name: &Resources,
+        nodes: NodeSet,
+        mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
+    ) -> Result<(), Error> {
+        let context = self.context(name.prefixed(&self.inner.key_prefix));
+        context.resources.keys()?;
+        let look = |id: NodeId| {
+            let context = context.clone();
+            self.spawn(
+                async move { (id, inspect::look(&context, &context.nodes[id.index()]).await) },
+            )
+        };
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(look).collect();
+        while let Some(answer) = answers.next().await {
+            if let (node, Ok(sighting)) = answer?
+                && is_enough(node, &sighting)
+            {
+                break;
+            }
+        }
+        Ok(())
     }
 }

@@ -386,4 +386,6 @@ pub(crate) enum End {
     Released,
     Lost,
     HandedOver,
+    /// The hold goes on under other options. It has no label, and is not recorded.
+    Continued,
 }

@@ -4,17 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::Token;
-use redlatch_types::{Error, Place, Resources, Vote, Votes};
+use redlatch_core::inspection::{Content, Replacement};
+use redlatch_core::wire::Compare;
+use redlatch_types::{Error, Found, Resources, Vote, Votes};
 
 use crate::client::Redlatch;
 use crate::engine::LockContext;
 use crate::lease::LeaseParts;
-use crate::node::Node;
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
 use crate::{clock, inspect};
 
-/// How long a node may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough time to release the lock.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
 
@@ -64,25 +63,29 @@ impl Redlatch {
         is_foreign: bool,
         now: bool,
     ) -> Result<bool, Error> {
-        let prefixed = resources.prefixed(&self.inner.key_prefix);
-        prefixed.keys()?;
-        let token = Token::revoking(self.nonce()?);
-        let nodes = self.inner.nodes.clone();
-        let keys: Vec<_> = prefixed.names().map(|name| self.context(name.into())).collect();
-        let replace = async move {
-            let places = join_all(nodes.iter().map(|node| look_at(&keys, node))).await;
-            places.iter().flatten().try_for_each(|place| place.check(is_foreign))?;
-            let answers = nodes.iter().zip(places);
-            let answers = answers.map(|(node, place)| replace_on(node, place, &prefixed, &token));
-            let votes = join_all(answers).await.into_iter().zip(&*nodes);
-            Ok(Votes::new(votes.map(|(vote, node)| (node.name().clone(), vote)).collect()))
+        resources.prefixed(&self.inner.key_prefix).keys()?;
+        let revocation = Replacement::revoke(self.nonce()?, is_foreign);
+        let (nodes, keys) = (self.inner.nodes.clone(), self.keys(&resources));
+        let revoke = async move {
+            let contents = join_all(nodes.iter().map(|node| look_at(&keys, node))).await;
+            Found::check(contents.iter().flatten().copied(), is_foreign)?;
+            let votes = nodes.iter().zip(contents).map(async |(node, content)| {
+                let vote = match content {
+                    Ok(Content::Free) => Vote::Rejected { remaining: None },
+                    Ok(_) => replace(node, &keys, revocation).await,
+                    Err(error) => Vote::Failed(error.to_string()),
+                };
+                (node.name().clone(), vote)
+            });
+            Ok(Votes::new(join_all(votes).await))
         };
-        let is_revoked = match self.spawn(replace).await? {
+        let is_revoked = match self.spawn(revoke).await? {
             Ok(votes) => votes.revoked(&resources)?,
             Err(found) => return Err(Error::NotALock { resources, found }),
         };
         if is_revoked && now {
             // The lock is ours now, so it can be released as usual, which notifies the next waiter.
+            let token = revocation.token;
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts { resources, token, fence: None, ttl: RELEASE_TTL, valid_until };
             // A minority may have had it.
@@ -93,45 +96,59 @@ impl Redlatch {
 }
 
 /// What a node has at these keys: the worst, if it has several things.
-async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Place, String> {
-    let mut worst = Place::Free;
+async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Content, NodeError> {
+    let mut worst = Content::Free;
     for key in keys {
-        worst = worst.max(inspect::look_at(key, node).await?);
+        worst = worst.max(inspect::look(key, node).await?.content());
     }
     Ok(worst)
 }
 
-async fn replace_on(
+/// Replaces the values of those keys that the `replacement` applies to.
+pub(crate) async fn replace(
     node: &Arc<Node>,
-    place: Result<Place, String>,
-    resources: &Resources,
-    token: &Token,
+    keys: &[Arc<LockContext>],
+    replacement: Replacement,
 ) -> Vote {
-    match place {
-        Ok(Place::Free) => Vote::Rejected { remaining: None },
-        Ok(Place::Lock | Place::Other(_)) => replace_token(node, resources, token).await,
-        // It may have anything.
-        Err(error) => Vote::Failed(error),
-    }
-}
-
-/// Replaces the value of the keys that exist. They live as long as before, so their holder
-/// still excludes all others.
-pub(crate) async fn replace_token(node: &Arc<Node>, resources: &Resources, token: &Token) -> Vote {
     let mut vote = Vote::Rejected { remaining: None };
-    for name in resources.names() {
-        let mut command = redis::cmd("SET");
-        command.arg(name).arg(&token.to_hex()[..]).arg("XX").arg("KEEPTTL");
-        let send = node.ask(clock::now().saturating_add(TIMEOUT), |connection| {
-            let command = command.clone();
-            async move { Ok(node.send(&connection, command).await?) }
-        });
-        match clock::timeout(TIMEOUT, send).await {
-            Ok(Ok(redis::Value::Nil)) => {}
-            Ok(Ok(_)) => vote = Vote::Accepted,
-            Ok(Err(error)) => return Vote::Failed(error.to_string()),
-            Err(_) => return Vote::Failed("no answer within 1 s".to_owned()),
+    for key in keys {
+        let replace = |connection| replace_key(node, connection, key, replacement);
+        match inspect::ask(node, replace).await {
+            Ok(true) => vote = Vote::Accepted,
+            Ok(false) => {}
+            Err(error) => return Vote::Failed(error.to_string()),
         }
     }
     vote
+}
+
+async fn replace_key(
+    node: &Node,
+    connection: Connection,
+    key: &LockContext,
+    replacement: Replacement,
+) -> Result<bool, NodeError> {
+    let name = key.resources.names().next().unwrap_or_default();
+    if key.dialect.has_scripts(connection.compare) {
+        let script = replacement.encode(name, |args| redis::Cmd::new().arg(args).clone());
+        match run_script(node, &connection, script).await {
+            // The user may not send it, and the node has only the scripts of an earlier release.
+            Err(error) if error.kind == NodeErrorKind::Forbidden => {}
+            answer => return Ok(value::with_value(&answer?, Replacement::is_accepted)),
+        }
+    }
+    let answer = inspect::read_key(key, node, &connection, false).await?;
+    if !replacement.applies_to(&inspect::sighting(&answer)?) {
+        return Ok(false);
+    }
+    let mut command = redis::cmd("SET");
+    command.arg(name).arg(&replacement.token.to_hex()[..]);
+    match (connection.compare, answer.as_sequence()) {
+        (Compare::Delex | Compare::Delifeq, Some([redis::Value::BulkString(seen), ..])) => {
+            command.arg("IFEQ").arg(seen)
+        }
+        (_, _) => command.arg("XX"),
+    };
+    command.arg("KEEPTTL");
+    Ok(node.send(&connection, command).await? != redis::Value::Nil)
 }

@@ -1,23 +1,19 @@
 //! Lets a limited number of clients do something at the same time.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use futures_util::future::select_ok;
-use redlatch_types::{Error, InvalidInput, Options, Resources};
+use redlatch_core::names::{NEXT_PERMIT, PERMIT_COUNT};
+use redlatch_core::recipes::semaphore;
+use redlatch_core::wire::Compare;
+use redlatch_types::{Error, Options, Resources, semaphore_key};
 
 use crate::client::Redlatch;
 use crate::clock;
 use crate::diagnostic::Problem;
 use crate::guard::{Guard, LeaseView};
 use crate::node::lookup;
-
-/// The ttl of the lock on the turn.
-const TURN_TTL: Duration = Duration::from_secs(10);
-/// How long the nodes remember the number of permits.
-const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -28,7 +24,7 @@ const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 pub struct Semaphore {
     redlatch: Redlatch,
     name: Arc<str>,
-    permits: NonZeroUsize,
+    permits: usize,
     is_compared: Arc<AtomicBool>,
 }
 
@@ -50,8 +46,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] for another number of permits.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
-        let permits = NonZeroUsize::new(permits).filter(|it| it.get() <= Semaphore::MAX_PERMITS);
-        let permits = permits.ok_or(InvalidInput::Options("a semaphore has 1 to 100 permits"))?;
+        semaphore::check_permits(permits).map_err(Error::refused)?;
         Ok(Semaphore {
             redlatch: self.clone(),
             name: name.into(),
@@ -63,7 +58,7 @@ impl Redlatch {
 
 impl Semaphore {
     /// The most permits.
-    pub const MAX_PERMITS: usize = 100;
+    pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
     /// Acquires a permit. If all are taken, waits for up to [`Options::wait`].
     ///
@@ -77,12 +72,13 @@ impl Semaphore {
             result => return result,
         }
         // Only the client whose turn it is looks for the next free permit.
-        let turn = Options::new(TURN_TTL).wait(clock::until(give_up_at)).renew_up_to(Duration::MAX);
-        let turn = self.redlatch.start(self.lock("next").into(), turn.without_fence())?.await;
+        let dialect = self.redlatch.inner.dialect.with(Compare::Script);
+        let turn = options.for_turn(dialect, clock::until(give_up_at));
+        let turn = self.redlatch.start(self.lock(NEXT_PERMIT).into(), turn)?.await;
         let _turn = turn.map_err(|error| self.explain(error))?;
         let options = options.wait(clock::until(give_up_at));
         let wait = |permit| self.redlatch.start(self.lock(permit).into(), options.clone());
-        let waits = (1..=self.permits.get()).map(|permit| Ok(Box::pin(wait(permit)?)));
+        let waits = (1..=self.permits).map(|permit| Ok(Box::pin(wait(permit)?)));
         let waits = waits.collect::<Result<Vec<_>, Error>>()?;
         // Dropping the others releases permits that were granted at the same moment.
         let result = select_ok(waits).await;
@@ -96,12 +92,9 @@ impl Semaphore {
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         self.compare_permits();
         let options = options.into().exclusive()?;
-        let permits = self.permits.get();
-        // Clients begin at different permits, so that most find a free one at once.
-        let first = clock::micros(clock::wall()) as usize % permits;
         let mut contended = None;
-        for permit in (0..permits).map(|offset| (first + offset) % permits + 1) {
-            match self.redlatch.try_acquire(self.lock(permit), &options).await {
+        for permit in semaphore::order(self.permits, clock::micros(clock::wall()) as usize) {
+            match self.redlatch.start(self.lock(permit).into(), options.clone().once())?.await {
                 Err(error) if error.is_contended() => contended = Some(error),
                 result => return result.map_err(|error| self.explain(error)),
             }
@@ -122,7 +115,7 @@ impl Semaphore {
     }
 
     fn lock(&self, which: impl std::fmt::Display) -> String {
-        format!("{}#{which}", self.name)
+        semaphore_key(&self.name, which)
     }
 
     /// Names the semaphore instead of one permit.
@@ -135,10 +128,10 @@ impl Semaphore {
         if self.is_compared.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (name, ours) = (self.name.clone(), self.permits.get());
-        let key = [&*self.redlatch.inner.key_prefix, self.lock("permits").as_bytes()].concat();
+        let (name, ours) = (self.name.clone(), self.permits);
+        let key = [&*self.redlatch.inner.key_prefix, self.lock(PERMIT_COUNT).as_bytes()].concat();
         let mut command = redis::cmd("SET");
-        command.arg(key).arg(ours).arg("EX").arg(RETENTION.as_secs()).arg("GET");
+        command.arg(key).arg(ours).arg("EX").arg(semaphore::COUNT_RETENTION.as_secs()).arg("GET");
         self.redlatch.in_background(move |nodes| async move {
             let previous = lookup::ask_all(&nodes, &command).await;
             let theirs = previous.iter().map(|theirs| theirs.as_ref()?.parse::<usize>().ok());

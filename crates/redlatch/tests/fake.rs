@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch::fake::Cause;
-use redlatch::{Error, Guard, LockState, Loss, Options, Redlatch, Vote};
+use redlatch::{Error, Guard, LockState, Loss, Options, Outcome, Redlatch, Vote};
 
 /// Longer than any test runs: what takes a share of this does not end within a test at all.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -250,4 +250,18 @@ async fn a_bypass_grants_everything_to_everybody() {
     }
     fake.reset();
     drop(acquire(&redlatch, "job").await);
+}
+
+#[tokio::test]
+async fn a_job_that_another_client_has_is_skipped_without_a_wait() {
+    let (redlatch, fake) = Redlatch::fake().expect("a client");
+    let once = async |run| {
+        let options = endless().wait(FOREVER / 2);
+        redlatch.run_once("job", run, options, async |_| Ok::<_, Error>(())).await
+    };
+    assert_eq!([once(1).await, once(1).await], [Ok(Outcome::Ran(())), Ok(Outcome::DoneElsewhere)]);
+    fake.contend("job@2");
+    assert_eq!(once(2).await, Ok(Outcome::RunningElsewhere));
+    fake.fail(Cause::Contended);
+    assert_eq!(once(3).await, Ok(Outcome::RunningElsewhere));
 }

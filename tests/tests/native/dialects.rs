@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use redlatch::{Builder, Error, InvalidInput, LockState, Loss, Options, Redlatch};
+use redlatch::{Builder, Error, InvalidInput, LockState, Loss, Options, Outcome, Redlatch};
 use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, eventually};
 
 /// Longer than any test runs.
@@ -361,5 +361,25 @@ async fn the_plain_dialect_adopts_no_lease_that_it_cannot_extend() {
         let adopted = plain(&cluster).adopt(&parts, &options());
         assert!(matches!(adopted, Err(Error::Invalid(_))), "{adopted:?}");
         scripts.release(&parts).await.expect("it is still there");
+    }
+}
+
+#[tokio::test]
+async fn the_least_rights_of_the_plain_dialect_suffice_for_once_and_revoke() {
+    for (kind, delete) in newer() {
+        let server = kind.server();
+        let rights = format!("ACL SETUSER app on >{PASSWORD} ~job* +set +{delete} +info +pttl");
+        server.command(&rights.split(' ').collect::<Vec<_>>());
+        let url = server.url().replace("://", &format!("://app:{PASSWORD}@"));
+        let builder = Redlatch::builder().connect_timeout(PATIENCE).node(url).plain();
+        let redlatch = builder.build().expect("a client");
+        let once = || redlatch.run_once("job", 1, options(), async |_| Ok::<_, Error>(()));
+        assert_eq!(once().await, Ok(Outcome::Ran(())), "{kind:?}");
+        assert_eq!(once().await, Ok(Outcome::DoneElsewhere), "{kind:?}");
+        assert_eq!(redlatch.revoke_now("job@1").await, Ok(true), "{kind:?}");
+        server.command(&["HSET", "job:record", "name", "Ann"]);
+        server.command(&["EXPIRE", "job:record", "600"]);
+        let refusal = redlatch.revoke_foreign("job:record", false).await;
+        assert!(matches!(refusal, Err(Error::NotALock { .. })), "{kind:?}: {refusal:?}");
     }
 }

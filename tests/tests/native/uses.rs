@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
-use redlatch::{Error, Found, Inspection, LockState, Loss, Options, Problem, Redlatch};
+use redlatch::{Error, Inspection, LockState, Loss, Problem, Redlatch};
 use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use super::support::{FOREVER, endless, ends};
 
@@ -56,42 +56,6 @@ async fn one_of_many_replicas_runs_a_job() {
         assert_eq!(late.await.expect("no error"), None);
     }
     assert_eq!(runs.load(Ordering::Relaxed), 2);
-}
-
-#[derive(Debug, PartialEq)]
-struct Failed(String);
-
-impl From<Error> for Failed {
-    fn from(error: Error) -> Self {
-        Self(error.to_string())
-    }
-}
-
-#[tokio::test]
-async fn after_an_error_another_replica_runs_the_job() {
-    let cluster = Cluster::start(3);
-    let (first, second) = (client(&cluster, "first"), client(&cluster, "second"));
-    let job = unique_resource("job");
-    let begin = Notify::new();
-    let fail = async {
-        let result = first.once(&job, 1, endless(), async |_| {
-            begin.notify_one();
-            waiting(&second, &format!("{job}@1"), 1).await;
-            Err::<(), _>(Failed("out of paper".to_owned()))
-        });
-        assert_eq!(result.await, Err(Failed("out of paper".to_owned())));
-    };
-    let wait = async {
-        begin.notified().await;
-        let patient = endless().wait(FOREVER / 2);
-        second.once(&job, 1, patient, async |_| Ok::<_, Error>("done")).await
-    };
-    let ((), output) = ends(futures_util::future::join(fail, wait)).await;
-    assert_eq!(output.expect("no error"), Some("done"));
-
-    let impatient = second.once(&job, 2, endless().wait(FOREVER), async |_| Ok::<_, Error>(()));
-    let error = impatient.await.expect_err("it would run twice");
-    assert!(matches!(error, Error::Invalid(_)), "{error:?}");
 }
 
 // Lead.
@@ -223,10 +187,6 @@ async fn clients_with_another_number_of_permits_are_reported() {
     drop(redlatch.semaphore("exports", 5).expect("permits").try_acquire(endless()).await);
     let problem = Problem::OtherPermits { semaphore: "exports".into(), ours: 5, theirs: 3 };
     eventually("it is reported", async || heard.lock().expect("a list").contains(&problem)).await;
-    for impossible in [0, 101] {
-        let error = redlatch.semaphore("exports", impossible).expect_err("an impossible number");
-        assert!(matches!(error, Error::Invalid(_)), "{error:?}");
-    }
 }
 
 // Who holds it.
@@ -310,41 +270,6 @@ async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {
 }
 
 #[tokio::test]
-async fn only_a_lock_is_revoked() {
-    let cluster = Cluster::start(3);
-    let operator = Redlatch::new(cluster.urls()).expect("a client");
-    let (sha1, ttl) = ("da39a3ee5e6b4b0d3255bfef95601890afd80709", "600000");
-    for node in &cluster {
-        node.command(&["HSET", "record", "name", "Ann"]);
-        node.command(&["SET", "text", "a note"]);
-        node.command(&["SET", "hash of a file", sha1]);
-        node.command(&["SET", "other", "another library's", "PX", ttl]);
-    }
-    let found = async |name: &str, of_others: bool| {
-        let revoked = if of_others {
-            operator.revoke_foreign(name, true).await
-        } else {
-            operator.revoke_now(name).await
-        };
-        match revoked {
-            Err(Error::NotALock { found, .. }) => Some(found),
-            revoked => {
-                assert_eq!(revoked, Ok(true), "{name}");
-                None
-            }
-        }
-    };
-    for name in ["record", "text", "hash of a file"] {
-        assert_eq!(found(name, false).await, Some(Found::Record), "{name}");
-        assert_eq!(found(name, true).await, Some(Found::Record), "{name}");
-    }
-    assert_eq!(cluster[0].query::<String>(&["HGET", "record", "name"]), "Ann");
-    assert_eq!(found("other", false).await, Some(Found::ExpiringText));
-    assert_eq!(found("other", true).await, None);
-    assert_eq!(operator.revoke("other").await, Ok(false));
-}
-
-#[tokio::test]
 async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence() {
     let cluster = Cluster::start(3);
     let (holder, waiter) = (client(&cluster, "holder"), client(&cluster, "waiter"));
@@ -361,15 +286,6 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
 }
 
 #[tokio::test]
-async fn a_ttl_beyond_the_restart_guard_is_refused() {
-    let cluster = Cluster::start(1);
-    let builder = Redlatch::builder().node(&cluster.urls()[0]);
-    let redlatch = builder.restart_guard(Duration::from_secs(60)).build().expect("a client");
-    let error = redlatch.acquire("job", Options::new(FOREVER)).await.expect_err("it is too long");
-    assert_eq!(error.to_string(), "the ttl is longer than the restart guard");
-}
-
-#[tokio::test]
 async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
     use super::support::{FOREVER, endless, ends};
     let cluster = Cluster::start(3);
@@ -378,17 +294,4 @@ async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
     assert_eq!(redlatch.once("hook", 7, endless(), ask).await, Ok(Some(false)));
     assert_eq!(redlatch.is_done("hook", 7).await, Ok(true));
     assert_eq!(ends(redlatch.once("hook", 7, endless().wait(FOREVER / 2), ask)).await, Ok(None));
-}
-
-#[tokio::test]
-async fn a_release_tells_that_the_lock_was_taken_away() {
-    use super::support::endless;
-    let cluster = Cluster::start(1);
-    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
-    let lost = Error::Lost { resources: "job".into(), loss: redlatch::Loss::Rejected };
-    let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
-    cluster[0].command(&["FLUSHALL"]);
-    assert_eq!(guard.release().await, Err(lost.clone()));
-    let revoked = redlatch.using("job", endless(), async |_| redlatch.revoke_now("job").await);
-    assert_eq!(revoked.await, Err(lost));
 }

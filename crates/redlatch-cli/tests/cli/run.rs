@@ -129,7 +129,7 @@ fn a_taken_lock_is_told_by_a_code_of_its_own() {
     let command = [resource.as_str(), "--", "echo", "ran"];
     let ended = run(&cluster.urls(), ["run"].iter().chain(&flags).chain(&command)).with_code(75);
     assert_eq!(ended.stdout, "");
-    assert!(ended.stderr.contains(" is held by another client"), "{ended:?}");
+    assert!(ended.stderr.contains(" is held by ") && ended.stderr.contains("(pid "), "{ended:?}");
     assert_eq!(ended.stderr.lines().count(), 1, "{ended:?}");
     assert!(!ended.stderr.contains("127.0.0.1:"), "{ended:?}");
     let verbose = run(&cluster.urls(), ["run", "-v"].iter().chain(&flags).chain(&command));

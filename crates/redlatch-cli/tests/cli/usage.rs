@@ -39,7 +39,7 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         (&["run", "--node-timeout", "0", "report", "--", "true"], "node timeout is zero"),
         (&["run", "--restart-guard", "101y", "report", "--", "true"], "1 ms to 100 years"),
         (&["run", "--plain", "--restart-guard", "1m", "report", "--", "true"], "restart guard"),
-        (&["run", "--once", "5s", "--wait", "5s", "report", "--", "true"], "shorter than --once"),
+        (&["run", "--once", "5s", "--wait", "5s", "report", "--", "true"], "must be shorter"),
         (&["run", "-q", "-v", "report", "--", "true"], "cannot be used with"),
         (&["acquire", "one", "two"], "slot"),
         (&["acquire", ""], "resource 1 has 0 bytes"),

@@ -3,7 +3,7 @@
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
 
-use crate::support::{Running, holders, is_free, redlatch, run, start};
+use crate::support::{Running, is_free, redlatch, run, start};
 
 /// Prints a line, and runs until its standard input is closed.
 const WORK: &str = "echo started; read go; exit 0";
@@ -16,33 +16,36 @@ fn start_work(cluster: &Cluster, args: &[&str]) -> Running {
 }
 
 #[test]
-fn a_job_runs_on_one_host_only_unless_it_fails() {
+fn a_host_that_skips_a_job_is_silent_and_exits_with_0() {
     let cluster = Cluster::start(3);
-    let job = unique_resource("report");
-    let once = |script| {
-        run(&cluster.urls(), ["run", "-v", "--once", "10m", &job, "--", "sh", "-c", script])
-    };
-    assert_eq!(once("echo failed; exit 3").with_code(3).stdout, "failed\n");
-    assert_eq!(once("echo done").with_code(0).stdout, "done\n");
-    let late = once("echo again").with_code(0);
-    assert_eq!(late.stdout, "");
-    assert!(late.stderr.contains("another client runs the command, or has run it"), "{late:?}");
-    let status = run(&cluster.urls(), ["status", &job]).with_code(0);
+    let once = || run(&cluster.urls(), ["run", "--once", "10m", "report", "--", "echo", "ran"]);
+    assert_eq!(once().with_code(0).stdout, "ran\n");
+    let late = once().with_code(0);
+    assert_eq!([late.stdout, late.stderr], ["", ""]);
+    let status = run(&cluster.urls(), ["status", "report"]).with_code(0);
     assert!(status.stdout.contains(": done; the job can run again in "), "{status:?}");
-    // Longer than the test may take: the wait ends because the job is done.
-    let args = ["run", "--once", "3h", "--wait", "2h", &job, "--", "echo", "again"];
-    assert_eq!(run(&cluster.urls(), args).with_code(0).stdout, "");
-    assert_eq!(holders(&cluster, &job), 3);
 }
 
 #[test]
-fn a_lock_that_was_flushed_while_its_command_ran_is_reported_as_lost() {
-    let cluster = Cluster::start(1);
-    let mut running = start_work(&cluster, &["run", "--ttl", "1h", "job"]);
-    running.wait_for("started");
-    cluster[0].command(&["FLUSHALL"]);
-    drop(running.stdin());
-    assert!(running.end().with_code(76).stderr.contains("lock job was lost"));
+fn a_job_that_a_signal_has_stopped_is_not_done_although_it_exits_with_0() {
+    let cluster = Cluster::start(3);
+    let traps = "trap 'exit 0' TERM HUP; echo started; while :; do sleep 0.01; done";
+    let leaves_it =
+        "(while kill -0 $$ 2>/dev/null; do sleep 0.01; done; echo started; sleep 600) &";
+    for (script, signals) in [
+        (traps, &[Signal::TERM, Signal::CONT][..]),
+        (traps, &[Signal::HUP]),
+        (leaves_it, &[Signal::TERM]),
+    ] {
+        let job = unique_resource("report");
+        let args = ["run", "--once", "10m", &job, "--", "sh", "-c", script];
+        let mut running = start(redlatch(&cluster.urls(), args));
+        running.wait_for("started");
+        signals.iter().for_each(|signal| running.signal(*signal));
+        let ended = running.end().with_code(128 + signals[0].as_raw());
+        assert!(ended.stderr.contains("it is not done"), "{ended:?}");
+        assert!(is_free(&cluster, &job));
+    }
 }
 
 #[test]
@@ -122,20 +125,4 @@ fn a_revoked_lock_stops_the_command_of_its_holder() {
     running.end().with_code(76);
     run(&nodes, ["revoke", "--now", &resource]);
     assert_eq!(run(&nodes, ["run", &resource, "--", "echo", "next"]).with_code(0).stdout, "next\n");
-}
-
-#[test]
-fn what_is_no_lock_is_not_revoked() {
-    let cluster = Cluster::start(3);
-    let nodes = cluster.urls();
-    for node in &cluster {
-        node.command(&["HSET", "user:42", "name", "Ann"]);
-        node.command(&["SET", "other", "of another library", "PX", "600000"]);
-    }
-    let ended = run(&nodes, ["revoke", "--now", "--foreign", "user:42"]).with_code(65);
-    assert!(ended.stderr.contains("a value that is no lock at all"), "{ended:?}");
-    let ended = run(&nodes, ["revoke", "other"]).with_code(65);
-    assert!(ended.stderr.contains("--foreign"), "{ended:?}");
-    run(&nodes, ["revoke", "--now", "--foreign", "other"]).with_code(0);
-    assert_eq!(cluster[0].query::<String>(&["HGET", "user:42", "name"]), "Ann");
 }

@@ -3,10 +3,10 @@
 use core::fmt;
 
 use super::keys::{Keys, KeysError, OwnKey};
-use super::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use super::script::Script;
 use super::{Form, WireError};
 use crate::lease::Token;
+use crate::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use crate::queue::{QueuePosition, Waiting};
 
 /// `EVALSHA`, hash, number of keys; lock keys and fence or queue keys, marker and quarantine; seven

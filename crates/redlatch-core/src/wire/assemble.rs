@@ -11,7 +11,7 @@
 //! Keys are words that are replaced, and not variables, because some hosts accept only scripts
 //! that pass `KEYS[1]` literally. A mistake in a source is an error of the compiler.
 
-use super::names::{CONSTANTS, Constant};
+use crate::names::{CONSTANTS, Constant};
 
 macro_rules! parts {
     ($($name:literal),* $(,)?) => {

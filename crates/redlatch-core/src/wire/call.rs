@@ -146,6 +146,6 @@ fn is_forbidden(error: &[u8]) -> bool {
 }
 
 /// A proxy may put words of its own before the node's.
-pub(super) fn contains(error: &[u8], part: &[u8]) -> bool {
+pub(crate) fn contains(error: &[u8], part: &[u8]) -> bool {
     error.windows(part.len()).any(|window| window == part)
 }

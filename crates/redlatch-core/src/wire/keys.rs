@@ -3,7 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use super::names::{FENCE, OWN_PREFIX};
+use crate::names::{FENCE, OWN_PREFIX};
 
 /// How long a node keeps the name of a client, which the client writes for people who look who
 /// holds a lock.

@@ -25,8 +25,6 @@ mod args;
 mod assemble;
 mod call;
 mod keys;
-#[doc(hidden)]
-pub mod names;
 mod script;
 
 use core::fmt;
@@ -34,17 +32,18 @@ use core::time::Duration;
 
 pub use args::Args;
 use args::Writer;
+pub(crate) use call::contains;
 pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
-use names::{ACCEPTED, FENCE, JOIN, QUARANTINED, QUEUE, READERS, REJECTED, TURN};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL, SHARED,
-    Script, VERSIONS, Versions, all_scripts,
+    LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE, SCRIPTS, SEAL, SEAL_SEVERAL,
+    SHARED, Script, VERSIONS, Versions, all_scripts,
 };
 
 use crate::command::{Hints, Op, Reply};
 use crate::lease::{Fence, Token, Ttl};
+use crate::names::{ACCEPTED, FENCE, JOIN, QUARANTINED, QUEUE, READERS, REJECTED, TURN};
 use crate::queue::{QueuePosition, Standing, Waiting};
 
 /// The key in which a node with a restart guard keeps the `run_id` it last answered under. If the
@@ -550,15 +549,48 @@ impl<'a> Wire<'a> {
     where
         'a: 'b,
     {
+        let is_plain = matches!(self.dialect, Dialect::Plain { .. });
+        self.encode_sight(!is_plain, true, form, buffer)
+    }
+
+    /// As [`encode_inspect`](Self::encode_inspect), but the answer has the token also in the plain
+    /// dialect, if that uses scripts. It has the fence only if the caller `wants_fence`: users
+    /// whose locks have none need no right to its key.
+    #[doc(hidden)]
+    pub fn encode_look<'b>(
+        &self,
+        wants_fence: bool,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
+        let (has_scripts, wants_fence) = match self.dialect {
+            Dialect::Scripts { .. } => (true, wants_fence),
+            Dialect::Plain { compare } => (compare == Compare::Script, false),
+        };
+        self.encode_sight(has_scripts, wants_fence, Form::Sha1, buffer)
+    }
+
+    fn encode_sight<'b>(
+        &self,
+        has_scripts: bool,
+        wants_fence: bool,
+        form: Form,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
         let names = self.keys.names();
         args::write(buffer, |w| {
-            if matches!(self.dialect, Dialect::Plain { .. }) {
+            if !has_scripts {
                 return w.all(&[b"PTTL", names[0]]);
             }
             // Names that can have no fence can still be locked without one.
-            let fenced = if self.keys.check_fence_keys().is_ok() { names } else { &[] };
+            let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
             let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
-            w.script(script, form, names, (FENCE, fenced), 0);
+            w.script(script, form, names, (FENCE, if has_fence { names } else { &[] }), 0);
             w.number(names.len() as u64);
         })
     }
@@ -705,12 +737,18 @@ pub fn node_time(answer: &Value<'_>) -> Option<u64> {
 /// a quota is used up: it stays the same however often the node is asked.
 #[must_use]
 pub fn is_denied(error: &[u8]) -> bool {
-    // The words of Upstash for its daily, monthly and storage limits. Limits per second pass.
-    const QUOTAS: [&[u8]; 3] =
-        [b"request limit exceeded", b"requests limit exceeded", b"quota exceeded"];
+    const WORDS: [&[u8]; 5] = [
+        // Those of Upstash for its daily, monthly and storage limits. Limits per second pass.
+        b"request limit exceeded",
+        b"requests limit exceeded",
+        b"quota exceeded",
+        // A script lacks a right, in Redis up to 7.0 and later.
+        b"user executing the script",
+        b"ACL failure",
+    ];
     let code = error.split(|byte| !byte.is_ascii_alphanumeric()).next();
     matches!(code, Some(b"NOAUTH" | b"NOPERM" | b"WRONGPASS"))
-        || QUOTAS.iter().any(|quota| call::contains(error, quota))
+        || WORDS.iter().any(|words| contains(error, words))
 }
 
 fn number(fence: i64) -> Option<Fence> {

@@ -71,6 +71,10 @@ pub const PEEK: Script = script!("peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6
 /// Every command of a reader (R19).
 pub const SHARED: Script = script!("shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130");
 
+/// Replaces the value of a lock, to revoke it or to note that its job is done.
+#[doc(hidden)]
+pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
+
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399");
@@ -131,6 +135,7 @@ versions! {
     "declare_fresh": DECLARE_FRESH
         => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
     "peek": PEEK =>;
+    "replace": REPLACE =>;
     "shared": SHARED
         => released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
     "lists": LISTS

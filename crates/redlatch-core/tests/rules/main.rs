@@ -6,6 +6,7 @@ mod config;
 mod fence;
 mod hold;
 mod late;
+mod lead;
 mod lists;
 mod poller;
 mod queue;

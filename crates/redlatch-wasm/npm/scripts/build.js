@@ -4,7 +4,7 @@ import { execFileSync } from "node:child_process";
 import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
-import { enumsSource } from "./enums.js";
+import { sharedSource } from "./shared.js";
 import { internalNames } from "./internal.js";
 
 const here = join(import.meta.dirname, "..");
@@ -54,7 +54,7 @@ const needless = [
 
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
-writeFileSync(join(here, "src/enums.ts"), enumsSource());
+writeFileSync(join(here, "src/shared.ts"), sharedSource());
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
 

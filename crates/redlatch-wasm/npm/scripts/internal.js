@@ -2,16 +2,16 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "agree claim_ttl compare input is_denied judge look look_after needs_server_check poll_lists postpone_lists queue reply",
-    "same_server script_after script_head script_remembered",
+    "agree compare content contest contest_failure contest_sighting contest_step input is_denied judge lead_pause look may_revoke",
+    "needs_server_check permit_pause poll_lists postpone_lists queue reply same_server script_after script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
     "acquireLock acquireLoop adoptLoop ready work workAndRelease",
-    "core firstRound hasTwins notifications registers retries",
+    "core firstRound hasTwins isPlain latestGrants notifications registers retries",
     // `Extras`, `Request` and `LoopOptions`.
-    "cleansUpFirst isRenewed isSingleAttempt label observer otherRequests",
+    "cleansUpFirst isAdopted isClaim isRenewed isSingleAttempt label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
-    "afterHold answered asked distrust enter hasMore hasQueue listen notHeld notify onLost onSent recorder subscribed",
+    "afterHold answered asked distrust enter hasMore hasQueue isHeld listen notHeld notify onLost onSent recorder subscribed",
     // The listeners of a signal.
     "callbacks",
     // `Hold` of the drop-in, and its statistics.

@@ -1,21 +1,13 @@
 import { onAbort } from "./abort.js";
 import { systemTime } from "./clock.js";
+import type { Context } from "./context.js";
 import { createCore, encode, instantiate } from "./core.js";
 import { InvalidRequestError, type NodeError, traced } from "./error.js";
 import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
-import {
-    ASK_MS,
-    type Adopted,
-    type Context,
-    LockLoop,
-    READERS,
-    type Sighting,
-    type VoteObserver,
-    agreement,
-    look,
-} from "./loop.js";
+import { FREE, type Sighting, agreement, contentOf, look } from "./look.js";
+import { type Adopted, LockLoop, type VoteObserver } from "./loop.js";
 import type { Node, Signal } from "./node.js";
 import { Notifications } from "./notify.js";
 import {
@@ -23,12 +15,12 @@ import {
     type LockOptions,
     type Request,
     checkOptions,
-    number,
     settingsOf,
     shown,
 } from "./options.js";
 import { hasIsolatedRequests } from "./runtime.js";
 import { peerOf } from "./scripts.js";
+import { ASK_TIMEOUT, Content, WAIT } from "./shared.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {
@@ -39,6 +31,10 @@ export interface Inspection {
     readonly state: "free" | "held" | "undecided";
     /** Set if readers hold it. */
     readonly shared?: true;
+    /** Set if it is only the note that a job of `once` is done. */
+    readonly done?: true;
+    /** Set if it was revoked, and has not expired yet. */
+    readonly revoked?: true;
     /**
      * When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires.
      */
@@ -63,11 +59,7 @@ export interface NodeSighting {
 export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 
 /** @internal */
-export interface Extras {
-    readonly isSingleAttempt?: boolean;
-    readonly isRenewed?: boolean;
-    /** How many HTTP requests the call makes besides those of the lock. */
-    readonly otherRequests?: number;
+export interface Extras extends Request {
     /** Names for messages, where they are not those that are locked. */
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
@@ -188,13 +180,14 @@ export class Client {
     /** Asks all nodes about a lock. For people: the answer may have changed since. */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         const context = await this.ready();
-        const answers = await look(context, namesOf(resources), ASK_MS, () => false);
+        const answers = await look(context, namesOf(resources), ASK_TIMEOUT, undefined, true);
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
-        const remaining = agreement(context, answers);
-        if (remaining < 0) return { state: "undecided", nodes };
-        if (2 * answers.filter((answer) => answer?.holder === READERS).length > nodes.length)
-            return { state: "held", shared: true, remaining, nodes };
-        return remaining === 0 ? { state: "free", nodes } : { state: "held", remaining, nodes };
+        const node = agreement(context, answers);
+        const agreed = answers[node];
+        if (agreed === undefined) return { state: node === FREE ? "free" : "undecided", nodes };
+        const flag = FLAGS[contentOf(context, agreed)];
+        const { remaining = Infinity } = agreed;
+        return { state: "held", ...(flag && { [flag]: true }), remaining, nodes };
     }
 
     /** @internal */
@@ -216,7 +209,7 @@ export class Client {
         extras: Extras,
     ): Promise<LockLoop> {
         const context = await this.ready();
-        const { fence, signal, wait = WAIT_MS, maxAttempts } = options;
+        const { fence, signal, wait = WAIT, maxAttempts } = options;
         const hasFence = fence !== false && !this.#options.plain;
         const { clock } = context;
         const [since, key] = [clock.performance(), names.join("\0")];
@@ -272,7 +265,7 @@ export class Client {
         lease: Adopted,
         extras: Extras,
     ): LockLoop {
-        const loop = this.#loop(context, names, ttl, options, extras);
+        const loop = this.#loop(context, names, ttl, options, { ...extras, isAdopted: true });
         loop.adopt(lease, options.signal);
         return loop;
     }
@@ -284,22 +277,8 @@ export class Client {
         options: LockOptions,
         extras: Extras,
     ): LockLoop {
-        const {
-            isSingleAttempt = false,
-            isRenewed = false,
-            otherRequests = 0,
-            label = names,
-            cleansUpFirst = false,
-            observer,
-        } = extras;
-        const request: Request = {
-            isHttp: this.#isHttp,
-            otherRequests,
-            ttl,
-            isSingleAttempt,
-            isRenewed,
-        };
-        const settings = settingsOf(request, this.#options, options);
+        const { label = names, cleansUpFirst = false, observer } = extras;
+        const settings = settingsOf(ttl, this.#isHttp, extras, this.#options, options);
         return new LockLoop(context, settings, names, {
             resources: label,
             cleansUpFirst,
@@ -317,13 +296,11 @@ export class Client {
             instantiate(await this.#loadModule());
             const {
                 restartGuard,
-                fenceRetention,
+                plain,
                 acceptOtherNodes,
                 keyPrefix = "",
                 clock = systemTime,
             } = this.#options;
-            if (restartGuard !== undefined) number("restartGuard", restartGuard, 1);
-            if (fenceRetention !== undefined) number("fenceRetention", fenceRetention, 60_000);
             const nodes = this.#nodes;
             const core = createCore(clock, nodes.length);
             const id = crypto.getRandomValues(new Uint8Array(8));
@@ -339,6 +316,8 @@ export class Client {
                 registers: !(acceptOtherNodes || this.#isHttp || hasIsolatedRequests()),
                 hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
                 restartGuard: restartGuard ?? 0,
+                isPlain: plain,
+                latestGrants: new Map(),
                 clock,
                 notifications: new Notifications(nodes),
                 core,
@@ -352,14 +331,21 @@ export class Client {
     }
 }
 
-/** The default of the option `wait`. */
-const WAIT_MS = 10_000;
+const FLAGS: { readonly [content: number]: keyof Inspection } = {
+    [Content.Readers]: "shared",
+    [Content.Done]: "done",
+    [Content.Revoked]: "revoked",
+};
 
-/** Waits for the last step of a call, unless the caller has asked not to. @internal */
-export async function finish(step: Promise<unknown>, options: LockOptions): Promise<void> {
-    const done = step.then(ignore, ignore);
-    if (options.releaseInBackground) options.waitUntil?.(done);
-    else await done;
+/**
+ * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
+ * it has one. @internal
+ */
+export async function finish(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
+    const done = step.then(ignore, (error: unknown) => error);
+    if (!options.releaseInBackground) return done;
+    options.waitUntil?.(done.then(ignore));
+    return undefined;
 }
 
 function ignore(): void {}

@@ -1,4 +1,4 @@
-import { Problem } from "./enums.js";
+import { Problem } from "./shared.js";
 
 /** What one node answered. */
 export interface Vote {
@@ -49,11 +49,24 @@ export class ContendedError extends AcquireError {
     /** After how many ms a majority may be free, as far as the nodes said. */
     readonly retryAfter: number | undefined;
 
-    constructor(resources: string, votes: readonly Vote[], retryAfter: number | undefined) {
+    constructor(
+        resources: string,
+        votes: readonly Vote[],
+        retryAfter: number | undefined,
+        /** @internal */ isOwn = false,
+    ) {
         const time = retryAfter === undefined ? "" : ` for up to ${duration(retryAfter)}`;
-        super(`${resources} is locked by another client${time}`, votes);
+        super(`${resources} is locked by ${isOwn ? "this" : "another"} client${time}`, votes);
         this.retryAfter = retryAfter;
     }
+}
+
+/**
+ * A job that runs once was not started, although no majority shows that another client runs it or
+ * has run it. The message says what is in the way.
+ */
+export class BlockedError extends AcquireError {
+    override readonly name = "BlockedError";
 }
 
 /** @deprecated Never thrown: if a client with other nodes holds a lock, it is contended. */
@@ -163,6 +176,16 @@ export class NodeError extends Error {
     }
 }
 
+/** @internal */
+export function overdue(): NodeError {
+    return new NodeError("no answer in time", "ETIMEDOUT");
+}
+
+/** @internal */
+export function unexpected(): NodeError {
+    return new NodeError("unexpected answer");
+}
+
 /**
  * Waits for `work`. Its error gets the stack of the caller, because the timer or the socket that
  * made it has none of use.
@@ -208,10 +231,10 @@ const problems: { readonly [problem: number]: string } = {
 };
 
 /** Throws an error for the problem that the module found, if there is one. @internal */
-export function check(found: number): void {
+export function check(found: number, reason = "this cannot be locked"): void {
     if (found === Problem.None) return;
     const index = Math.floor(found / Problem.Count);
-    const text = problems[found % Problem.Count] ?? "this cannot be locked";
+    const text = problems[found % Problem.Count] ?? reason;
     throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);
 }
 

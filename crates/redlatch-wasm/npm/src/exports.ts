@@ -4,6 +4,7 @@ export type { TimeSource } from "./clock.js";
 export {
     AcquireError,
     AtRiskError,
+    BlockedError,
     ContendedError,
     DeadlineExceededError,
     InvalidRequestError,
@@ -17,6 +18,8 @@ export {
     UnconfirmedError,
     type Vote,
 } from "./error.js";
+export { type Holder, announce, holder } from "./holder.js";
+export { lead } from "./lead.js";
 export { type Lease, adopt, handOver } from "./lease.js";
 export type { Lock } from "./lock.js";
 export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./node.js";
@@ -39,7 +42,7 @@ export {
     upstashFromEnv,
 } from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
-export { isDone, once } from "./once.js";
+export { type Outcome, isDone, once, runOnce } from "./once.js";
 export type { ClientOptions, LockOptions } from "./options.js";
+export { revoke } from "./revoke.js";
 export { Semaphore } from "./semaphore.js";
-export { type Holder, announce, holder, lead, revoke } from "./uses.js";

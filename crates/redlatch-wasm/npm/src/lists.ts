@@ -3,14 +3,15 @@
 import { inBackground, wakeAfter } from "./clock.js";
 import { decode, encode, textOf } from "./core.js";
 import { InvalidRequestError } from "./error.js";
-import type { Context } from "./loop.js";
+import type { Context } from "./context.js";
+import { SETTINGS_KEY } from "./shared.js";
 
 /** `lists::TIMEOUT` and `lists::GRACE`. */
 const TIMEOUT_MS = 2000;
 const GRACE_MS = 200;
 
 /** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
-export type Answers = (string | undefined)[];
+type Answers = (string | undefined)[];
 
 /** Rejects if one server is listed twice. */
 export async function checkServers(context: Context, timeout: number): Promise<void> {
@@ -64,7 +65,7 @@ export async function register(
 /** The command of each node for the first round, or for the second one. */
 function commandsOf(context: Context, first: Answers = [], keep = 0): string[][] {
     const { core, nodes, keyPrefix, name, restartGuard } = context;
-    const key = `redlatch:settings${keyPrefix && ":"}${keyPrefix}`;
+    const key = `${SETTINGS_KEY}${keyPrefix && ":"}${keyPrefix}`;
     const commands: string[][] = [];
     const arg = (text: Uint8Array, isFirst: boolean): unknown =>
         isFirst ? commands.push([decode(text)]) : commands.at(-1)?.push(decode(text));

@@ -1,6 +1,7 @@
 import { InvalidRequestError, type LostError, traced } from "./error.js";
-import { ASK_MS, type LockLoop } from "./loop.js";
+import type { LockLoop } from "./loop.js";
 import type { LockOptions } from "./options.js";
+import { ASK_TIMEOUT } from "./shared.js";
 
 /** A lock that this client holds until it is released or lost. */
 export class Lock {
@@ -14,7 +15,7 @@ export class Lock {
     constructor(resources: readonly string[], loop: LockLoop, options: LockOptions) {
         this.resources = resources;
         this.#loop = loop;
-        this.#timeout = options.nodeTimeout ?? ASK_MS;
+        this.#timeout = options.nodeTimeout ?? ASK_TIMEOUT;
     }
 
     /**

@@ -1,7 +1,8 @@
 import { onAbort } from "./abort.js";
-import { type TimeSource, type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
+import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
+import type { Context } from "./context.js";
 import { type Core, decode, encode, hex, textOf } from "./core.js";
-import { Vote as Answer, EventKind, Input, Op, Setting, Shape } from "./enums.js";
+import { Vote as Answer, EventKind, Input, Op, READER_DIGIT, Setting, Shape } from "./shared.js";
 import {
     type AcquireError,
     AtRiskError,
@@ -10,43 +11,23 @@ import {
     InvalidRequestError,
     LostError,
     NoQuorumError,
-    NodeError,
+    type NodeError,
     QuarantinedError,
     TooLateError,
     UnconfirmedError,
     type Vote,
     check,
     nodeError,
+    overdue,
+    unexpected,
 } from "./error.js";
 import { type EventName, publish, warn } from "./events.js";
-import { type Answers, register } from "./lists.js";
+import { register } from "./lists.js";
+import { READERS, type Sighting, look, nameAll, understood } from "./look.js";
 import type { Reply, Signal } from "./node.js";
-import type { Notifications } from "./notify.js";
 import type { Settings } from "./options.js";
 import { hasIsolatedRequests } from "./runtime.js";
 import type { Peer } from "./scripts.js";
-
-/** What all locks of a client share. @internal */
-export interface Context {
-    readonly core: Core;
-    /** Whether the client registers its list of nodes. */
-    readonly registers: boolean;
-    /** The answers to a registration that waits for the next lock. */
-    firstRound?: Answers | undefined;
-    /** Whether two nodes have one address, and are not known to be different servers. */
-    hasTwins: boolean;
-    /** 0 without one. */
-    readonly restartGuard: number;
-    /** The name that was announced. */
-    name?: string;
-    readonly clock: TimeSource;
-    readonly notifications: Notifications;
-    readonly nodes: readonly Peer[];
-    readonly isHttp: boolean;
-    readonly keyPrefix: string;
-    /** What the tokens of this client begin with. */
-    readonly id: Uint8Array;
-}
 
 /** What one lock is about. @internal */
 export interface LoopOptions {
@@ -133,10 +114,6 @@ class Round {
     }
 }
 
-export function overdue(): NodeError {
-    return new NodeError("no answer in time", "ETIMEDOUT");
-}
-
 /** Whether a node would answer the same again. @internal */
 export function isDenied(core: Core, { code, message }: NodeError): boolean {
     return core.is_denied(encode(`${code} ${message}`));
@@ -144,10 +121,6 @@ export function isDenied(core: Core, { code, message }: NodeError): boolean {
 
 function isOverdue({ error }: Vote): boolean {
     return error?.code === "ETIMEDOUT";
-}
-
-function unexpected(): NodeError {
-    return new NodeError("unexpected answer");
 }
 
 /** The longest delay between two attempts, by default. */
@@ -180,6 +153,8 @@ export class LockLoop {
     /** 0 if the lock has none. */
     fence = 0;
     token = "";
+    /** Without a look at the clock. */
+    isHeld = false;
     readonly ttl: number;
     /** For each node, the answer to its latest command. */
     readonly latest: Promise<unknown>[] = [];
@@ -189,7 +164,6 @@ export class LockLoop {
     readonly #isRenewed: boolean;
     /** The number of the lock in the module, until nothing is left to be done. */
     #lock: number | undefined;
-    #isHeld = false;
     #isAtRisk = false;
     #isContended = false;
     #isBackground = false;
@@ -236,7 +210,7 @@ export class LockLoop {
         const list = Float64Array.from(Object.assign([], settings));
         nameAll(context, names);
         const lock = context.core.open(this, list);
-        if (lock < 0) check(-lock);
+        if (lock < 0) check(-lock, this.#args[0]);
         this.#lock = lock;
     }
 
@@ -298,7 +272,7 @@ export class LockLoop {
         this.token = token;
         this.fence = fence;
         this.#after = [...after];
-        this.#isHeld = true;
+        this.#hold();
         const found = this.#context.core.adopt(this.#lock as number, encode(token), remaining);
         if (found !== 0) this.detach();
         check(found);
@@ -323,7 +297,7 @@ export class LockLoop {
      * returns more.
      */
     remaining(): number {
-        return this.#isHeld ? this.#context.core.remaining(this.#lock as number) : 0;
+        return this.isHeld ? this.#context.core.remaining(this.#lock as number) : 0;
     }
 
     /** Resolves when the lock is lost; never, if it is released before. */
@@ -360,7 +334,7 @@ export class LockLoop {
     release(): Promise<void> {
         this.#release ??= new Promise((resolve, reject) => {
             if (this.remaining() === 0) return reject(this.notHeld());
-            this.#isHeld = false;
+            this.isHeld = false;
             this.#releasing = { resolve, reject };
             this.#rejectExtensions(this.notHeld());
             this.#input(Input.Release);
@@ -370,7 +344,7 @@ export class LockLoop {
 
     /** Stops, and leaves the keys to the loop that takes the lease over. */
     detach(): void {
-        this.#isHeld = false;
+        this.isHeld = false;
         this.#rejectExtensions(this.notHeld());
         this.#input(Input.Detach);
     }
@@ -383,10 +357,11 @@ export class LockLoop {
         if (this.remaining() === 0) throw this.notHeld();
         const { nodes } = this.#context;
         const majority = Math.floor(nodes.length / 2) + 1;
-        const token = this.token[32] === "e" ? READERS : this.token;
+        const token = this.token[32] === READER_DIGIT ? READERS : this.token;
         const isGone = (answers: readonly Sighting[]): boolean =>
             answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
-        const answers = await look(this.#context, names, nodeTimeout, (answers) => {
+        const answers = await look(this.#context, names, nodeTimeout, (all) => {
+            const answers = understood(all);
             const ours = answers.filter(({ holder }) => holder === token).length;
             return ours >= majority || isGone(answers);
         });
@@ -402,6 +377,19 @@ export class LockLoop {
         // The application would wait for a loss that never comes.
         if (remaining === 0 && this.#loss === undefined) throw this.notHeld();
         return remaining;
+    }
+
+    #hold(): void {
+        this.isHeld = true;
+        for (const name of this.#options.resources) this.#context.latestGrants.set(name, this);
+    }
+
+    /** The module has nothing of this lock any more. */
+    #close(): void {
+        const { latestGrants } = this.#context;
+        this.#lock = undefined;
+        for (const name of this.#options.resources)
+            if (latestGrants.get(name) === this) latestGrants.delete(name);
     }
 
     #input(input: Input, number = 0): void {
@@ -463,11 +451,11 @@ export class LockLoop {
      */
     #forgetIfAbandoned(overdue: number): boolean {
         // A later request may still extend or release a lock that is held.
-        if (overdue < OVERDUE_MS + (this.#isHeld ? this.ttl : 0)) return false;
-        if (this.#isHeld) this.#loss = new LostError(this.#names(), [], "expired");
+        if (overdue < OVERDUE_MS + (this.isHeld ? this.ttl : 0)) return false;
+        if (this.isHeld) this.#loss = new LostError(this.#names(), [], "expired");
         this.#input(Input.Forget);
-        this.#isHeld = false;
-        this.#lock = undefined;
+        this.isHeld = false;
+        this.#close();
         return true;
     }
 
@@ -477,7 +465,7 @@ export class LockLoop {
      */
     #stay(): void {
         if (this.#timer === undefined) return;
-        const isAwaited = this.#isHeld
+        const isAwaited = this.isHeld
             ? this.#isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
             : !this.#isBackground;
         (isAwaited || this.#onSettled.length > 0 ? inForeground : inBackground)(this.#timer);
@@ -552,7 +540,7 @@ export class LockLoop {
     }
 
     granted(fence: number, token: Uint8Array): void {
-        this.#isHeld = true;
+        this.#hold();
         this.fence = fence;
         this.token = decode(token);
         this.#publish("acquired");
@@ -568,9 +556,14 @@ export class LockLoop {
                 if (this.#waiter && !this.#isContended) this.#wait();
                 this.#register();
                 return this.#noteContention();
-            case EventKind.FailedContended:
+            case EventKind.FailedContended: {
                 this.#noteContention();
-                return this.#failed(new ContendedError(names, votes, time < 0 ? undefined : time));
+                const { latestGrants } = this.#context;
+                const isOwn = this.#options.resources.some((it) => latestGrants.get(it)?.isHeld);
+                return this.#failed(
+                    new ContendedError(names, votes, time < 0 ? undefined : time, isOwn),
+                );
+            }
             case EventKind.FailedNoQuorum: {
                 const needed = Math.floor(votes.length / 2) + 1;
                 const hint = votes.some(isOverdue) ? "; distant ones need more `nodeTimeout`" : "";
@@ -651,7 +644,7 @@ export class LockLoop {
             done();
         }
         if (!isOver) return this.#stay();
-        this.#lock = undefined;
+        this.#close();
         clearTimeout(this.#timer);
         timers.delete(this);
         this.#stopWatching?.();
@@ -691,7 +684,7 @@ export class LockLoop {
     }
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {
-        this.#isHeld = false;
+        this.isHeld = false;
         this.#enterBackground();
         // Only an extension that too few nodes accepted explains a loss.
         this.#loss ??= new LostError(this.#names(), this.#isAtRisk ? votes : [], why);
@@ -716,135 +709,9 @@ function numbersOf(reply: unknown): number[] | undefined {
     return [Array.isArray(reply) ? Shape.Array : Shape.Int, ...(numbers as number[])];
 }
 
-/** Names the resources of the next lock, or of the next look at one. */
-function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
-    for (const name of names) core.name(encode(keyPrefix + name));
-}
-
-/** A lock as one node sees it, or why the node did not say. @internal */
-export interface Sighting {
-    /** The token in the key; `null` if the key is free. */
-    readonly holder?: string | null;
-    /** How long the key still lives. */
-    readonly remaining?: number;
-    readonly fence?: number;
-    readonly error?: NodeError;
-}
-
-/** Asks all nodes who holds the lock, until `isEnough` or all have had their time. @internal */
-export function look(
-    context: Context,
-    names: readonly string[],
-    nodeTimeout: number,
-    isEnough: (answers: Sighting[]) => boolean,
-): Promise<(Sighting | undefined)[]> {
-    const { nodes, core } = context;
-    const args: string[] = [];
-    nameAll(context, names);
-    check(core.look({ arg: (text: Uint8Array) => args.push(decode(text)) }));
-    const controller = new AbortController();
-    return new Promise((resolve) => {
-        const answers: (Sighting | undefined)[] = nodes.map(() => undefined);
-        let left = nodes.length;
-        let isOver = false;
-        const end = (): void => {
-            isOver = true;
-            resolve(answers);
-            // The nodes that have not answered are given up in time, which keeps no process alive.
-            inBackground(timer);
-        };
-        const timer = wakeAfter(nodeTimeout, () => {
-            controller.abort(overdue());
-            // Transports that heed the signal have failed by then, and others are not waited for.
-            if (!isOver) setTimeout(() => isOver || end(), 0);
-        });
-        const note = (index: number, answer: Sighting): void => {
-            left -= 1;
-            if (left === 0) clearTimeout(timer);
-            if (isOver) return;
-            answers[index] = answer;
-            if (left === 0 || isEnough(understood(answers))) end();
-        };
-        nodes.forEach((node, index) => {
-            node.send(args, { signal: controller.signal as Signal }).then(
-                (reply) => note(index, sightingOf(reply)),
-                (error: unknown) => note(index, { error: nodeError(error) }),
-            );
-        });
-    });
-}
-
-/**
- * For how long a lock is held, as far as its nodes agree: 0 if it is free, negative if they do
- * not. @internal
- */
-export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
-    const holders = answers.map((answer) => answer?.holder);
-    // Equal tokens have equal numbers above zero.
-    const number = (holder: string | null | undefined): number =>
-        holder ? holders.indexOf(holder) + 1 : holder === null ? 0 : -1;
-    return core.agree(
-        answers.flatMap((answer) => [number(answer?.holder), answer?.remaining ?? Infinity]),
-    );
-}
-
-function sightingOf(reply: unknown): Sighting {
-    const [holder, left, fence] = (Array.isArray(reply) ? reply : []) as [
-        string | Uint8Array | null,
-        number,
-        number,
-    ];
-    if (holder === undefined || !Number.isInteger(Number(left))) return { error: unexpected() };
-    return {
-        holder: holder === null ? null : textOf(holder),
-        remaining: left < 0 ? Infinity : Number(left),
-        ...(fence > 0 ? { fence: Number(fence) } : {}),
-    };
-}
-
-/** How long a node may take to answer a question that is no part of the protocol. @internal */
-export const ASK_MS = 1000;
-
-/**
- * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
- * answer. Resolves when `enough` of them have a text, or all have had their time. @internal
- */
-export function askAll(
-    { nodes }: Context,
-    args: readonly string[],
-    enough = nodes.length,
-): Promise<(string | undefined)[]> {
-    const texts: (string | undefined)[] = nodes.map(() => undefined);
-    return new Promise((resolve) => {
-        const asked = nodes.map(async (node, index) => {
-            texts[index] = await ask(node, args).then(textOf, () => undefined);
-            if (texts.filter(Boolean).length >= enough) resolve([...texts]);
-        });
-        void Promise.all(asked).then(() => resolve(texts));
-    });
-}
-
-/** Asks one node something that no lock depends on. @internal */
-export function ask(node: Peer, args: readonly string[], timeout = ASK_MS): Promise<Reply> {
-    const controller = new AbortController();
-    return new Promise((resolve, reject) => {
-        const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));
-        node.send(args, { signal: controller.signal as Signal })
-            .then(resolve, reject)
-            .finally(() => clearTimeout(timer));
-    });
-}
-
-function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {
-    return answers.filter((one): one is Sighting => one !== undefined && one.error === undefined);
-}
-
 function holderVote(node: string, answer: Sighting | undefined, token: string): Vote {
     if (answer === undefined) return { node, vote: "silent" };
     const { holder, error } = answer;
     if (error !== undefined) return { node, vote: "failed", error };
     return { node, vote: holder === token ? "accepted" : "rejected" };
 }
-
-/** The value of a lock key that readers hold. The attempts of their tokens begin with `e`. */
-export const READERS = "fffffffffffffffffffffffffffffffffffffffd";

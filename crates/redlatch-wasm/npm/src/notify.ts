@@ -2,6 +2,7 @@
 // hints: without them, the waiter asks from time to time.
 import { type Timer, inBackground, wakeAfter } from "./clock.js";
 import type { Node } from "./node.js";
+import { NOTIFY_CHANNEL } from "./shared.js";
 
 /** How long connections stay open when no lock waits. Some clients keep their process alive. */
 const MAX_UNUSED_MS = 1000;
@@ -34,7 +35,7 @@ export class Notifications {
         if (!this.#nodes.some((node) => node.subscribe)) return;
         clearTimeout(this.#unused);
         this.#waiters.set(nonce, waiter);
-        const channel = `redlatch:notify:${nonce.slice(0, 16)}`;
+        const channel = NOTIFY_CHANNEL + nonce.slice(0, 16);
         for (const [index, node] of this.#nodes.entries()) {
             if (node.subscribe && !this.#tries[index]) void this.#subscribe(index, channel, 0);
         }

@@ -1,31 +1,54 @@
-// Runs a job once, although many replicas of a program start it.
+// Runs a job once, although many replicas of a program start it. `Contest` of the core decides.
 import { type Client, type Work, finish, workOf } from "./client.js";
+import type { Context } from "./context.js";
+import { type Core, createCore } from "./core.js";
 import {
     AcquireError,
+    AtRiskError,
+    BlockedError,
     InvalidRequestError,
+    LostError,
     NoQuorumError,
-    type RedlatchError,
-    type Vote,
     traced,
 } from "./error.js";
 import { Lock } from "./lock.js";
-import { ASK_MS, type Context, type Sighting, askAll, isDenied, look } from "./loop.js";
+import { keyOf, look } from "./look.js";
 import { type LockOptions, shown } from "./options.js";
-import { ALWAYS, isContended, pause, refuseShared, rejecting } from "./recipe.js";
+import { ALWAYS, failureOf, keyIn, pause, refuseShared } from "./recipe.js";
+import { replace } from "./revoke.js";
+import type { Peer } from "./scripts.js";
+import {
+    ASK_TIMEOUT,
+    DONE_MARK,
+    LAST_EXTENSION,
+    MIN_KEEP,
+    OBSTACLES,
+    PAUSE,
+    Progress,
+    RUN_SEPARATOR,
+    StepKind,
+    WAIT_TOO_LONG,
+} from "./shared.js";
 
-/** The end of the token of a job that is done: `Token::done`. */
-const DONE = "fffffffe";
+/**
+ * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`), or
+ * another one is `running` it and may still fail.
+ */
+export type Outcome<T> =
+    { readonly state: "ran"; readonly output: T } | { readonly state: "done" | "running" };
 
 /**
  * Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
  * resolves to `null`; with `wait`, when the job is done or that time has passed.
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember it for
- * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, another
- * replica that waits or asks later runs the job. If the process crashes, or most nodes crash just
- * as `work` starts, no replica runs the job until `keep` is over.
+ * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or the
+ * `signal` aborts before it has ended, another replica that waits or asks later runs the job. If the
+ * process crashes, or most nodes crash just as `work` starts, no replica runs the job until `keep`
+ * is over.
  *
- * Rejects with `ContendedError` if keys are in the way, but no majority shows who has won the run.
+ * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
+ * something is in the way but no majority shows that another client has won the run.
  */
 export async function once<T>(
     redlatch: Client,
@@ -34,128 +57,143 @@ export async function once<T>(
     keep: number,
     ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
 ): Promise<T | null> {
+    const outcome = await runOnce(redlatch, job, run, keep, ...rest);
+    return outcome.state === "ran" ? outcome.output : null;
+}
+
+/** Like {@link once}, but says whether a job that was skipped is done or still running. */
+export async function runOnce<T>(
+    redlatch: Client,
+    job: string,
+    run: string | number | Date,
+    keep: number,
+    ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
+): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    const options = { renewUpTo: ALWAYS, ...given, wait: given.wait ?? 0 };
+    const { wait = 0, renewUpTo = ALWAYS, signal } = given;
+    const options = { ...given, wait, renewUpTo };
     refuseShared(options);
-    if (options.wait >= keep) throw new InvalidRequestError("`wait` must be shorter than `keep`");
-    const name = `${job}@${nameOf(run)}`;
+    if (wait >= keep) throw new InvalidRequestError(WAIT_TOO_LONG);
+    const name = nameOf(job, run);
     const context = await redlatch.ready();
-    // The test double has no attempts that fail half-way, and its timers may stand still.
-    const ttl = redlatch.fake ? keep : context.core.claim_ttl(keep);
-    if (redlatch.fake?.isHopeless([name])) options.wait = 0;
-    const claim = await traced(compete(redlatch, context, name, ttl, ttl < keep, options));
-    if (claim === null) return null;
-    const lock =
-        ttl < keep ? await traced(prolong(redlatch, context, claim, keep, options)) : claim;
+    const lock = await traced(compete(redlatch, context, name, keep, options));
+    if (typeof lock === "string") return { state: lock };
     let output: T;
     try {
-        output = await redlatch.work(lock, options.signal, work);
+        output = await redlatch.work(lock, signal, work);
+        // Work that heeds its signal returns half-way.
+        if (signal?.aborted) throw signal.reason;
     } catch (error) {
         await finish(lock.release(), options);
         throw error;
     }
-    await finish(markDone(context, name, lock), options);
-    return output;
+    const loss = await finish(markDone(context, name, lock), options);
+    if (loss) throw loss;
+    return { state: "ran", output };
 }
 
-/**
- * Whether a client has finished `job` for this `run`. Ask after {@link once} has resolved to
- * `null`: otherwise the other client is still at work, and may fail.
- */
+/** Whether a client has finished `job` for this `run`. */
 export async function isDone(
     redlatch: Client,
     job: string,
     run: string | number | Date,
 ): Promise<boolean> {
     const context = await redlatch.ready();
-    const half = context.nodes.length / 2;
-    const count = (answers: (Sighting | undefined)[]): number =>
-        answers.filter((answer) => answer?.holder?.endsWith(DONE)).length;
-    const isDecided = (answers: Sighting[]): boolean =>
-        count(answers) > half || answers.length - count(answers) >= half;
-    return count(await look(context, [`${job}@${nameOf(run)}`], ASK_MS, isDecided)) > half;
+    const contest = contestOf(context, ALWAYS, 0);
+    const progress = await lookFor(
+        Progress.NotDone,
+        context,
+        contest,
+        nameOf(job, run),
+        context.nodes,
+    );
+    return progress === Progress.Done;
 }
 
-/** The text that names a run, which is the same on all replicas, whatever their time zone. */
-function nameOf(run: string | number | Date): string {
-    if (run instanceof Date && !Number.isNaN(run.getTime())) return run.toISOString();
-    if (typeof run === "string" || Number.isFinite(run)) return `${run}`;
+/** The lock of a run, which is the same on all replicas, whatever their time zone. */
+function nameOf(job: string, run: string | number | Date): string {
+    const isDate = run instanceof Date && !Number.isNaN(run.getTime());
+    if (isDate || typeof run === "string" || Number.isFinite(run))
+        return job + RUN_SEPARATOR + (isDate ? run.toISOString() : run);
     throw new InvalidRequestError(
         `a run must be a string, a number or a Date, and is ${shown(run)}`,
     );
 }
 
-/**
- * Takes the lock of a run for `ttl` ms, or resolves to `null` if another client has won it. A key
- * of this ttl is no sign of that if it `isClaim`: its attempt may have failed.
- */
+/** Takes the lock of a run, unless another client has won it. */
 async function compete(
     redlatch: Client,
     context: Context,
     name: string,
-    ttl: number,
-    isClaim: boolean,
+    keep: number,
     options: LockOptions & { wait: number },
-): Promise<Lock | null> {
-    const { core, clock, nodes, isHttp } = context;
-    const { wait, signal } = options;
-    const claim = isClaim ? { ...options, minValidity: 0 } : options;
-    const giveUpAt = clock.performance() + wait;
-    const isWon = ({ remaining = Infinity }: Sighting): boolean => remaining > ttl;
-    // The winner needs four more rounds: to acquire, to extend twice, and to mark the job as done.
-    let requests = 4 * nodes.length;
-    for (;;) {
-        let error: AcquireError;
-        try {
-            const extras = { isSingleAttempt: true, otherRequests: requests };
-            return await redlatch.acquireLock(name, ttl, claim, extras);
-        } catch (thrown) {
-            if (!(thrown instanceof AcquireError) || isHopeless(context, thrown)) throw thrown;
-            error = thrown;
+): Promise<Lock | "done" | "running"> {
+    const { clock, nodes } = context;
+    const { signal, maxAttempts } = options;
+    const { fake } = redlatch;
+    // The test double has no attempts that fail half-way, and its timers may stand still.
+    const isClaim = keep >= MIN_KEEP && !fake;
+    const canWait = maxAttempts !== 1 && !fake?.isHopeless([name]);
+    const giveUpAt = clock.performance() + (canWait ? options.wait : 0);
+    let [step, after, detail] = [StepKind.Attempt, 0, 0];
+    const listener = { event: (...next: [StepKind, number]) => ([step, after] = next) };
+    // A winner needs none.
+    let contest: Core | undefined;
+    let lastError: AcquireError | undefined;
+    for (; ; detail = contest.contest_step(listener, 256 * Math.random())) {
+        if (after > 0) await pause(after, signal);
+        if (signal?.aborted) throw signal.reason;
+        if (step === StepKind.Done) return "done";
+        if (step === StepKind.Running) return "running";
+        if (step === StepKind.Fail) throw lastError;
+        if (step === StepKind.Blocked)
+            throw new BlockedError(
+                `job \`${name}\` was not run: ${OBSTACLES[detail]}`,
+                lastError?.votes,
+            );
+        if (contest && step === StepKind.Look) {
+            await lookFor(
+                Progress.Enough,
+                context,
+                contest,
+                name,
+                nodes.filter((_, index) => (detail >> index) & 1),
+            );
+            continue;
         }
-        requests += 2 * nodes.length;
-        const isTaken = isContended(error);
-        let watched = isTaken ? rejecting(context, error) : [...nodes];
-        const hasWinner = (vote?: Vote): boolean => vote?.vote === "rejected" && isWon(vote);
-        const won = new Set(nodes.filter((_, index) => hasWinner(error.votes[index])));
-        // Until then, the claims that are in the way get a winner or expire.
-        const decidedAt = Math.min(clock.performance(), giveUpAt + 2 * ttl) + ttl + ASK_MS;
-        let hasNews = false;
-        for (let turn = Math.floor(Math.random() * nodes.length); ; turn += 1) {
-            const isRunning = isClaim ? 2 * won.size > nodes.length : isTaken || won.size > 0;
-            const isUndecided = isTaken && !isRunning;
-            const until = isUndecided ? Math.max(giveUpAt, decidedAt) : giveUpAt;
-            const left = until - clock.performance();
-            if (left <= 0) return isRunning ? null : Promise.reject(error);
-            const most = isUndecided ? Math.min(left, ASK_MS) : left;
-            const random = isRunning ? 0 : 256 * Math.random();
-            if (isRunning || !hasNews)
-                await pause(core.look_after(isHttp ? requests : 0, most, random), signal);
-            if (signal?.aborted) throw signal.reason;
-            const node = watched[turn % watched.length];
-            if (node === undefined) break;
-            const [seen] = await look({ ...context, nodes: [node] }, [name], ASK_MS, () => false);
-            requests += 1;
-            if (seen?.holder === null) break;
-            // Only a client that has finished the job writes this, so one node is proof.
-            if (seen?.holder?.endsWith(DONE)) return null;
-            hasNews = false;
-            if (seen?.holder === undefined) {
-                watched = watched.filter((other) => other !== node);
-            } else if (!isClaim || isWon(seen)) {
-                hasNews = !won.has(node);
-                won.add(node);
-            } else if (won.has(node) || !isTaken) {
-                // A new claim, of which only an attempt tells more.
-                break;
-            }
-        }
+        const extras = { isSingleAttempt: true, isClaim, otherRequests: detail };
+        const claim = await redlatch
+            .acquireLock(name, keep, options, extras)
+            .catch((error) => (error instanceof AcquireError ? error : Promise.reject(error)));
+        if (claim instanceof Lock)
+            return isClaim ? prolong(redlatch, context, claim, keep, options) : claim;
+        lastError = claim;
+        contest ??= contestOf(context, fake ? 0 : keep, giveUpAt - clock.performance());
+        contest.contest_failure(failureOf(context, claim));
     }
 }
 
-/** Whether so many nodes deny access that waiting is of no use. */
-function isHopeless({ core, nodes }: Context, { votes }: AcquireError): boolean {
-    return 2 * votes.filter(({ error }) => error && isDenied(core, error)).length >= nodes.length;
+function contestOf({ clock, nodes, isHttp }: Context, keep: number, wait: number): Core {
+    const contest = createCore(clock, nodes.length);
+    contest.contest(keep, wait, isHttp);
+    return contest;
+}
+
+/** Looks at a run on these nodes, until the contest has got so far or all have had their time. */
+async function lookFor(
+    goal: Progress,
+    context: Context,
+    contest: Core,
+    name: string,
+    nodes: readonly Peer[],
+): Promise<Progress> {
+    let progress = Progress.Open;
+    await look({ ...context, nodes }, [name], ASK_TIMEOUT, (answers, index) => {
+        const [key, node] = [keyIn(answers[index]), context.nodes.indexOf(nodes[index] as Peer)];
+        if (key) progress = contest.contest_sighting(...keyOf(key), node);
+        return progress >= goal;
+    });
+    return progress;
 }
 
 /** Turns a claim into a lock for `keep` ms. If that fails, the claim is released. */
@@ -170,28 +208,47 @@ async function prolong(
     // An extension that overtook the acquire would leave its node with the claim alone.
     const { token, fence, latest: after } = loop;
     const lease = { token, fence, remaining: loop.remaining(), after };
-    let lock = claim;
-    try {
-        const adopted = redlatch.adoptLoop(context, resources, keep, options, lease, {});
-        lock = new Lock(resources, adopted, options);
-        loop.detach();
-        await lock.extend();
-        return lock;
-    } catch (error) {
-        await finish(lock.release(), options);
-        if (lock === claim) throw error;
-        const text = `\`${resources}\` cannot be locked: too few nodes extended it`;
-        throw new NoQuorumError(text, (error as RedlatchError).votes);
+    const lock = new Lock(
+        resources,
+        redlatch.adoptLoop(context, resources, keep, options, lease, {}),
+        options,
+    );
+    loop.detach();
+    for (;;) {
+        try {
+            await lock.extend();
+            return lock;
+        } catch (error) {
+            if (lock.remaining() <= LAST_EXTENSION) {
+                await finish(lock.release(), options);
+                if (!(error instanceof AtRiskError)) throw error;
+                const text = `\`${resources}\` cannot be locked: too few nodes extended it`;
+                throw new NoQuorumError(text, error.votes);
+            }
+        }
+        await pause(PAUSE, undefined);
     }
 }
 
-/** Leaves the lock on the nodes for its full ttl, as a note that its job is done. */
+/**
+ * Leaves the lock on the nodes for its full ttl, as a note that its job is done. Rejects if the lock
+ * turns out to be lost.
+ */
 async function markDone(context: Context, name: string, lock: Lock): Promise<void> {
-    // If this fails, the nodes remember the run for less time.
-    await lock.extend().catch(() => {});
+    // If too few nodes answer, they remember the run for less time.
+    await lock.extend().catch((error) => error instanceof LostError && Promise.reject(error));
+    // The work may have released it.
     if (!lock.isValid) return;
     lock.loop.detach();
-    const mark = lock.loop.token.slice(0, -DONE.length) + DONE;
-    const majority = Math.floor(context.nodes.length / 2) + 1;
-    await askAll(context, ["SET", context.keyPrefix + name, mark, "XX", "KEEPTTL"], majority);
+    const { token } = lock.loop;
+    const mark = token.slice(0, -DONE_MARK.length) + DONE_MARK;
+    // If this fails, the job looks as if it were still running.
+    await new Promise((resolve) => {
+        let marked = 0;
+        const marks = context.nodes.map(async (node) => {
+            if ((await replace(context, node, name, mark, token)) && 2 * ++marked > marks.length)
+                resolve(marked);
+        });
+        void Promise.allSettled(marks).then(resolve);
+    });
 }

@@ -1,5 +1,5 @@
 import { encode } from "./core.js";
-import { Setting } from "./enums.js";
+import { MAX_HOLD, Setting } from "./shared.js";
 import { InvalidRequestError } from "./error.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
@@ -91,9 +91,6 @@ export interface LockOptions {
     readonly releaseInBackground?: boolean;
 }
 
-/** For how long a lock that is to be renewed is held by default: an hour. */
-const MAX_HOLD = 3_600_000;
-
 /** Options of a lock that are a number: their place among the settings, and what they may be. */
 const numbers = {
     wait: [Setting.Wait, 0],
@@ -116,12 +113,14 @@ export function checkOptions(options: object, known: readonly string[]): void {
 
 /** What a lock is asked for with, besides its options. @internal */
 export interface Request {
-    readonly isHttp: boolean;
+    readonly isSingleAttempt?: boolean;
+    readonly isRenewed?: boolean;
+    /** The lock is taken as a claim to a run. */
+    readonly isClaim?: boolean;
+    /** The lock is held already, and is only extended or released. */
+    readonly isAdopted?: boolean;
     /** How many HTTP requests the call makes besides those of the lock. */
-    readonly otherRequests: number;
-    readonly ttl: number;
-    readonly isSingleAttempt: boolean;
-    readonly isRenewed: boolean;
+    readonly otherRequests?: number;
 }
 
 /** @internal */
@@ -129,7 +128,9 @@ export type Settings = { [setting in Setting]?: number };
 
 /** @internal */
 export function settingsOf(
-    { isHttp, otherRequests, ttl, isSingleAttempt, isRenewed }: Request,
+    ttl: number,
+    isHttp: boolean,
+    { otherRequests = 0, isSingleAttempt, isRenewed, isClaim, isAdopted }: Request,
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
@@ -162,9 +163,12 @@ export function settingsOf(
     if (lock.shared === true) settings[Setting.IsShared] = 1;
     if (isHttp) settings[Setting.IsHttp] = otherRequests;
     if (client.plain) settings[Setting.IsPlain] = 1;
-    if (client.restartGuard !== undefined) settings[Setting.RestartGuard] = client.restartGuard;
+    if (isClaim) settings[Setting.IsClaim] = 1;
+    // The guard concerns only acquires.
+    if (client.restartGuard !== undefined && !isAdopted)
+        settings[Setting.RestartGuard] = number("restartGuard", client.restartGuard);
     if (client.fenceRetention !== undefined)
-        settings[Setting.FenceRetention] = client.fenceRetention;
+        settings[Setting.FenceRetention] = number("fenceRetention", client.fenceRetention);
     if (client.keyPrefix) settings[Setting.KeyPrefix] = encode(client.keyPrefix).length;
     if (isSingleAttempt) settings[Setting.Wait] = 0;
     return settings;

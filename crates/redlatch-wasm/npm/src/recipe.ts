@@ -1,24 +1,52 @@
 // What the recipes share.
 import { onAbort } from "./abort.js";
 import { wakeAfter } from "./clock.js";
+import type { Context } from "./context.js";
 import {
-    type AcquireError,
+    AcquireError,
     ContendedError,
     DeadlineExceededError,
     InvalidRequestError,
 } from "./error.js";
-import type { Context } from "./loop.js";
+import { type Sighting, look } from "./look.js";
+import { isDenied } from "./loop.js";
 import type { Signal } from "./node.js";
 import type { LockOptions } from "./options.js";
 import type { Peer } from "./scripts.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, SUSPENSIONS, WRONG_TYPE } from "./shared.js";
 
 /** Without a limit, in ms. */
 export const ALWAYS = 2 ** 52;
-export const DAY_S = 24 * 3600;
 
 export function refuseShared({ shared }: LockOptions): void {
-    if (shared)
-        throw new InvalidRequestError("a permit, or a job that runs once, cannot be shared");
+    if (shared) throw new InvalidRequestError(NOT_SHARED);
+}
+
+/** The meaning of the error of an acquire for a recipe. */
+export function failureOf({ core, nodes }: Context, error: unknown): Failure {
+    if (!(error instanceof AcquireError)) return Failure.Invalid;
+    const denials = error.votes.filter((vote) => vote.error && isDenied(core, vote.error));
+    if (2 * denials.length < nodes.length)
+        return isContended(error) ? Failure.Contended : Failure.Outage;
+    return SUSPENSIONS.some((words) => error.message.includes(words))
+        ? Failure.Suspended
+        : Failure.Denied;
+}
+
+/** The key that an answer shows, if it does: an error may say that it is of another type. */
+export function keyIn(answer: Sighting | undefined): Sighting | undefined {
+    if (answer?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
+    return answer?.error ? undefined : answer;
+}
+
+/** Asks one node for the key of a lock. */
+export async function lookAt(
+    context: Context,
+    node: Peer,
+    name: string,
+): Promise<Sighting | undefined> {
+    const [answer] = await look({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
+    return answer;
 }
 
 export function isContended(error: unknown): error is AcquireError {
@@ -39,9 +67,4 @@ export function pause(ms: number, signal: Signal | undefined): Promise<void> {
         const timer = wakeAfter(ms, end);
         const done = onAbort(signal, end);
     });
-}
-
-/** The nodes that have rejected an attempt. They answer, and have the holder's key. */
-export function rejecting({ nodes }: Context, { votes }: AcquireError): Peer[] {
-    return nodes.filter((_, index) => votes[index]?.vote === "rejected");
 }

@@ -1,9 +1,10 @@
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
 import { Client, type Extras, namesOf } from "./client.js";
-import { Op, Vote } from "./enums.js";
+import { Op, QUEUE, Vote } from "./shared.js";
 import { AtRiskError, InvalidRequestError, type LostError } from "./error.js";
-import type { Context, LockLoop, VoteObserver, VoteRecorder } from "./loop.js";
+import type { Context } from "./context.js";
+import type { LockLoop, VoteObserver, VoteRecorder } from "./loop.js";
 import { loadModule } from "./module/inlined.js";
 import type { Node, Signal } from "./node.js";
 import { type IoredisLike, commands, hasKeyPrefix } from "./nodes/clients.js";
@@ -488,7 +489,6 @@ function checkDuration(duration: number): void {
  * the real ones.
  */
 const SLOT = "{redlock}\0";
-const QUEUE = "redlatch:queue:";
 
 /**
  * What is sent for an argument: a name, or the key of its queue, as if it had never been prefixed.

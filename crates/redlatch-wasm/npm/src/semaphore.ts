@@ -3,21 +3,23 @@ import { type Client, type Work, workOf } from "./client.js";
 import { type AcquireError, InvalidRequestError } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
-import { ask, askAll } from "./loop.js";
-import { type LockOptions, number } from "./options.js";
-import { ALWAYS, DAY_S, isContended, pause, refuseShared, rejecting } from "./recipe.js";
-
-const MAX_PERMITS = 100;
-/** The ttl of the lock on the turn. */
-const TURN_MS = 10_000;
-/** How often the client whose turn it is looks for a free permit, unless nodes are behind HTTP. */
-const LOOK_MS = 100;
-/** The looks that a wait over HTTP can afford. They are spread over it. */
-const HTTP_LOOKS = 5;
-/** The nodes that a call asks before it refuses or waits. One alone may have a stale key. */
-const FIRST_LOOKS = 2;
-/** A long wait is worth more of them. */
-const MAX_LOOK_MS = 5000;
+import { ask, askAll } from "./look.js";
+import { type LockOptions, shown } from "./options.js";
+import { ALWAYS, isContended, pause, refuseShared } from "./recipe.js";
+import {
+    COUNT_RETENTION,
+    FIRST_LOOKS,
+    HTTP_LOOKS,
+    MAX_HOLD,
+    MAX_PERMITS,
+    NEXT_PERMIT,
+    OTHER_ROUNDS,
+    PERMITS_OUT_OF_RANGE,
+    PERMIT_COUNT,
+    PERMIT_SEPARATOR,
+    TURN_TTL,
+    WAIT,
+} from "./shared.js";
 
 /**
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
@@ -30,38 +32,36 @@ export class Semaphore {
     #isCompared = false;
 
     constructor(redlatch: Client, name: string, permits: number) {
-        if (!Number.isInteger(permits))
-            throw new InvalidRequestError("the number of permits must be an integer");
+        if (!Number.isInteger(permits) || permits < 1 || permits > MAX_PERMITS)
+            throw new InvalidRequestError(`${PERMITS_OUT_OF_RANGE}, and not ${shown(permits)}`);
         this.#redlatch = redlatch;
         this.#name = name;
-        this.#permits = number("the number of permits", permits, 1, MAX_PERMITS);
+        this.#permits = permits;
     }
 
     /** Acquires a permit. If all are taken, waits as {@link Client.acquire} does. */
     async acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
-        const { wait = 10_000, signal } = options;
+        const { wait = WAIT, signal } = options;
         const giveUpAt = Date.now() + wait;
         let refusal = await this.#first(ttl, options);
         if (!(refusal instanceof Error)) return refusal;
         if (wait === 0) throw refusal;
-        const { isHttp, nodes } = await this.#redlatch.ready();
-        // The rounds that compare the permits, try one, renew the turn, and take and release one.
-        const otherRequests = 6 * nodes.length + FIRST_LOOKS + HTTP_LOOKS;
+        const { core, isHttp, nodes, restartGuard } = await this.#redlatch.ready();
+        const otherRequests = OTHER_ROUNDS * nodes.length + FIRST_LOOKS + HTTP_LOOKS;
         // Only the client whose turn it is looks for the next free permit.
         const turn = await this.#redlatch.acquireLock(
-            `${this.#name}#next`,
-            TURN_MS,
+            this.#key(NEXT_PERMIT),
+            Math.min(TURN_TTL, restartGuard || TURN_TTL),
             { ...options, minValidity: 0, wait, renewUpTo: ALWAYS, fence: false },
             { otherRequests },
         );
         try {
-            for (let looks = HTTP_LOOKS; ; looks = Math.max(looks - 1, 1)) {
+            for (let looks = 1; ; looks += 1) {
                 const left = giveUpAt - Date.now();
                 refusal = await this.#next(this.#order(), refusal, 1, ttl, options);
                 if (!(refusal instanceof Error)) return refusal;
                 if (left <= 0) throw refusal;
-                const spread = Math.min(left / Math.max(looks - 1, 1), MAX_LOOK_MS);
-                await pause(isHttp ? spread : Math.min(left, LOOK_MS), signal);
+                await pause(core.permit_pause(looks, left, isHttp), signal);
                 if (signal?.aborted) throw signal.reason;
             }
         } finally {
@@ -83,7 +83,10 @@ export class Semaphore {
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
     ): Promise<T> {
         const [options, work] = workOf<T>("using", rest);
-        const lock = await this.acquire(ttl, { renewUpTo: 3_600_000, ...options });
+        const lock = await this.acquire(ttl, {
+            ...options,
+            renewUpTo: options.renewUpTo ?? MAX_HOLD,
+        });
         return this.#redlatch.workAndRelease(lock, options, work);
     }
 
@@ -109,7 +112,10 @@ export class Semaphore {
         options: LockOptions,
     ): Promise<Lock | AcquireError> {
         const context = await this.#redlatch.ready();
-        const nodes = context.isHttp ? rejecting(context, refusal) : [];
+        // The nodes that have rejected it answer, and have the holder's key.
+        const nodes = context.nodes.filter(
+            (_, index) => context.isHttp && refusal.votes[index]?.vote === "rejected",
+        );
         if (Math.random() < 0.5) nodes.reverse();
         const command = ["MGET", ...permits.map((permit) => context.keyPrefix + permit)];
         // A user who may not send this command, or a cluster, leaves all of them to be tried.
@@ -138,10 +144,11 @@ export class Semaphore {
     /** Clients begin at different permits, so that most find a free one at once. */
     #order(): string[] {
         const [count, first] = [this.#permits, Math.floor(Math.random() * this.#permits)];
-        return Array.from(
-            { length: count },
-            (_, at) => `${this.#name}#${((first + at) % count) + 1}`,
-        );
+        return Array.from({ length: count }, (_, at) => this.#key(((first + at) % count) + 1));
+    }
+
+    #key(which: string | number): string {
+        return this.#name + PERMIT_SEPARATOR + which;
     }
 
     /** Publishes `redlatch:other-permits` if another client has another number. */
@@ -150,8 +157,15 @@ export class Semaphore {
         this.#isCompared = true;
         const [semaphore, ours] = [this.#name, this.#permits];
         const context = await this.#redlatch.ready();
-        const key = `${context.keyPrefix}${semaphore}#permits`;
-        const previous = await askAll(context, ["SET", key, `${ours}`, "EX", `${DAY_S}`, "GET"]);
+        const key = context.keyPrefix + this.#key(PERMIT_COUNT);
+        const previous = await askAll(context, [
+            "SET",
+            key,
+            `${ours}`,
+            "EX",
+            `${COUNT_RETENTION / 1000}`,
+            "GET",
+        ]);
         const theirs = previous.find((text) => text && Number(text) !== ours);
         if (theirs) publish("other-permits", () => ({ semaphore, ours, theirs: Number(theirs) }));
     }

@@ -2,9 +2,11 @@
 import type { Extras } from "./client.js";
 import { NodeError } from "./error.js";
 import { Redlatch } from "./index.js";
-import { type LockLoop, READERS } from "./loop.js";
+import { READERS } from "./look.js";
+import type { LockLoop } from "./loop.js";
 import type { Node, Reply } from "./node.js";
 import type { LockOptions } from "./options.js";
+import { RUN_SEPARATOR, TOKEN_DIGITS } from "./shared.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {
@@ -25,7 +27,8 @@ export class FakeRedlatch extends Redlatch {
 
     /** Another client holds the lock. Your code gets its `ContendedError` without waiting. */
     contend(resource: string): void {
-        this.#node.set(resource, STRANGER, Infinity);
+        // The lock of a run that never expired would count as a record.
+        this.#node.set(resource, STRANGER, resource.includes(RUN_SEPARATOR) ? 2 ** 40 : Infinity);
     }
 
     /** The other client has released the lock. */
@@ -79,7 +82,8 @@ export class FakeRedlatch extends Redlatch {
     }
 }
 
-const STRANGER = "another client";
+/** The token of the other client. */
+const STRANGER = /* @__PURE__ */ "1".repeat(TOKEN_DIGITS);
 
 /** Answers as the scripts do, without queues and restart guard. */
 class MemoryNode implements Node {
@@ -121,6 +125,11 @@ class MemoryNode implements Node {
         const pttl = left === Infinity ? -1 : left;
         const isInspection = ttl === undefined;
         if (isInspection) return [this.get(taken ?? ""), pttl, this.#fence];
+        if (script.includes("'KEEPTTL'")) {
+            const matches = taken !== undefined && pttl >= 0 && this.get(taken)?.match(ttl);
+            if (matches) this.set(taken, token, left);
+            return [matches ? 1 : 0];
+        }
         const own = names.filter((name) => this.get(name) === token);
         if (script.includes("'DEL'")) {
             for (const name of own) this.keys.delete(name);

@@ -531,7 +531,7 @@ suite("the restart guard", () => {
             assert.ok(error.remaining > 0 && error.remaining <= 300);
             const lock = await guarded.acquire(resource(), 300, { ...patience, wait: 60_000 });
             await lock.release().catch(() => {});
-            assert.ok((await rejection(guarded.tryAcquire(resource(), 301, patience))) instanceof NoQuorumError, "the ttl is too long");
+            assert.match((await rejection(guarded.tryAcquire(resource(), 301, patience))).message, /the ttl is longer than the restart guard/);
         } finally {
             for (const { client, process } of own) {
                 client.disconnect();

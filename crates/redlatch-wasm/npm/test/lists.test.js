@@ -63,7 +63,7 @@ const clients = {
     "the drop-in": (nodes) => new Redlock(nodes.map(redis), { retryCount: 0 }).acquire(["job"], 60_000).then(() => true, ifContended),
     async "the command"(nodes) {
         const { code, log } = await command(nodes, "acquire", "--ttl=1m", "--wait=0s", "job");
-        if (code !== 0) assert.match(log, /held by another client/);
+        if (code !== 0) assert.match(log, /lock job is held by /);
         return code === 0;
     },
 };

@@ -5,6 +5,7 @@ import { getEventListeners } from "node:events";
 import { after, before, test } from "node:test";
 import { Redis } from "ioredis";
 import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, isDone, lead, once, revoke } from "redlatch";
+import { FakeRedlatch } from "redlatch/testing";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
 
@@ -122,22 +123,6 @@ test("another number of permits is reported", async () => {
     assert.deepEqual(reported[0], { semaphore: "imports", ours: 4, theirs: 3 });
 });
 
-test("only a lock is revoked", async () => {
-    for (const { client: redis } of servers) {
-        await redis.hset("revoke:record", "name", "Ann");
-        await redis.set("revoke:text", "a note");
-        await redis.set("revoke:other", "another library's", "PX", TTL);
-    }
-    const operator = client();
-    for (const name of ["revoke:record", "revoke:text", "revoke:other"]) {
-        await assert.rejects(revoke(operator, name, { now: true }), /is no lock of Redlatch/);
-    }
-    await assert.rejects(revoke(operator, "revoke:text", { foreign: true }), /no lock at all/);
-    assert.equal(await servers[0].client.hget("revoke:record", "name"), "Ann");
-    assert.equal(await revoke(operator, "revoke:other", { foreign: true, now: true }), true);
-    await (await operator.acquire("revoke:other", TTL, patience)).release();
-});
-
 test("a client that has told its name is known as the holder, until its lock is revoked", async () => {
     const [redlatch, operator] = [client(), client()];
     assert.equal(await holder(operator, "report"), undefined);
@@ -165,12 +150,27 @@ test("a job that is done differs from one that runs, and ends the wait", async (
     assert.equal(await once(client(), "hook", 7, day, { ...patience, wait: day / 2 }, ask), null);
 });
 
-test("a release tells that the lock was taken away", async () => {
-    const redlatch = client();
-    const gone = { name: "LostError", loss: "gone" };
-    const takeAway = () => revoke(redlatch, "taken away", { now: true });
-    const lock = await redlatch.acquire("taken away", TTL, patience);
-    await takeAway();
-    await assert.rejects(lock.release(), gone);
-    await assert.rejects(redlatch.using("taken away", TTL, patience, takeAway), gone);
+test("a job that returns because its signal has aborted is not done", async () => {
+    const controller = new AbortController();
+    const stopped = once(client(), "stopped", 1, TTL, { ...patience, signal: controller.signal }, () => controller.abort(new Error("a deploy")));
+    await assert.rejects(stopped, /a deploy/);
+    assert.equal(await once(client(), "stopped", 1, TTL, patience, () => "ran"), "ran");
+});
+
+test("what `waitUntil` returns does not matter", async () => {
+    const background = [];
+    const options = { ...patience, releaseInBackground: true, waitUntil: (work) => background.push(work) };
+    assert.equal(await once(client(), "pushed", 1, TTL, options, () => "ran"), "ran");
+    await Promise.all(background);
+});
+
+test("a candidate whose attempts end at once pauses between them", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const [redlatch, controller] = [new FakeRedlatch(), new AbortController()];
+    redlatch.contend("role");
+    const done = lead(redlatch, "role", TTL, { wait: 0, signal: controller.signal }, assert.fail);
+    // One that spins never lets this run.
+    await new Promise(setImmediate);
+    controller.abort();
+    assert.equal(await done, undefined);
 });

@@ -8,8 +8,8 @@ use std::sync::Once;
 use std::time::Duration;
 use std::vec::Vec;
 
-use redlatch_core::{NodeList, Quorum};
-use redlatch_types::{Error, InvalidInput, dialect};
+use redlatch_core::{NodeList, Quorum, settings};
+use redlatch_types::{Error, InvalidInput};
 
 use super::javascript::JavaScript;
 use super::peer::Peer;
@@ -145,7 +145,8 @@ impl Builder {
                 return Err(InvalidInput::DuplicateNode { name: name.clone() }.into());
             }
         }
-        let dialect = dialect(self.is_plain, self.restart_guard, self.fence_retention)?;
+        let dialect = settings::dialect(self.is_plain, self.restart_guard, self.fence_retention)
+            .map_err(Error::refused)?;
         let list = NodeList::new(quorum, self.nodes.iter().map(|node| node.address.as_bytes()));
         let list = match (self.accepts_other_nodes, self.is_http) {
             (true, _) => NodeList::unchecked(quorum),
@@ -165,6 +166,7 @@ impl Builder {
                 releases_in_background: self.releases_in_background,
                 clock: Clock::new(quorum),
                 id: Cell::new(None),
+                granted: RefCell::default(),
                 list: RefCell::new(list),
                 // Over HTTP, it would cost each new client two requests for each node.
                 schedule: (!self.accepts_other_nodes && !self.is_http).then(Default::default),

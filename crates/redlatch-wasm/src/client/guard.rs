@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use redlatch_core::inspection::Replacement;
 use redlatch_core::{Config, Loss, Session};
 use redlatch_types::{Error, Resources};
 
@@ -175,22 +176,24 @@ impl Guard {
         let lease = lease.ok_or_else(|| self.view.lost_error())?;
         let host = Host::adopting(client.clone(), resources.clone(), &lease);
         host.follow(&driver.host);
-        Ok(Self::new(Driver::new(host, target, Session::adopt(config, now, &lease))))
+        let driver = Driver::new(host, target, Session::adopt(config, now, &lease));
+        client.note_grant(&driver);
+        Ok(Self::new(driver))
     }
 
-    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done.
-    pub(super) async fn mark_done(self) {
-        // If this fails, less of the ttl is left.
-        drop(self.extend().await);
+    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done. Fails if the
+    /// lock turns out to be lost.
+    pub(super) async fn mark_done(self) -> Result<(), Error> {
+        // If too few nodes answer, they remember the run for less time.
+        self.extend().await.or_else(|error| error.loss().map_or(Ok(()), |_| Err(error)))?;
         let driver = &self.view.driver;
-        let now = driver.host.client().now();
-        let lease = driver.session().hand_over(now);
+        let client = driver.host.client();
+        let lease = driver.session().hand_over(client.now());
         driver.run();
-        if let (Some(lease), [name]) = (lease, &*driver.target.names) {
-            let command = [b"SET", &**name, &lease.token.done().to_hex(), b"XX", b"KEEPTTL"];
-            // If this fails, the job looks as if it were still running.
-            driver.host.client().tell_majority(&command).await;
-        }
+        let done = Replacement::done(lease.ok_or_else(|| self.view.lost_error())?.token);
+        // If this fails, the job looks as if it were still running.
+        client.replace_on_majority(self.resources(), done).await;
+        Ok(())
     }
 
     /// Releases the lock, or gives up to acquire it.

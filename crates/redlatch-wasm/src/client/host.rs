@@ -3,7 +3,6 @@
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
@@ -16,7 +15,7 @@ use redlatch_core::{
 use redlatch_types::{Error, Resources, Vote, Votes};
 
 use super::Inner;
-use crate::driver::{self, Driver};
+use crate::driver::{self, Driver, Question};
 use crate::nodes::NodeError;
 
 type Caller<T> = oneshot::Sender<T>;
@@ -119,8 +118,7 @@ impl Host {
 
     fn votes(driver: &Driver<Self>) -> Votes {
         let names = driver.host.client.nodes.iter().map(|node| node.name.clone());
-        let votes = driver.session().responses().map(Vote::of).collect::<Vec<_>>();
-        Votes::new(names.zip(votes).collect::<Vec<(Arc<str>, Vote)>>())
+        Votes::of(names, &driver.session())
     }
 
     /// Keeps the request alive for as long as the lock has work. That cannot wait for the end of
@@ -178,7 +176,7 @@ impl driver::Host for Host {
         let host = &driver.host;
         let mut encoded = host.encoded.borrow_mut();
         if encoded.as_ref().is_none_or(|(op, _)| *op != command.op) {
-            driver.target.encode(Some(&command.op), |args| {
+            driver.target.encode(Question::Op(&command.op), |args| {
                 let args = args.iter().map(|arg| arg.to_vec()).collect();
                 *encoded = Some((command.op, args));
             });

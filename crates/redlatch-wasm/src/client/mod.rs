@@ -12,14 +12,15 @@ mod uses;
 
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
 use redlatch_core::lists::Schedule;
 use redlatch_core::wire::Dialect;
-use redlatch_core::{Config, Instant, NodeList, Proposal, Quorum, Session};
-use redlatch_types::{Error, InvalidInput, Options, Resources, Vote, Votes};
+use redlatch_core::{Config, Instant, NodeList, Proposal, Quorum, Session, Ttl, settings};
+use redlatch_types::{Error, Holder, Options, Resources, Vote, Votes};
 
 pub use self::builder::Builder;
 pub use self::guard::{Guard, LeaseView};
@@ -55,6 +56,8 @@ struct Inner {
     schedule: Option<RefCell<Schedule>>,
     /// The first half of all nonces.
     id: Cell<Option<[u8; 8]>>,
+    /// The locks that this client may still hold.
+    granted: RefCell<Vec<Weak<Driver<Host>>>>,
 }
 
 impl Redlatch {
@@ -143,10 +146,13 @@ impl Redlatch {
 
         let (granted, grant) = oneshot::channel();
         let host = Host::new(inner.clone(), resources, Some(granted));
-        let guard = Guard::new(Driver::new(host, target, session));
+        let driver = Driver::new(host, target, session);
+        let guard = Guard::new(driver.clone());
         let granted = grant.await.unwrap_or(Err(Error::Closed));
         inner.check_servers(config.node_timeout()).await?;
-        granted.map(|()| guard)
+        granted.map_err(|error| inner.with_own_lock(error))?;
+        inner.note_grant(&driver);
+        Ok(guard)
     }
 }
 
@@ -156,16 +162,41 @@ impl Inner {
     }
 
     fn config(&self, options: &Options) -> Result<Config, Error> {
-        if let Dialect::Scripts { restart_guard: Some(max_ttl), .. } = self.dialect
-            && options.ttl > max_ttl.as_duration()
-        {
-            return Err(InvalidInput::Options("the ttl is longer than the restart guard").into());
-        }
+        settings::check_ttl(self.dialect, Ttl::new(options.ttl)?).map_err(Error::refused)?;
         if !self.is_http {
             return options.config(self.quorum);
         }
         let node_timeout = requests::node_timeout(options.ttl);
         options.clone().node_timeout_by_default(node_timeout).config(self.quorum)
+    }
+
+    fn note_grant(&self, driver: &Rc<Driver<Host>>) {
+        let mut granted = self.granted.borrow_mut();
+        if granted.len() == granted.capacity() {
+            granted.retain(|driver| driver.strong_count() > 0);
+        }
+        granted.push(Rc::downgrade(driver));
+    }
+
+    /// Adds to an error that this client holds the lock, if it does.
+    fn with_own_lock(&self, mut error: Error) -> Error {
+        if let Error::Contended { resources, holder, .. } = &mut error {
+            let is_wanted = |name: &[u8]| resources.names().any(|wanted| wanted == name);
+            let holds = |driver: Rc<Driver<Host>>| {
+                driver.session().lease().is_some() && driver.host.resources().names().any(is_wanted)
+            };
+            if self.granted.borrow().iter().filter_map(Weak::upgrade).any(holds) {
+                *holder = Some(Holder::this_client());
+            }
+        }
+        error
+    }
+
+    async fn pause(&self, time: Duration) {
+        // A timer takes a millisecond or more.
+        if !time.is_zero() {
+            self.runtime.sleep(time).await;
+        }
     }
 
     /// The nodes that have rejected an attempt. They answer, and have the holder's key.

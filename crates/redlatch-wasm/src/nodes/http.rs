@@ -107,7 +107,9 @@ impl Proxy {
         set(&init, "redirect", &"manual".into());
         set(&init, "headers", &headers);
         set(&init, "body", &body.into());
-        set(&init, "signal", &timeout_signal(timeout.as_secs_f64() * 1e3));
+        // Node throws unless this is an integer of 31 bits.
+        let millis = (timeout.as_secs_f64() * 1e3).ceil().min(i32::MAX.into());
+        set(&init, "signal", &timeout_signal(millis));
         let mut url = format!("{}{path}", self.url);
         // Next.js caches the answers to POST, too. Older Workers reject the option `cache`.
         // `fetchCache = "force-cache"` overrides `revalidate`, but the fragment is part of the key

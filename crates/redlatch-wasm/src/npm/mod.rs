@@ -6,6 +6,7 @@
 mod millis;
 mod names;
 mod problem;
+mod recipes;
 mod settings;
 
 use alloc::rc::Rc;
@@ -14,6 +15,7 @@ use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
 use redlatch_core::lists::{self, Comparison, Registration, Schedule};
+use redlatch_core::recipes::once;
 use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,
@@ -26,8 +28,8 @@ use self::names::{EventKind, Input, Op, Shape, Vote};
 use self::problem::{Invalid, Problem};
 use self::settings::Settings;
 use crate::clock::Clock;
-use crate::driver::{Driver, Host, Target};
-use crate::{once, requests};
+use crate::driver::{Driver, Host, Question, Target};
+use crate::requests;
 
 #[global_allocator]
 #[cfg(target_arch = "wasm32")]
@@ -90,6 +92,9 @@ struct Client {
     locks: RefCell<Vec<Option<Rc<Driver<Js>>>>>,
     /// Numbers of locks that are over.
     free: RefCell<Vec<usize>>,
+    /// A call of `once` that has to wait gets a client for this, which the garbage collector frees
+    /// even if its request is cancelled.
+    contest: RefCell<Option<once::Contest>>,
 }
 
 /// The host of one lock.
@@ -129,6 +134,7 @@ impl Core {
             schedule: RefCell::default(),
             locks: RefCell::default(),
             free: RefCell::default(),
+            contest: RefCell::default(),
         }))
     }
 
@@ -277,10 +283,10 @@ impl Core {
 
     /// Passes on the command that asks a node who holds the lock on the resources that were named.
     /// Returns a [`Problem`].
-    pub fn look(&self, this: &Loop) -> u32 {
+    pub fn look(&self, this: &Loop, wants_fence: bool) -> u32 {
         let names = self.0.names.take();
         let target = Target { names, key_prefix: 0, dialect: Dialect::SCRIPTS };
-        target.encode(None, |args| pass(this, args));
+        target.encode(Question::Look { wants_fence }, |args| pass(this, args));
         Invalid::number(target.wire().map_err(Into::into))
     }
 
@@ -305,18 +311,6 @@ impl Core {
     /// As [`ScriptCall::remembered`].
     pub fn script_remembered(&self, call: u16) -> u16 {
         ScriptCall::from_bits(call).remembered().to_bits()
-    }
-
-    /// As [`once::claim_ttl`].
-    pub fn claim_ttl(&self, keep: f64) -> f64 {
-        let ttl = once::claim_ttl(duration(keep));
-        // An invalid number stays as it is, so that the lock reports it.
-        if ttl < duration(keep) { millis(ttl) } else { keep }
-    }
-
-    /// As [`once::look_after`].
-    pub fn look_after(&self, requests: u32, left: f64, random: u8) -> f64 {
-        millis(once::look_after(requests, duration(left), random))
     }
 
     /// As [`Schedule::poll`]; negative if nothing is due.
@@ -350,10 +344,11 @@ impl Core {
         }
     }
 
-    /// For how long a lock is held, as far as its nodes say: 0 if it is free, negative if they do
-    /// not agree. Each node has two numbers: one that stands for the token in its key, which is 0
-    /// without a key and negative without an answer; and for how long the key lives.
-    pub fn agree(&self, sightings: &[f64]) -> f64 {
+    /// Returns a node that has the key on which a majority agrees, for as long as the majority: -1 if
+    /// the lock is free, -2 if the nodes do not agree. Each node has two numbers: one that stands for
+    /// the token in its key, which is 0 without a key and negative without an answer; and for how
+    /// long the key lives.
+    pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {
             *key = (*holder >= 0.0).then(|| KeyState {
@@ -364,9 +359,9 @@ impl Core {
         }
         let nodes = self.0.quorum.nodes().len();
         match Agreement::of(self.0.quorum, &keys[..nodes]) {
-            Agreement::Free => 0.0,
-            Agreement::Held { remaining, .. } => remaining.map_or(f64::INFINITY, millis),
-            Agreement::Undecided => -1.0,
+            Agreement::Held { node, .. } => node.index() as i32,
+            Agreement::Free => -1,
+            Agreement::Undecided => -2,
         }
     }
 }
@@ -430,8 +425,12 @@ impl Client {
     fn open(self: &Rc<Self>, this: Loop, settings: &Settings<'_>) -> Result<usize, Invalid> {
         let names = self.names.take();
         let (config, max_commands) = settings.config(self.quorum)?;
-        let (key_prefix, dialect) = (settings.key_prefix(), settings.dialect()?);
-        let target = Target { names, key_prefix, dialect };
+        let dialect = settings.dialect(config.ttl()).map_err(|reason| {
+            this.arg(reason.as_bytes(), true);
+            Problem::Refused
+        })?;
+        let config = if settings.is_claim() { once::claim(config) } else { config };
+        let target = Target { names, key_prefix: settings.key_prefix(), dialect };
         let wire = target.wire()?;
         if config.is_shared() {
             wire.check_shared()?;
@@ -496,7 +495,7 @@ impl Host for Js {
     fn send(driver: &Rc<Driver<Self>>, command: Command) {
         let host = &driver.host;
         if host.told.replace(Some(command.op)) != Some(command.op) {
-            driver.target.encode(Some(&command.op), |args| pass(&host.this, args));
+            driver.target.encode(Question::Op(&command.op), |args| pass(&host.this, args));
         }
         let id = host.last_id.get().wrapping_add(1);
         host.last_id.set(id);

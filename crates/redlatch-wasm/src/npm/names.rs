@@ -122,6 +122,30 @@ pub(super) enum EventKind {
     Unconfirmed,
 }
 
+/// The next step of `once`, as [`Step`](redlatch_core::recipes::once::Step).
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StepKind {
+    Attempt,
+    Look,
+    Done,
+    Running,
+    Blocked,
+    Fail,
+}
+
+/// How far the answers to a look at a run have got.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// More are needed.
+    Open,
+    /// They are enough for the next step, but others could still show that the job is done.
+    Enough,
+    NotDone,
+    Done,
+}
+
 /// The first number of an answer, which says what the others are.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

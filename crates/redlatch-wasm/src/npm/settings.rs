@@ -3,7 +3,8 @@
 use core::num::NonZeroU32;
 use core::time::Duration;
 
-use redlatch_core::wire::{Compare, Dialect};
+use redlatch_core::settings::{self, Refusal, WAIT};
+use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
 
 use super::millis::duration;
@@ -46,10 +47,9 @@ pub(super) enum Setting {
     KeyPrefix,
     /// 1 for a reader.
     IsShared,
+    /// 1 for an attempt at a run.
+    IsClaim,
 }
-
-/// How long an `acquire` waits for a lock that is taken: as the native driver.
-const WAIT: Duration = Duration::from_secs(10);
 
 /// The options of a lock.
 pub(super) struct Settings<'a>(pub(super) &'a [f64]);
@@ -80,16 +80,17 @@ impl Settings<'_> {
         Ok((config, max_commands))
     }
 
-    pub(super) fn dialect(&self) -> Result<Dialect, Invalid> {
-        if self.value(Setting::IsPlain).is_some() {
-            return Ok(Dialect::Plain { compare: Compare::Script });
-        }
-        Ok(Dialect::Scripts {
-            restart_guard: self.duration(Setting::RestartGuard).map(Ttl::new).transpose()?,
-            fence_retention: self
-                .duration(Setting::FenceRetention)
-                .unwrap_or(Dialect::FENCE_RETENTION),
-        })
+    /// The dialect of the client, if it allows a lock of this ttl.
+    pub(super) fn dialect(&self, ttl: Ttl) -> Result<Dialect, Refusal> {
+        let is_plain = self.value(Setting::IsPlain).is_some();
+        let (guard, retention) =
+            (self.duration(Setting::RestartGuard), self.duration(Setting::FenceRetention));
+        let dialect = settings::dialect(is_plain, guard, retention)?;
+        settings::check_ttl(dialect, ttl).map(|()| dialect)
+    }
+
+    pub(super) fn is_claim(&self) -> bool {
+        self.value(Setting::IsClaim).is_some()
     }
 
     pub(super) fn key_prefix(&self) -> usize {

@@ -74,6 +74,11 @@ pub(crate) enum ClientDialect {
 }
 
 impl ClientDialect {
+    /// Whether the client uses scripts on a server that compares tokens in this way.
+    pub(crate) const fn has_scripts(self, compare: Compare) -> bool {
+        matches!((self, compare), (Self::Scripts(_), _) | (_, Compare::Script))
+    }
+
     pub(crate) const fn with(self, compare: Compare) -> Dialect {
         match self {
             Self::Scripts(dialect) => dialect,

@@ -7,7 +7,7 @@ use redlatch_core::{
     Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Proposal, Released, Reply, Response,
     Session, Tally,
 };
-use redlatch_types::{Error, Options, Resources, Vote, Votes};
+use redlatch_types::{Error, Options, Resources, Votes};
 use tokio::sync::{oneshot, watch};
 
 use super::backlog::{self, Load};
@@ -273,11 +273,11 @@ impl ManagedLock {
     }
 
     /// Takes the lease out of the engine. Its next owner extends and releases it.
-    pub(crate) fn hand_over(&mut self, now: Instant) -> Option<Lease> {
+    pub(crate) fn hand_over(&mut self, now: Instant, end: End) -> Option<Lease> {
         let lease = self.session.hand_over(now);
         self.handle_events(0);
         if lease.is_some() {
-            self.metrics.ended(End::HandedOver);
+            self.metrics.ended(end);
         }
         lease
     }
@@ -500,7 +500,7 @@ impl ManagedLock {
 
     fn votes(&self) -> Votes {
         let names = self.context.nodes.iter().map(|node| node.name().clone());
-        Votes::new(names.zip(self.session.responses().map(Vote::of)).collect())
+        Votes::of(names, &self.session)
     }
 
     /// Moves the lock's clock ahead by its ttl, as if the machine had been suspended.

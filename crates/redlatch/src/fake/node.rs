@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult};
-use redlatch_core::{Fence, NodeId, Op, Reply, Token};
+use redlatch_core::names::RUN_SEPARATOR;
+use redlatch_core::{Fence, NodeId, Op, Reply, Token, Ttl};
 use redlatch_node::{Command, Key, Node, Notified, Value, WallMillis, reservation};
 
 use super::{Cause, Cluster, Mode};
@@ -13,6 +14,9 @@ use crate::sync::lock;
 
 /// How long restarted nodes do not vote.
 const QUARANTINE_MS: i64 = 60_000;
+
+/// The token of the other client to which the test gives a lock.
+const STRANGER: Token = Token::new([1; 16], 1);
 
 /// A connection to one node.
 #[derive(Clone)]
@@ -79,12 +83,15 @@ impl FakeNode {
                     Mode::Redis | Mode::Bypass | Mode::Fail(_) => Value::ints([0, -1, 0, 0]),
                 });
             }
-            (Mode::Redis, Command::Inspect { names, .. })
+            (Mode::Redis | Mode::Fail(Cause::Contended), Command::Inspect { names, .. })
                 if behavior.rejects(names.iter().copied())
                     && names.iter().all(|name| node.key(now, name).is_none()) =>
             {
-                let holder = Value::Bytes(b"another client".to_vec());
-                return Ok(Value::Array(vec![holder, Value::Int(-1), Value::Int(0)]));
+                // The lock of a run that never expired would count as a record.
+                let is_run = names.iter().any(|name| name.contains(&RUN_SEPARATOR.as_bytes()[0]));
+                let left = if is_run { Ttl::LIMIT.millis().cast_signed() } else { -1 };
+                let holder = Value::Bytes(STRANGER.to_hex().to_vec());
+                return Ok(Value::Array(vec![holder, Value::Int(left), Value::Int(0)]));
             }
             _ => {}
         }

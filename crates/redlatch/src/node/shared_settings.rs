@@ -75,9 +75,13 @@ impl SharedSettings {
     /// Gives a registration that is under way the time to send its commands, before the process
     /// ends.
     pub(crate) async fn flush(self: Arc<Self>) {
+        self.await_registration(FLUSH_TIMEOUT).await;
+    }
+
+    async fn await_registration(&self, within: Duration) {
         let running = lock(&self.schedule).1.clone();
         if let Some(running) = running {
-            drop(clock::timeout(FLUSH_TIMEOUT, running).await);
+            drop(clock::timeout(within, running).await);
         }
     }
 
@@ -90,6 +94,8 @@ impl SharedSettings {
         self: Arc<Self>,
         within: Duration,
     ) -> Result<(), InvalidInput> {
+        // A registration between two marks on one server would erase the first.
+        self.await_registration(within).await;
         let comparison = self.comparison();
         let encode =
             |node, arg: &mut dyn FnMut(&[u8])| comparison.encode(&self.key, node, None, arg);

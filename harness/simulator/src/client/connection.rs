@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use redlatch_core::wire::names::{JOIN, TURN};
+use redlatch_core::names::{JOIN, TURN};
 use redlatch_core::{Instant, Op, Reply, Standing, Token};
 use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 

@@ -63,7 +63,7 @@ async fn work_whose_lock_is_taken_is_not_begun() {
         redlatch.using("job", impatient, async |_| panic!("not begun")).await;
     let error = output.expect_err("it is taken");
     assert!(matches!(&error, Error::Contended { .. }), "{error:?}");
-    assert!(error.to_string().starts_with("lock job is held by another client"), "{error}");
+    assert!(error.to_string().starts_with("lock job is held by this client"), "{error}");
     assert!(std::error::Error::source(&error).is_none(), "it would be printed twice");
 }
 

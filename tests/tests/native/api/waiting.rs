@@ -111,6 +111,8 @@ async fn attempts_are_bounded_by_their_number() {
     let cluster = Cluster::start(1);
     let redlatch = client(&cluster);
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let settings = || format!("{:?}", cluster[0].command(&["GET", "redlatch:settings"]));
+    eventually("the list of nodes is registered", async || settings().contains("list=")).await;
     let asked = stat_calls(&cluster[0], "evalsha");
     let few = options()
         .max_attempts(3.try_into().expect("not zero"))

@@ -12,10 +12,10 @@ const servers = new Set();
 /**
  * An Upstash database with this token, on top of the Redis at this port. Each request first goes to
  * `link.before(body)`, which may take its time, or return the status and the error to answer.
- * `link.delay` is added to each round trip, in ms.
+ * `link.delay` is added to each round trip, in ms. `login` is the `username` and `password` there.
  */
-export async function startUpstash(redisPort, token) {
-    const redis = new Redis({ port: redisPort, host: "127.0.0.1", enableOfflineQueue: true, retryStrategy: () => 20 });
+export async function startUpstash(redisPort, token, login) {
+    const redis = new Redis({ port: redisPort, host: "127.0.0.1", enableOfflineQueue: true, retryStrategy: () => 20, enableReadyCheck: false, ...login });
     redis.on("error", () => {});
     const seen = { requests: [], sync: [] };
     const link = { delay: 0, before: undefined };

@@ -5,12 +5,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
 use crate::client::{Guard, LeaseView, Redlatch};
-
-/// How long a candidate waits after an error.
-const PAUSE: Duration = Duration::from_secs(1);
 
 impl Redlatch {
     /// Takes part in the election for `role`, and runs `work` whenever this client is the leader,
@@ -23,7 +21,8 @@ impl Redlatch {
     /// candidate leads at once.
     ///
     /// # Errors
-    /// [`Error::Invalid`] and [`Error::System`]. Everything else, such as an outage of the nodes,
+    /// [`Error::Invalid`], [`Error::System`], and [`Error::NoQuorum`] if the nodes keep rejecting
+    /// the client's password or rights for 5 s. Everything else, such as an outage of the nodes,
     /// ends the leadership but not the candidacy.
     pub async fn lead<T, F: Future<Output = T>>(
         &self,
@@ -33,12 +32,14 @@ impl Redlatch {
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
         let (role, options) = (role.into(), options.into().for_term());
-        let mut stop = pin!(stop);
+        let (mut stop, mut pause) = (pin!(stop), Duration::ZERO);
         loop {
-            let guard = match select(stop.as_mut(), pin!(self.elect(&role, &options))).await {
+            let guard = match select(stop.as_mut(), pin!(self.elect(&role, &options, pause))).await
+            {
                 Either::Left(_) => return Ok(None),
                 Either::Right((elected, _)) => elected?,
             };
+            pause = lead::SHORT_PAUSE;
             let output = {
                 let term = pin!(guard.run(work(guard.view())));
                 match select(stop.as_mut(), term).await {
@@ -53,15 +54,19 @@ impl Redlatch {
         }
     }
 
-    async fn elect(&self, role: &Resources, options: &Options) -> Result<Guard, Error> {
+    /// Waits for the `pause`, and then until this client is elected.
+    async fn elect(
+        &self,
+        role: &Resources,
+        options: &Options,
+        mut pause: Duration,
+    ) -> Result<Guard, Error> {
+        let mut candidacy = Candidacy::default();
         loop {
+            self.inner.pause(pause).await;
             match self.acquire(role, options).await {
-                Err(error @ (Error::Invalid(_) | Error::System(_) | Error::Closed)) => {
-                    return Err(error);
-                }
-                Err(error) if error.is_contended() => {}
-                Err(_) => self.inner.runtime.sleep(PAUSE).await,
                 Ok(guard) => return Ok(guard),
+                Err(error) => pause = candidacy.handle_failure(error.failure()).ok_or(error)?,
             }
         }
     }

@@ -1,18 +1,16 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
-use std::format;
-use std::mem;
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::{Config, wire};
-use redlatch_types::{Error, Options, Resources, Vote, Votes};
+use redlatch_core::inspection::Sighting;
+use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::{NodeId, NodeSet};
+use redlatch_types::{Error, Options, Outcome, Resources};
 
-use crate::client::{Guard, Inner, LeaseView, Redlatch, inspect};
-use crate::once;
+use crate::client::{Guard, LeaseView, Redlatch};
 
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
@@ -27,8 +25,8 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other, `work` was not started. [`Error::Contended`] means that keys are in
-    /// the way, but no majority shows who has won the run.
+    /// done; with any other, `work` was not started. [`Error::Blocked`] says what is in the way if
+    /// no majority shows that another client has won the run.
     pub async fn once<T, E: From<Error>>(
         &self,
         job: &str,
@@ -36,22 +34,29 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let options = keep.into().for_run()?;
-        let config = self.inner.config(&options)?;
-        let ttl = once::claim_ttl(options.ttl);
-        let is_claim = ttl < options.ttl;
-        let first = if is_claim { options.ttl(ttl).min_validity(Duration::ZERO) } else { options };
-        let Some(mut guard) = self.compete(format!("{job}@{run}").into(), &first, is_claim).await?
-        else {
-            return Ok(None);
+        self.run_once(job, run, keep, work).await.map(Outcome::into_output)
+    }
+
+    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    ///
+    /// # Errors
+    /// As [`once`](Self::once).
+    pub async fn run_once<T, E: From<Error>>(
+        &self,
+        job: &str,
+        run: impl fmt::Display,
+        keep: impl Into<Options>,
+        work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
+        let guard = match self.compete(Resources::of_run(job, run), keep.into()).await? {
+            Outcome::Ran(guard) => guard,
+            Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
+            Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
-        if is_claim {
-            guard = self.prolong(guard, config).await?;
-        }
         match guard.run(work(guard.view())).await? {
             Ok(output) => {
-                self.inner.finish(guard.mark_done()).await;
-                Ok(Some(output))
+                self.inner.finish(guard.mark_done()).await.transpose()?;
+                Ok(Outcome::Ran(output))
             }
             Err(error) => {
                 self.inner.finish(guard.release()).await;
@@ -60,112 +65,82 @@ impl Redlatch {
         }
     }
 
-    /// Whether a client has finished `job` for this `run`. Ask after [`once`](Self::once) has
-    /// returned `None`: otherwise the other client is still at work, and may fail.
+    /// Whether a client has finished `job` for this `run`.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.
     pub async fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
-        let inner = &self.inner;
-        let target = inner.target(&format!("{job}@{run}").into())?;
-        let (nodes, majority) = (inner.nodes.len(), inner.quorum.majority());
-        let asked = (0..nodes).map(|node| inner.sight(node, &target));
-        let mut sightings: FuturesUnordered<_> = asked.collect();
-        let (mut done, mut others) = (0, 0);
-        while done < majority
-            && others <= nodes - majority
-            && let Some(sighting) = sightings.next().await
-        {
-            let is_done = sighting.is_ok_and(|it| it.token.is_some_and(|token| token.is_done()));
-            *(if is_done { &mut done } else { &mut others }) += 1;
-        }
-        Ok(done >= majority)
+        let (quorum, none) = (self.inner.quorum, Duration::ZERO);
+        let mut contest = Contest::new(self.inner.now(), quorum, Duration::MAX, none, false);
+        let is_enough = |node, sighting: &Sighting| {
+            contest.handle_sighting(node, sighting);
+            contest.is_done().is_some()
+        };
+        self.look(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
+        Ok(contest.is_done() == Some(true))
     }
 
-    /// Takes the lock of a run, or returns `None` if another client has won it. A key of the ttl in
-    /// the `options` is no sign of that if it `is_claim`: its attempt may have failed.
-    async fn compete(
-        &self,
-        name: Resources,
-        options: &Options,
-        is_claim: bool,
-    ) -> Result<Option<Guard>, Error> {
-        let inner = &self.inner;
-        let (target, nodes, ttl) = (inner.target(&name)?, inner.nodes.len(), options.ttl);
-        let give_up_at = inner.now().saturating_add(options.max_wait());
-        let is_won = |left: Option<Duration>| left.is_none_or(|left| left > ttl);
-        // The winner needs four more rounds: to acquire, to extend twice, and to mark the job.
-        let mut requests = 4 * nodes as u32;
+    /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
+    async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
+        let (inner, options) = (&self.inner, keep.for_run()?);
+        let wait = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
+        let mut contest = Contest::new(inner.now(), inner.quorum, options.ttl, wait, inner.is_http);
+        let mut last_error = Error::Closed;
         loop {
-            let error = match self.start(name.clone(), &options.clone().once(), requests).await {
-                Ok(guard) => return Ok(Some(guard)),
-                Err(error) => error,
-            };
-            let Some(votes) = error.votes().filter(|votes| !is_hopeless(votes)) else {
-                return Err(error);
-            };
-            requests += 2 * nodes as u32;
-            let is_taken = error.is_contended();
-            let mut watched =
-                if is_taken { Inner::rejecting(&error) } else { (0..nodes).collect() };
-            let has_winner = |(_, vote): (_, &Vote)| matches!(vote, Vote::Rejected { remaining } if is_won(*remaining));
-            let mut won: Vec<_> = votes.iter().map(has_winner).collect();
-            // Until then, the claims that are in the way get a winner or expire.
-            let decided_at = inner.now().min(give_up_at.saturating_add(2 * ttl));
-            let decided_at = decided_at.saturating_add(ttl + inspect::TIMEOUT);
-            let mut has_news = false;
-            for turn in usize::from(inner.random_byte()?).. {
-                let count = won.iter().filter(|it| **it).count();
-                let is_running = if is_claim { 2 * count > nodes } else { is_taken || count > 0 };
-                let is_undecided = is_taken && !is_running;
-                let until = if is_undecided { give_up_at.max(decided_at) } else { give_up_at };
-                let left = until.saturating_duration_since(inner.now());
-                if left.is_zero() {
-                    return if is_running { Ok(None) } else { Err(error) };
-                }
-                let most = if is_undecided { left.min(inspect::TIMEOUT) } else { left };
-                if is_running || !has_news {
-                    let spent = if inner.is_http { requests } else { 0 };
-                    let random = if is_running { 0 } else { inner.random_byte()? };
-                    inner.runtime.sleep(once::look_after(spent, most, random)).await;
-                }
-                let Some(place) = turn.checked_rem(watched.len()) else { break };
-                let node = watched[place];
-                (requests, has_news) = (requests + 1, false);
-                match inner.sight(node, &target).await {
-                    Err(_) => drop(watched.remove(place)),
-                    Ok(seen) if seen.key.holder.is_none() => break,
-                    // Only a client that has finished the job writes this, so one node is proof.
-                    Ok(seen) if seen.token.is_some_and(|token| token.is_done()) => return Ok(None),
-                    Ok(seen) if !is_claim || is_won(seen.key.remaining) => {
-                        has_news = !mem::replace(&mut won[node], true);
+            match contest.next(inner.now(), inner.random_byte()?) {
+                Step::Attempt { after } => {
+                    inner.pause(after).await;
+                    let spent = contest.spent_requests();
+                    match self.start(name.clone(), &options.for_claim(), spent).await {
+                        Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
+                        Err(error) => last_error = error,
                     }
-                    // A new claim, of which only an attempt tells more.
-                    Ok(_) if won[node] || !is_taken => break,
-                    Ok(_) => {}
+                    contest.handle_failure(inner.now(), last_error.failure());
                 }
+                Step::Look { after, nodes } => {
+                    inner.pause(after).await;
+                    self.look(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
+                        .await?;
+                }
+                Step::Done => return Ok(Outcome::DoneElsewhere),
+                Step::Running => return Ok(Outcome::RunningElsewhere),
+                Step::Blocked(obstacle) => return Err(last_error.blocked(name, obstacle)),
+                Step::Fail => return Err(last_error),
             }
         }
     }
 
-    /// Turns a claim into a lock of this `config`. If that fails, the claim is released.
-    async fn prolong(&self, claim: Guard, config: Config) -> Result<Guard, Error> {
-        let guard = claim.with_config(config)?;
-        let Err(error) = guard.extend().await else { return Ok(guard) };
-        let resources = guard.resources().clone();
-        self.inner.finish(guard.release()).await;
-        Err(match error.votes() {
-            Some(votes) => Error::NoQuorum { resources, votes: votes.clone() },
-            None => error,
-        })
+    /// Turns a claim into a lock with these options. If that fails, the claim is released.
+    async fn prolong(&self, claim: Guard, options: &Options) -> Result<Guard, Error> {
+        if options.ttl < once::MIN_KEEP {
+            return Ok(claim);
+        }
+        let guard = claim.with_config(self.inner.config(options)?)?;
+        while let Err(error) = guard.extend().await {
+            if guard.remaining() <= once::LAST_EXTENSION {
+                self.inner.finish(guard.release()).await;
+                return Err(error.not_prolonged());
+            }
+            self.inner.pause(once::PAUSE).await;
+        }
+        Ok(guard)
     }
-}
 
-/// Whether so many nodes deny access that waiting is of no use.
-fn is_hopeless(votes: &Votes) -> bool {
-    let is_denied =
-        |part: &str| matches!(part, "HTTP 401" | "HTTP 403") || wire::is_denied(part.as_bytes());
-    let denies =
-        |vote: &Vote| matches!(vote, Vote::Failed(text) if text.split(": ").any(is_denied));
-    2 * votes.iter().filter(|(_, vote)| denies(vote)).count() >= votes.iter().len()
+    /// Looks at a lock on these nodes, until one's answer `is_enough` or all have had their time.
+    async fn look(
+        &self,
+        name: &Resources,
+        nodes: NodeSet,
+        mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
+    ) -> Result<(), Error> {
+        let target = self.inner.target(name)?;
+        let look = async |node: NodeId| (node, self.inner.look(node.index(), &target).await);
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(look).collect();
+        while let Some((node, answer)) = answers.next().await {
+            if answer.is_ok_and(|sighting| is_enough(node, &sighting)) {
+                break;
+            }
+        }
+        Ok(())
+    }
 }

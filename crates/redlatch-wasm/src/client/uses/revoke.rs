@@ -1,16 +1,21 @@
 //! Takes locks away from their holders, for operators.
 
-use std::string::{String, ToString};
+use std::boxed::Box;
+use std::rc::Rc;
+use std::string::ToString as _;
 use std::time::Duration;
-use std::vec::Vec;
 
+use futures_channel::mpsc;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use redlatch_core::{Lease, Response, Session, Token};
-use redlatch_types::{Error, Options, Place, Resources, Vote, Votes};
+use redlatch_core::inspection::{Content, Replacement};
+use redlatch_core::{Lease, Response, Session};
+use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
 
+use crate::client::inspect::owned;
 use crate::client::{Guard, Inner, Redlatch, host::Host};
-use crate::driver::Driver;
-use crate::nodes::Value;
+use crate::driver::{Driver, Target};
+use crate::nodes::{NodeError, Value};
 
 /// Enough time to release the lock.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
@@ -63,23 +68,31 @@ impl Redlatch {
     ) -> Result<bool, Error> {
         let inner = &self.inner;
         let target = inner.target(&resources)?;
-        let places = join_all((0..inner.nodes.len()).map(|node| inner.look_at(node, &resources)));
-        let places = places.await;
-        let protected = places.iter().flatten().try_for_each(|place| place.check(is_foreign));
-        if let Err(found) = protected {
+        let nodes = 0..inner.nodes.len();
+        let contents = join_all(nodes.clone().map(|node| inner.look_at(node, &resources))).await;
+        if let Err(found) = Found::check(contents.iter().flatten().copied(), is_foreign) {
             return Err(Error::NotALock { resources, found });
         }
-        let token = Token::revoking(inner.nonce()?);
-        let answers = places.into_iter().enumerate();
-        let answers =
-            answers.map(|(node, place)| inner.replace_on(node, place, &target.names, &token));
-        let names = inner.nodes.iter().map(|node| node.name.clone());
-        let votes = names.zip(join_all(answers).await).collect();
-        let is_revoked = Votes::new(votes).revoked(&resources)?;
+        let revocation = Replacement::revoke(inner.nonce()?, is_foreign);
+        let votes = nodes.zip(contents).map(async |(node, content)| {
+            let replaced = match content {
+                Ok(Content::Free) => Ok(false),
+                Ok(_) => inner.replace(node, &resources, revocation).await,
+                Err(error) => Err(error),
+            };
+            let vote = match replaced {
+                Ok(true) => Vote::Accepted,
+                Ok(false) => Vote::Rejected { remaining: None },
+                Err(error) => Vote::of(Response::Failed(error)),
+            };
+            (inner.nodes[node].name.clone(), vote)
+        });
+        let is_revoked = Votes::new(join_all(votes).await).revoked(&resources)?;
         if is_revoked && now {
             // The lock is ours now, so it can be released as usual, which notifies the next waiter.
             let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
             let now = inner.now();
+            let token = revocation.token;
             let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
             let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
@@ -92,40 +105,60 @@ impl Redlatch {
 }
 
 impl Inner {
+    /// Replaces the keys on all nodes, and waits until a majority has done so or the time is over.
+    pub(in crate::client) async fn replace_on_majority(
+        self: &Rc<Self>,
+        resources: &Resources,
+        replacement: Replacement,
+    ) {
+        let (sender, answers) = mpsc::unbounded();
+        for node in 0..self.nodes.len() {
+            let (this, resources, sender) = (self.clone(), resources.clone(), sender.clone());
+            self.runtime.spawn(Box::pin(async move {
+                if this.replace(node, &resources, replacement).await == Ok(true) {
+                    // The majority may have answered already.
+                    let _gone = sender.unbounded_send(());
+                }
+            }));
+        }
+        drop(sender);
+        answers.take(self.quorum.majority()).count().await;
+    }
+
     /// What a node has at these names: the worst, if it has several things.
-    async fn look_at(&self, node: usize, resources: &Resources) -> Result<Place, String> {
-        let mut worst = Place::Free;
+    async fn look_at(&self, node: usize, resources: &Resources) -> Result<Content, NodeError> {
+        let mut worst = Content::Free;
         for name in resources.names() {
-            let target = self.target(&name.into()).map_err(|error| error.to_string())?;
-            let sighting = self.sight(node, &target).await;
-            let key = sighting.map(|sighting| (sighting.key, sighting.token.is_some()));
-            worst = worst.max(Place::of(key.map_err(|error| error.to_string()))?);
+            worst = worst.max(self.look(node, &self.key(name)?).await?.content());
         }
         Ok(worst)
     }
 
-    async fn replace_on(
+    /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if that
+    /// is none.
+    async fn replace(
         &self,
         node: usize,
-        place: Result<Place, String>,
-        names: &[Vec<u8>],
-        token: &Token,
-    ) -> Vote {
-        let mut vote = Vote::Rejected { remaining: None };
-        match place {
-            Ok(Place::Free) => return vote,
-            Ok(Place::Lock | Place::Other(_)) => {}
-            // It may have anything.
-            Err(error) => return Vote::Failed(error),
+        resources: &Resources,
+        replacement: Replacement,
+    ) -> Result<bool, NodeError> {
+        let mut is_replaced = false;
+        for name in resources.names() {
+            let key = [&self.key_prefix, name].concat();
+            is_replaced |= match self.ask(node, replacement.encode(&key, owned)).await {
+                // The user may not send it, and the node has only the scripts of an earlier release.
+                Err(error) if error.is_denied() => {
+                    let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
+                    replacement.applies_to(&self.look(node, &self.key(name)?).await?)
+                        && self.ask(node, owned(&set)).await? != Value::Nil
+                }
+                answer => answer?.lend(Replacement::is_accepted),
+            };
         }
-        for name in names {
-            let command = [b"SET", &**name, &token.to_hex(), b"XX", b"KEEPTTL"];
-            match self.ask(node, command.map(<[u8]>::to_vec).to_vec()).await {
-                Ok(Value::Nil) => {}
-                Ok(_) => vote = Vote::Accepted,
-                Err(error) => return Vote::of(Response::Failed(error)),
-            }
-        }
-        vote
+        Ok(is_replaced)
+    }
+
+    fn key(&self, name: &[u8]) -> Result<Target, NodeError> {
+        self.target(&name.into()).map_err(|error| NodeError::new(error.to_string()))
     }
 }

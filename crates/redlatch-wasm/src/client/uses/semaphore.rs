@@ -1,29 +1,22 @@
 //! Lets a limited number of clients do something at the same time.
 
+use std::boxed::Box;
+use std::cell::Cell;
 use std::fmt;
 use std::format;
 use std::iter;
-use std::num::NonZeroUsize;
-use std::string::String;
+use std::rc::Rc;
+use std::string::{String, ToString as _};
 use std::sync::Arc;
-use std::time::Duration;
 use std::vec::Vec;
 
 use futures_util::future::join_all;
-use redlatch_types::{Error, InvalidInput, Options, Resources};
+use redlatch_core::names::{NEXT_PERMIT, PERMIT_COUNT};
+use redlatch_core::recipes::semaphore::{self, FIRST_LOOKS, HTTP_LOOKS, OTHER_ROUNDS};
+use redlatch_types::{Error, Options, Resources, semaphore_key};
 
 use crate::client::{Guard, Inner, LeaseView, Redlatch};
 use crate::nodes::Value;
-use crate::requests::MAX_DELAY_SECS;
-
-/// The ttl of the lock on the turn.
-const TURN_TTL: Duration = Duration::from_secs(10);
-/// How often the client whose turn it is looks for a free permit, unless nodes are behind HTTP.
-const LOOK: Duration = Duration::from_millis(100);
-/// The looks that a wait over HTTP can afford. They are spread over it.
-const HTTP_LOOKS: u32 = 5;
-/// The nodes that a call asks before it refuses or waits. One alone may have a stale key.
-const FIRST_LOOKS: u32 = 2;
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -33,25 +26,30 @@ const FIRST_LOOKS: u32 = 2;
 pub struct Semaphore {
     redlatch: Redlatch,
     name: Arc<str>,
-    permits: NonZeroUsize,
+    permits: usize,
+    is_compared: Rc<Cell<bool>>,
 }
 
 impl Redlatch {
     /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the
-    /// same number.
+    /// same number: another one is reported to [`Runtime::warn`](crate::Runtime::warn).
     ///
     /// # Errors
     /// [`Error::Invalid`] for another number of permits.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
-        let permits = NonZeroUsize::new(permits).filter(|it| it.get() <= Semaphore::MAX_PERMITS);
-        let permits = permits.ok_or(InvalidInput::Options("a semaphore has 1 to 100 permits"))?;
-        Ok(Semaphore { redlatch: self.clone(), name: name.into(), permits })
+        semaphore::check_permits(permits).map_err(Error::refused)?;
+        Ok(Semaphore {
+            redlatch: self.clone(),
+            name: name.into(),
+            permits,
+            is_compared: Rc::default(),
+        })
     }
 }
 
 impl Semaphore {
     /// The most permits.
-    pub const MAX_PERMITS: usize = 100;
+    pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
     /// Acquires a permit. If all are taken, waits for up to [`Options::wait`].
     ///
@@ -66,21 +64,19 @@ impl Semaphore {
         };
         // Only the client whose turn it is looks for the next free permit.
         let wait = give_up_at.saturating_duration_since(inner.now());
-        let turn = Options::new(TURN_TTL).wait(wait).renew_up_to(Duration::MAX).without_fence();
-        // The rounds that try one permit, renew the turn, and take and release a permit.
-        let others = 5 * inner.nodes.len() as u32 + FIRST_LOOKS + HTTP_LOOKS;
-        let turn = self.redlatch.start(self.lock("next").into(), &turn, others).await;
+        let turn = options.for_turn(inner.dialect, wait);
+        let others = OTHER_ROUNDS * inner.nodes.len() as u32 + FIRST_LOOKS + HTTP_LOOKS;
+        let turn = self.redlatch.start(self.lock(NEXT_PERMIT).into(), &turn, others).await;
         let turn = turn.map_err(|error| self.explain(error))?;
-        let mut looks = HTTP_LOOKS;
+        let mut looks = 0;
         let result = loop {
             let left = give_up_at.saturating_duration_since(inner.now());
             match self.try_others(&self.order(), refusal, 1, &options).await {
                 Err(error) if error.is_contended() && !left.is_zero() => refusal = error,
                 result => break result,
             }
-            looks = (looks - 1).max(1);
-            let spread = (left / looks).min(Duration::from_secs(MAX_DELAY_SECS));
-            inner.runtime.sleep(if inner.is_http { spread } else { left.min(LOOK) }).await;
+            looks += 1;
+            inner.pause(semaphore::pause(looks, left, inner.is_http)).await;
         };
         // A function may be frozen before its requests are sent.
         if inner.is_http && inner.wait_until.is_none() {
@@ -95,6 +91,7 @@ impl Semaphore {
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         let options = options.into().exclusive()?;
+        self.compare_permits();
         let mut permits = self.order();
         // The first one is usually free, so it is not worth a look.
         match self.try_permit(&permits.remove(0), &options).await {
@@ -157,15 +154,33 @@ impl Semaphore {
         self.redlatch.try_acquire(permit, options).await.map_err(|error| self.explain(error))
     }
 
-    /// Clients begin at different permits, so that most find a free one at once.
     fn order(&self) -> Vec<String> {
-        let permits = self.permits.get();
-        let first = self.redlatch.inner.random_byte().map_or(0, usize::from);
-        (0..permits).map(|offset| self.lock((first + offset) % permits + 1)).collect()
+        let random = self.redlatch.inner.random_byte().map_or(0, usize::from);
+        semaphore::order(self.permits, random).map(|permit| self.lock(permit)).collect()
+    }
+
+    /// Compares the number of permits with that of other clients, once and in the background.
+    fn compare_permits(&self) {
+        if self.is_compared.replace(true) {
+            return;
+        }
+        let (inner, name, ours) = (self.redlatch.inner.clone(), self.name.clone(), self.permits);
+        let key = [&*inner.key_prefix, self.lock(PERMIT_COUNT).as_bytes()].concat();
+        self.redlatch.inner.runtime.spawn(Box::pin(async move {
+            let (count, seconds) = (ours.to_string(), semaphore::COUNT_RETENTION.as_secs().to_string());
+            let command = [b"SET", &*key, count.as_bytes(), b"EX", seconds.as_bytes(), b"GET"];
+            let previous = inner.ask_all(&command).await.into_iter().flatten().flatten();
+            if let Some(theirs) = previous.filter_map(|it| it.parse::<usize>().ok()).find(|it| *it != ours) {
+                inner.runtime.warn(&format!(
+                    "redlatch: another client has {theirs} permits for {}, and this one has {ours}; give all the same number",
+                    Resources::from(name)
+                ));
+            }
+        }));
     }
 
     fn lock(&self, which: impl fmt::Display) -> String {
-        format!("{}#{which}", self.name)
+        semaphore_key(&self.name, which)
     }
 
     /// Names the semaphore instead of one permit.

@@ -1,15 +1,43 @@
-//! The names and numbers of the format. The scripts and the model of a node take them from here.
-
-use crate::lease::Token;
+//! The names and numbers of the format. The scripts, the model of a node and the npm package take
+//! them from here.
 
 /// The prefix of the library's own keys.
-pub(super) const OWN_PREFIX: &[u8] = b"redlatch:";
+pub(crate) const OWN_PREFIX: &[u8] = b"redlatch:";
 /// The prefix of the key in which a node keeps a resource's fence number.
-pub(super) const FENCE: &[u8] = b"redlatch:fence:";
+pub(crate) const FENCE: &[u8] = b"redlatch:fence:";
 /// The prefix of the key in which a node keeps who waits for a resource.
-pub(super) const QUEUE: &[u8] = b"redlatch:queue:";
+pub const QUEUE: &[u8] = b"redlatch:queue:";
 /// The prefix of the key with the readers of a shared lock.
-pub(super) const READERS: &[u8] = b"redlatch:readers:";
+pub(crate) const READERS: &[u8] = b"redlatch:readers:";
+
+/// The prefix of the key with the name of a client. The key prefix and the client's id follow.
+pub const CLIENT_KEY: &str = "redlatch:client:";
+/// The key with the settings of the clients. A colon and the key prefix follow, if there is one.
+pub const SETTINGS_KEY: &str = "redlatch:settings";
+
+/// Stands between the name of a job and that of a run.
+pub const RUN_SEPARATOR: &str = "@";
+/// Stands between the name of a semaphore and the number of a permit.
+pub const PERMIT_SEPARATOR: &str = "#";
+/// In place of that number: the lock of the waiter that gets the next permit.
+pub const NEXT_PERMIT: &str = "next";
+/// In place of that number: the key with the number of permits.
+pub const PERMIT_COUNT: &str = "permits";
+
+/// In place of the attempt of a token: the key is reserved for the waiter with this nonce (R18).
+pub const RESERVED_MARK: &str = "00000000";
+/// Readers hold the lock (R19). The nonce consists of the digit `f`.
+pub const READERS_MARK: &str = "fffffffd";
+/// The client with this nonce has finished a job that runs once.
+pub const DONE_MARK: &str = "fffffffe";
+/// An operator has taken the lock away from its holder.
+pub const REVOKED_MARK: &str = "ffffffff";
+/// The first digit of the attempt in a reader's own token.
+pub const READER_DIGIT: &str = "e";
+
+/// The patterns for `replace.lua` that match every token, and every text.
+pub const ANY_TOKEN: &str = "^[0-9a-f]*$";
+pub const ANY_TEXT: &str = "";
 
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";
@@ -29,9 +57,9 @@ pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
 pub const MAX_STEPS: u64 = 100;
 
 /// The first number of a script's answer.
-pub(super) const REJECTED: i64 = 0;
-pub(super) const ACCEPTED: i64 = 1;
-pub(super) const QUARANTINED: i64 = 2;
+pub(crate) const REJECTED: i64 = 0;
+pub(crate) const ACCEPTED: i64 = 1;
+pub(crate) const QUARANTINED: i64 = 2;
 
 /// In place of the number of waiters ahead of a poller.
 pub const TURN: i64 = -1;
@@ -47,10 +75,18 @@ pub const LEAVES: u8 = b'x';
 pub const POLLER: &[u8] = b".";
 pub const POLLER_SCORE: u64 = 2_000_000_000_000_000;
 
+/// The hexadecimal digits of a token: those of a nonce, and eight for an attempt or a mark.
+pub const TOKEN_DIGITS: usize = 40;
 const NONCE_DIGITS: u64 = 32;
 
+const READERS_TOKEN: [u8; TOKEN_DIGITS] = {
+    let mut token = [b'f'; TOKEN_DIGITS];
+    token.split_at_mut(NONCE_DIGITS as usize).1.copy_from_slice(READERS_MARK.as_bytes());
+    token
+};
+
 /// The value of a constant in Lua.
-pub(super) enum Constant {
+pub(crate) enum Constant {
     Number(u64),
     Negative(i64),
     Text(&'static [u8]),
@@ -59,7 +95,7 @@ pub(super) enum Constant {
 }
 
 /// The constants that all scripts can use.
-pub(super) const CONSTANTS: &[(&str, Constant)] = {
+pub(crate) const CONSTANTS: &[(&str, Constant)] = {
     use Constant::{Code, Negative, Number, Text};
     &[
         ("REJECTED", Number(REJECTED as u64)),
@@ -67,16 +103,15 @@ pub(super) const CONSTANTS: &[(&str, Constant)] = {
         ("QUARANTINED", Number(QUARANTINED as u64)),
         // The answer of `PTTL` without a key.
         ("NO_KEY", Negative(-2)),
-        // A token is a nonce, which begins with its client, and the number of an attempt.
-        ("TOKEN_DIGITS", Number(Token::HEX_LEN as u64)),
+        ("TOKEN_DIGITS", Number(TOKEN_DIGITS as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
+        // A nonce begins with its client.
         ("CLIENT_DIGITS", Number(NONCE_DIGITS / 2)),
         // The client begins with a digest of its list of nodes.
         ("DIGEST_DIGITS", Number(8)),
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
-        // In place of the attempt: the key is reserved for the waiter with this nonce.
-        ("RESERVED", Text(b"00000000")),
-        ("READERS_TOKEN", Text(&Token::READERS.to_hex())),
+        ("RESERVED", Text(RESERVED_MARK.as_bytes())),
+        ("READERS_TOKEN", Text(&READERS_TOKEN)),
         ("RESERVATION_MS", Number(RESERVATION_MS)),
         ("PROPOSAL_TOLERANCE_US", Number(PROPOSAL_TOLERANCE_US)),
         ("NOTIFY_CHANNEL", Text(NOTIFY_CHANNEL.as_bytes())),

@@ -1,0 +1,37 @@
+//! A candidate ends on what can never work, and survives everything else.
+
+use core::time::Duration;
+
+use super::Failure;
+
+/// How long a candidate waits in the queues of the nodes before it joins them again.
+pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
+/// The pause after a term or a campaign. With some options, both end at once.
+pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+/// A server that has just started may not have its users yet, and a client that fetches its
+/// password may get a new one.
+const MAX_DENIALS: u32 = 6;
+
+/// The campaigns of a candidate until it is elected.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Candidacy {
+    /// The denials since the nodes last answered.
+    pub denials: u32,
+}
+
+impl Candidacy {
+    /// Returns the pause before the next campaign, or `None` if `lead` ends with this failure.
+    pub const fn handle_failure(&mut self, failure: Failure) -> Option<Duration> {
+        match failure {
+            Failure::Contended => {
+                self.denials = 0;
+                return Some(SHORT_PAUSE);
+            }
+            Failure::Outage | Failure::Suspended => {}
+            Failure::Denied => self.denials = self.denials.saturating_add(1),
+            Failure::Invalid => return None,
+        }
+        if self.denials < MAX_DENIALS { Some(LONG_PAUSE) } else { None }
+    }
+}

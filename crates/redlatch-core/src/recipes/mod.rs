@@ -1,0 +1,38 @@
+//! The decisions of `once`, `lead` and semaphores, for all clients.
+//!
+//! The loops that carry them out are in the drivers, because each language cancels in its own way.
+
+pub mod lead;
+pub mod once;
+pub mod semaphore;
+
+use crate::settings::Refusal;
+use crate::wire;
+
+/// A shared lock would let every client in.
+pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
+
+/// Words of the denials that end without a change to the client.
+pub const SUSPENSIONS: [&str; 3] = ["limit exceeded", "quota exceeded", "has no scripts"];
+
+/// The reason why an acquire has failed, as far as it matters to a recipe.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// Other keys were in the way.
+    Contended,
+    /// Too few nodes voted in time.
+    Outage,
+    /// The nodes deny access for now: a quota is used up, or their scripts were not loaded yet.
+    Suspended,
+    /// The nodes reject the client's password, or its user lacks a right.
+    Denied,
+    /// The settings can never work, or the client was closed.
+    Invalid,
+}
+
+/// Whether the error of a node that has denied access means [`Failure::Suspended`].
+#[must_use]
+pub fn is_suspension(error: &[u8]) -> bool {
+    SUSPENSIONS.iter().any(|words| wire::contains(error, words.as_bytes()))
+}

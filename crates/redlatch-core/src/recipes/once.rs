@@ -1,0 +1,372 @@
+//! A replica skips a job only if a majority of the nodes shows that another one has won it.
+//!
+//! An attempt takes the lock of the run with a short ttl, as a [claim]. The winner extends it to
+//! `keep` before it works, and marks the key when it is done. So the keys of an attempt that failed
+//! expire soon, even if its process is frozen before it can release them, and only a key that
+//! outlasts a claim shows a winner.
+
+use core::mem;
+use core::time::Duration;
+
+use super::{Failure, NOT_SHARED};
+use crate::config::Config;
+use crate::inspection::{Content, Sighting};
+use crate::lease::Ttl;
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal};
+use crate::time::{Instant, nanos};
+
+/// Enough for an acquire and an extension that each take the longest default node timeout.
+const MAX_CLAIM: Duration = Duration::from_secs(5);
+/// A run that is kept for less time has no claim, because half of it would be too short for distant
+/// nodes. Then every token on a majority counts as a winner.
+pub const MIN_KEEP: Duration = Duration::from_secs(4);
+/// A winner whose extension has failed tries again while more than this is left of its claim. It
+/// needs the rest to release the claim.
+pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
+/// The longest pause between two tries of any kind, while requests are not scarce.
+pub const PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause while the run is being decided, which takes a few round trips.
+const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(1);
+/// The last requests of the budget are spread over the rest of the wait.
+const SPREAD_REQUESTS: u32 = 4;
+/// The rounds of a winner: it acquires, extends twice, and marks the job as done.
+const WINNER_ROUNDS: u32 = 4;
+
+/// Otherwise a replica could find that the nodes have forgotten the run for which it has waited.
+pub const WAIT_TOO_LONG: Refusal =
+    "the wait must be shorter than the time for which the nodes remember the run";
+
+pub fn check_settings(keep: Duration, wait: Duration, is_shared: bool) -> Result<(), Refusal> {
+    match (is_shared, wait < keep) {
+        (true, _) => Err(NOT_SHARED),
+        (false, false) => Err(WAIT_TOO_LONG),
+        (false, true) => Ok(()),
+    }
+}
+
+/// The parameters of an attempt at a run whose lock has these.
+#[must_use]
+pub fn claim(config: Config) -> Config {
+    let claim = claim_nanos(nanos(config.ttl().as_duration()));
+    Ttl::from_millis(claim / 1_000_000).map_or(config, |ttl| config.with_short_ttl(ttl))
+}
+
+/// A winner renews its lock when a third is used up, so its key outlasts a claim of half the ttl.
+fn claim_nanos(keep: u64) -> u64 {
+    if keep < nanos(MIN_KEEP) { 0 } else { nanos(MAX_CLAIM).min(keep / 2) }
+}
+
+/// The reason why a job that runs once was neither run nor skipped.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// Other attempts have keys on some nodes, and none of them shows on a majority.
+    NoWinner,
+    /// Readers hold the lock of the run.
+    Readers,
+    /// The lock of the run was revoked, and has not expired yet.
+    Revoked,
+    /// The key of the run has a text that expires, such as the lock of another library.
+    Foreign,
+    /// The key of the run has a value that is no lock, such as the record of an application.
+    Record,
+}
+
+/// The reason and the remedy for each [`Obstacle`].
+pub const OBSTACLES: [&str; 5] = [
+    "other attempts have keys on some nodes, but no majority shows a winner; check the nodes",
+    "readers hold its lock; give the job another name",
+    "its lock was revoked; try again when that has expired, or revoke it with `now`",
+    "its key has a text that expires, such as another library's lock; give the job another name",
+    "its key has a value that is no lock at all; give the job another name",
+];
+
+impl Obstacle {
+    /// The reason and the remedy, for a message that names the job.
+    #[must_use]
+    pub const fn reason(self) -> &'static str {
+        OBSTACLES[self as usize]
+    }
+
+    const fn of(content: Content) -> Self {
+        match content {
+            Content::Free | Content::Reserved | Content::Lock | Content::Done => Self::NoWinner,
+            Content::Readers => Self::Readers,
+            Content::Revoked => Self::Revoked,
+            Content::Foreign => Self::Foreign,
+            Content::Record => Self::Record,
+        }
+    }
+}
+
+/// The next thing for the driver of a [`Contest`] to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// After this time, make one attempt at the [claim]. If it is granted, the contest is over.
+    Attempt { after: Duration },
+    /// After this time, look at the key on these nodes, until they have had their time or
+    /// [`Contest::handle_sighting`] needs no more.
+    Look { after: Duration, nodes: NodeSet },
+    /// Skip the job, because another client has finished it.
+    Done,
+    /// Skip the job, because another client is running it.
+    Running,
+    /// Fail, and say what is in the way.
+    Blocked(Obstacle),
+    /// Fail with the error of the last attempt.
+    Fail,
+}
+
+/// One replica's part in deciding who runs a job.
+#[derive(Clone, Debug)]
+pub struct Contest {
+    quorum: Quorum,
+    keep_nanos: u64,
+    /// The end of the wait that the application has asked for.
+    give_up_at: Instant,
+    /// When the first attempt failed, and when the latest did.
+    first_failure: Instant,
+    last_failure: Instant,
+    /// `None` before the first attempt has failed.
+    failure: Option<Failure>,
+    /// How long after the wait the contest goes on while it has no winner.
+    patience_nanos: u64,
+    /// A mark on a minority has expired meanwhile, so a key that is free proves nothing.
+    is_forgotten: bool,
+    /// The requests that are not spent or set aside.
+    spare_requests: u32,
+    keys: [Key; MAX_NODES],
+    /// The nodes whose keys are known.
+    known: NodeSet,
+    /// The nodes whose keys may have changed, and that are to be asked at once.
+    outdated: NodeSet,
+    /// The nodes that have not answered the latest look.
+    silent: NodeSet,
+    /// The node that was watched last. They take turns.
+    watched: usize,
+}
+
+/// The key of the run on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Key {
+    content: Content,
+    /// Whether only a winner can have it: it is marked as done, or outlasts a claim.
+    is_won: bool,
+    /// The part of the token that differs for each acquire.
+    owner: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    Done,
+    /// These nodes have the key of the winner.
+    Running(NodeSet),
+    /// A majority has no key.
+    Free,
+    /// No majority is possible because of keys that are no part of the contest.
+    Blocked,
+    /// These nodes have claims, which will soon be extended, released or expired.
+    Claimed(NodeSet),
+    Unclear,
+}
+
+impl Contest {
+    /// Begins to compete for a run that the nodes remember for `keep`. The replica waits for up to
+    /// `wait` until the winner is done or has failed. If the nodes are behind HTTP, the contest
+    /// keeps to the budget of requests.
+    #[must_use]
+    pub fn new(
+        now: Instant,
+        quorum: Quorum,
+        keep: Duration,
+        wait: Duration,
+        is_http: bool,
+    ) -> Self {
+        let of_winner = WINNER_ROUNDS * quorum.nodes().len() as u32;
+        Self {
+            quorum,
+            keep_nanos: nanos(keep),
+            give_up_at: now.saturating_add(wait),
+            first_failure: Instant::MAX,
+            last_failure: Instant::ZERO,
+            failure: None,
+            patience_nanos: nanos(MAX_CLAIM),
+            is_forgotten: false,
+            spare_requests: if is_http { MAX_REQUESTS.saturating_sub(of_winner) } else { u32::MAX },
+            keys: [Key { content: Content::Free, is_won: false, owner: 0 }; MAX_NODES],
+            known: NodeSet::EMPTY,
+            outdated: NodeSet::EMPTY,
+            silent: NodeSet::EMPTY,
+            watched: 0,
+        }
+    }
+
+    /// Notes that an attempt has failed.
+    pub fn handle_failure(&mut self, now: Instant, failure: Failure) {
+        self.first_failure = self.first_failure.min(now);
+        (self.last_failure, self.failure) = (now, Some(failure));
+        (self.known, self.outdated) = (NodeSet::EMPTY, self.quorum.nodes());
+        // It has sent an acquire and a release to each node.
+        self.spend(2 * self.quorum.nodes().len());
+    }
+
+    /// Takes a node's answer to a look. Returns `true` if the answers of the others are not needed.
+    pub fn handle_sighting(&mut self, node: NodeId, sighting: &Sighting) -> bool {
+        let content = sighting.content();
+        let remaining = sighting.key.remaining.map_or(0, nanos);
+        let outlasts_claim = content == Content::Lock && remaining > claim_nanos(self.keep_nanos);
+        let nonce = sighting.token.map(|token| token.nonce()).unwrap_or_default();
+        let key = Key {
+            content,
+            is_won: outlasts_claim || content == Content::Done,
+            owner: u128::from_be_bytes(nonce) as u64,
+        };
+        let before = mem::replace(&mut self.keys[node.index()], key);
+        self.is_forgotten |= before.content == Content::Done && content == Content::Free;
+        if before != key && self.known.contains(node) {
+            // The keys of the other nodes have probably changed in the same way.
+            self.outdated = self.quorum.nodes();
+            self.outdated.remove(node);
+        }
+        self.known.insert(node);
+        self.silent.remove(node);
+        self.evidence() != Evidence::Unclear
+    }
+
+    /// Whether the job is done, by the sightings so far. `None` if others could still show that.
+    #[must_use]
+    pub fn is_done(&self) -> Option<bool> {
+        match self.evidence() {
+            Evidence::Done => Some(true),
+            Evidence::Running(_) | Evidence::Free | Evidence::Blocked => Some(false),
+            Evidence::Claimed(_) | Evidence::Unclear => None,
+        }
+    }
+
+    /// The HTTP requests that the contest has spent or set aside.
+    #[must_use]
+    pub const fn spent_requests(&self) -> u32 {
+        MAX_REQUESTS.saturating_sub(self.spare_requests)
+    }
+
+    /// Decides the next step. Replicas whose votes were split differ by `random`.
+    pub fn next(&mut self, now: Instant, random: u8) -> Step {
+        let Some(failure) = self.failure else { return Step::Attempt { after: Duration::ZERO } };
+        let evidence = self.evidence();
+        let mut until = self.give_up_at;
+        let mut max_pause = nanos(MAX_POLL_DELAY);
+        match (evidence, failure) {
+            (Evidence::Done, _) => return Step::Done,
+            (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
+            (Evidence::Free | Evidence::Unclear, Failure::Outage) if now >= until => {
+                return Step::Fail;
+            }
+            (Evidence::Free | Evidence::Unclear, Failure::Outage)
+            | (Evidence::Running(_) | Evidence::Blocked, _) => {}
+            (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
+            (Evidence::Free | Evidence::Claimed(_), _) => {
+                if evidence != Evidence::Free {
+                    // The claims may last their time, and then the next ones are made.
+                    self.patience_nanos = 2 * nanos(MAX_CLAIM);
+                }
+                (until, max_pause) = (self.decide_by(), nanos(MAX_UNDECIDED_PAUSE));
+            }
+        }
+        if !self.outdated.is_empty() {
+            let nodes = mem::take(&mut self.outdated);
+            self.known = self.known.minus(nodes);
+            return self.look(0, nodes);
+        }
+        let left = until.nanos_since(now);
+        // Only replicas that compete need to differ. Those that watch save requests instead.
+        let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
+        let pause = self.pause_nanos(left, random).min(max_pause);
+        let candidates = match evidence {
+            Evidence::Running(_) if left == 0 => return Step::Running,
+            Evidence::Free if self.is_forgotten => return Step::Blocked(Obstacle::NoWinner),
+            _ if left == 0 => return Step::Blocked(self.obstacle()),
+            Evidence::Free => {
+                let after = self.last_failure.plus_nanos(pause).nanos_since(now);
+                return Step::Attempt { after: Duration::from_nanos(after) };
+            }
+            // A hung node would delay the news.
+            Evidence::Running(nodes) | Evidence::Claimed(nodes)
+                if !nodes.minus(self.silent).is_empty() =>
+            {
+                nodes.minus(self.silent)
+            }
+            Evidence::Running(_)
+            | Evidence::Claimed(_)
+            | Evidence::Done
+            | Evidence::Blocked
+            | Evidence::Unclear => self.quorum.nodes(),
+        };
+        let later = candidates.minus(NodeSet::first(self.watched + 1)).iter().next();
+        let node = later.or(candidates.iter().next());
+        self.watched = node.map_or(0, NodeId::index);
+        self.look(pause, node.into_iter().collect())
+    }
+
+    fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
+        self.spend(nodes.len());
+        self.silent = self.silent.union(nodes);
+        Step::Look { after: Duration::from_nanos(after_nanos), nodes }
+    }
+
+    const fn spend(&mut self, requests: usize) {
+        self.spare_requests = self.spare_requests.saturating_sub(requests as u32);
+    }
+
+    /// The end of a contest without a winner. It is later than that of the wait, so that the losers
+    /// of a race do not fail; but not so late that the nodes could have forgotten a winner.
+    fn decide_by(&self) -> Instant {
+        let patient = self.give_up_at.max(self.first_failure).plus_nanos(self.patience_nanos);
+        patient.min(self.first_failure.plus_nanos(self.keep_nanos))
+    }
+
+    /// The pause before the next request, if the contest goes on for `left` more.
+    fn pause_nanos(&self, left: u64, random: u8) -> u64 {
+        let quick = nanos(PAUSE) - u64::from(random) * (nanos(PAUSE) / 512);
+        let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
+        let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };
+        even.max(quick).min(left)
+    }
+
+    fn evidence(&self) -> Evidence {
+        let (mut free, mut blocked, mut claims) = (0, 0, NodeSet::EMPTY);
+        let mut running = None;
+        for node in self.known {
+            let key = self.keys[node.index()];
+            let is_same = |other: &NodeId| {
+                self.keys[other.index()].is_won && self.keys[other.index()].owner == key.owner
+            };
+            let same: NodeSet = self.known.iter().filter(is_same).collect();
+            match key.content {
+                Content::Free => free += 1,
+                Content::Readers | Content::Revoked | Content::Foreign | Content::Record => {
+                    blocked += 1;
+                }
+                Content::Reserved | Content::Lock if !key.is_won => claims.insert(node),
+                _ if same.len() < self.quorum.majority() => {}
+                // The winner writes the mark to one node after the other.
+                Content::Done => return Evidence::Done,
+                Content::Reserved | Content::Lock => running = Some(same),
+            }
+        }
+        let (nodes, majority) = (self.quorum.nodes().len(), self.quorum.majority());
+        match running {
+            Some(nodes) => Evidence::Running(nodes),
+            None if free >= majority => Evidence::Free,
+            None if nodes - blocked < majority => Evidence::Blocked,
+            None if self.known.len() >= majority && !claims.is_empty() => Evidence::Claimed(claims),
+            None => Evidence::Unclear,
+        }
+    }
+
+    fn obstacle(&self) -> Obstacle {
+        let contents = self.known.iter().map(|node| self.keys[node.index()].content);
+        Obstacle::of(contents.max().unwrap_or(Content::Free))
+    }
+}

@@ -1,0 +1,66 @@
+//! The defaults of all clients, and the settings that they refuse.
+
+use core::time::Duration;
+
+use crate::lease::Ttl;
+use crate::renewal::Renewal;
+use crate::wire::{Compare, Dialect};
+
+/// How long an acquire waits for a lock that is taken.
+pub const WAIT: Duration = Duration::from_secs(10);
+/// How long a lock is renewed while its work runs.
+pub const MAX_HOLD: Duration = Duration::from_secs(3_600);
+/// How long a node may take to answer a question that no lock depends on.
+pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The requests of one call, if each command is an HTTP request. The free plan of Cloudflare
+/// Workers has 50 for each call of a Worker, and its work needs some, too.
+pub const MAX_REQUESTS: u32 = 40;
+/// A long wait is worth more requests: a lock that was released should not stay free for minutes.
+pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
+
+const MIN_FENCE_RETENTION_SECS: u64 = 60;
+
+/// The reason why a setting cannot do what it says.
+pub type Refusal = &'static str;
+
+/// Chooses how a client speaks to its nodes.
+pub fn dialect(
+    is_plain: bool,
+    restart_guard: Option<Duration>,
+    fence_retention: Option<Duration>,
+) -> Result<Dialect, Refusal> {
+    if is_plain {
+        return match (restart_guard, fence_retention) {
+            (Some(_), _) => Err("the plain dialect has no restart guard"),
+            (None, Some(_)) => Err("the plain dialect has no fences to retain"),
+            (None, None) => Ok(Dialect::Plain { compare: Compare::Script }),
+        };
+    }
+    let Ok(restart_guard) = restart_guard.map(Ttl::new).transpose() else {
+        return Err("the restart guard must be 1 ms to 100 years, in whole milliseconds");
+    };
+    let fence_retention = fence_retention.unwrap_or(Dialect::FENCE_RETENTION);
+    if fence_retention.as_secs() < MIN_FENCE_RETENTION_SECS {
+        return Err("the fence retention must be a minute or longer");
+    }
+    Ok(Dialect::Scripts { restart_guard, fence_retention })
+}
+
+/// Refuses a lock that a restarted node could forget and still vote beside (R16).
+pub fn check_ttl(dialect: Dialect, ttl: Ttl) -> Result<(), Refusal> {
+    match dialect {
+        Dialect::Scripts { restart_guard: Some(max_ttl), .. } if ttl > max_ttl => {
+            Err("the ttl is longer than the restart guard")
+        }
+        Dialect::Scripts { .. } | Dialect::Plain { .. } => Ok(()),
+    }
+}
+
+/// Renews a lock for up to `max_hold`. People give zero for "no limit", which it is not.
+pub fn renewal(max_hold: Duration) -> Result<Renewal, Refusal> {
+    if max_hold.is_zero() {
+        return Err("the longest hold must be at least 1 ms");
+    }
+    Ok(Renewal::up_to(max_hold))
+}

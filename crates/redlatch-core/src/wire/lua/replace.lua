@@ -1,0 +1,15 @@
+-- Replaces the value of a lock, to revoke it or to note that its job is done. The key lives as long
+-- as before, so its holder still excludes all others.
+--
+--@ LOCK     KEYS[1]
+--@ TOKEN    ARGV[1]  the new value
+--@ PATTERN  ARGV[2]  matches the tokens that may be replaced; if it is empty, any text may be
+--
+-- Returns {ACCEPTED} or {REJECTED}, and an error if the key is of another type.
+
+local held = redis.call('GET', LOCK)
+-- Every lock expires, so a key that does not is the record of an application.
+if redis.call('PTTL', LOCK) < 0 then return {REJECTED} end
+if PATTERN ~= '' and not (#held == TOKEN_DIGITS and held:find(PATTERN)) then return {REJECTED} end
+redis.call('SET', LOCK, TOKEN, 'KEEPTTL')
+return {ACCEPTED}

@@ -1,0 +1,30 @@
+//! What ends a candidacy.
+
+use redlatch_core::recipes::lead::Candidacy;
+use redlatch_core::recipes::{Failure, is_suspension};
+
+/// How many of up to 100 failures in this rotation a candidate survives. It pauses after each.
+fn survived(failures: &[Failure]) -> usize {
+    let mut candidacy = Candidacy::default();
+    let pauses = failures.iter().cycle().take(100).map_while(|it| candidacy.handle_failure(*it));
+    pauses.inspect(|pause| assert!(!pause.is_zero())).count()
+}
+
+#[test]
+fn only_what_can_never_work_ends_a_candidacy() {
+    use Failure::{Contended, Denied, Invalid, Outage, Suspended};
+    assert_eq!(survived(&[Invalid]), 0);
+    assert_eq!(survived(&[Denied]), 5);
+    // A client library that connects again and again also fails in other ways.
+    assert_eq!(survived(&[Denied, Outage]), 10);
+    for failures in [&[Contended][..], &[Outage], &[Suspended], &[Denied, Contended]] {
+        assert_eq!(survived(failures), 100, "{failures:?}");
+    }
+}
+
+#[test]
+fn a_quota_and_missing_scripts_are_no_reason_to_end() {
+    assert!(is_suspension(b"ERR max daily request limit exceeded. Limit: 10000"));
+    assert!(is_suspension(b"has no scripts (run `redlatch load-scripts`): NOPERM"));
+    assert!(!is_suspension(b"WRONGPASS invalid username-password pair"));
+}

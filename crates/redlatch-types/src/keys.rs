@@ -1,0 +1,18 @@
+//! The keys beside those of locks.
+
+use redlatch_core::names::{CLIENT_KEY, SETTINGS_KEY};
+
+/// The key in which nodes keep the settings of the clients with this prefix.
+#[doc(hidden)]
+#[must_use]
+pub fn settings_key(key_prefix: &[u8]) -> Vec<u8> {
+    let colon: &[u8] = if key_prefix.is_empty() { b"" } else { b":" };
+    [SETTINGS_KEY.as_bytes(), colon, key_prefix].concat()
+}
+
+/// The key in which nodes keep the name of the client whose nonces begin with `client`.
+#[doc(hidden)]
+#[must_use]
+pub fn client_key(key_prefix: &[u8], client: u64) -> Vec<u8> {
+    [CLIENT_KEY.as_bytes(), key_prefix, format!("{client:016x}").as_bytes()].concat()
+}

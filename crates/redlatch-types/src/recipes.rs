@@ -1,0 +1,42 @@
+//! The outcome of a job that runs once, and the names of the locks of recipes.
+
+use std::fmt;
+
+use redlatch_core::names::{PERMIT_SEPARATOR, RUN_SEPARATOR};
+
+use crate::resources::Resources;
+
+/// The result of `Redlatch::run_once`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome<T> {
+    /// This client has run the job, with this output.
+    Ran(T),
+    /// Another client has finished the job.
+    DoneElsewhere,
+    /// Another client is running the job, and may still fail.
+    RunningElsewhere,
+}
+
+impl<T> Outcome<T> {
+    /// The output, if this client has run the job.
+    pub fn into_output(self) -> Option<T> {
+        match self {
+            Self::Ran(output) => Some(output),
+            Self::DoneElsewhere | Self::RunningElsewhere => None,
+        }
+    }
+}
+
+impl Resources {
+    /// The lock of one run of a job.
+    #[doc(hidden)]
+    pub fn of_run(job: &str, run: impl fmt::Display) -> Self {
+        format!("{job}{RUN_SEPARATOR}{run}").into()
+    }
+}
+
+/// The name of a permit, or of another key of a semaphore.
+#[doc(hidden)]
+pub fn semaphore_key(semaphore: &str, which: impl fmt::Display) -> String {
+    format!("{semaphore}{PERMIT_SEPARATOR}{which}")
+}

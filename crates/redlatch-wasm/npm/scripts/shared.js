@@ -1,0 +1,31 @@
+// The numbers, names and texts that TypeScript shares with Rust, read from where they stand: the
+// enums and public constants of the sources.
+import { readFileSync } from "node:fs";
+
+const ofModule = ["names", "problem", "settings"].map((name) => `../../src/npm/${name}.rs`);
+const ofCore = ["names", "settings", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script"]
+    .map((name) => `../../../redlatch-core/src/${name}.rs`);
+const text = [...ofModule, ...ofCore].map((path) => readFileSync(new URL(path, import.meta.url), "utf8")).join("\n");
+
+function enums() {
+    const found = text.matchAll(/^#\[repr\(u32\)\]\n(?:#\[.*\]\n)+pub(?:\(super\))? enum (\w+) \{\n([^]*?)^\}/gm);
+    return [...found].map(([, name, body]) => `export enum ${name} {\n${body.match(/^ {4}\w+,\n/gm).join("")}}\n`);
+}
+
+/** A duration becomes milliseconds, and a script its hash. Bundles have only those that they use. */
+function constants() {
+    const literal = /^(\d[\d_]*|"[^"]*"|\[[^]*\])$/;
+    return [...text.matchAll(/^pub const (\w+): [^=]+=\s+((?:"[^"]*"|[^;"])+);$/gm)].flatMap(([, name, code]) => {
+        const value = code
+            .replace(/^Duration::from_secs\((.*)\)$/, "$1_000")
+            .replace(/^Duration::from_millis\((.*)\)$/, "$1")
+            .replace(/^b"/, '"')
+            .replace(/^script!\(.*, (.*)\)$/, "$1");
+        return literal.test(value) && name !== "SCRIPTS" ? [`export const ${name} = ${value};\n`] : [];
+    });
+}
+
+/** The source of src/shared.ts. */
+export function sharedSource() {
+    return `// Made by scripts/shared.js from the Rust sources. Do not edit.\n\n${[...enums(), ...constants()].join("")}`;
+}

@@ -1,0 +1,29 @@
+import type { TimeSource } from "./clock.js";
+import type { Core } from "./core.js";
+import type { Notifications } from "./notify.js";
+import type { Peer } from "./scripts.js";
+
+/** What all locks of a client share. @internal */
+export interface Context {
+    readonly core: Core;
+    /** Whether the client registers its list of nodes. */
+    readonly registers: boolean;
+    /** The answers to a registration that waits for the next lock. */
+    firstRound?: (string | undefined)[] | undefined;
+    /** Whether two nodes have one address, and are not known to be different servers. */
+    hasTwins: boolean;
+    /** 0 without one. */
+    readonly restartGuard: number;
+    readonly isPlain: boolean | undefined;
+    /** For each resource, the lock that this client has got on it last, until that is over. */
+    readonly latestGrants: Map<string, { readonly isHeld: boolean }>;
+    /** The name that was announced. */
+    name?: string;
+    readonly clock: TimeSource;
+    readonly notifications: Notifications;
+    readonly nodes: readonly Peer[];
+    readonly isHttp: boolean;
+    readonly keyPrefix: string;
+    /** What the tokens of this client begin with. */
+    readonly id: Uint8Array;
+}

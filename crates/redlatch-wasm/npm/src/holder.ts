@@ -1,0 +1,56 @@
+// Who holds a lock, for people.
+import { type Client, namesOf } from "./client.js";
+import { hex } from "./core.js";
+import { agreement, askAll, contentOf, look } from "./look.js";
+import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./shared.js";
+
+/** 30 days: longer than for other clients, because no task writes the name again. */
+const NAME_RETENTION_S = 2_592_000;
+
+/**
+ * Tells others the name of this client, who see it in `holder` and `redlatch status` when the
+ * client holds a lock. The nodes keep it for 30 days.
+ */
+export async function announce(redlatch: Client, name: string): Promise<void> {
+    const context = await redlatch.ready();
+    context.name = name;
+    await askAll(context, [
+        "SET",
+        nameKey(context.keyPrefix, hex(context.id)),
+        name,
+        "EX",
+        `${NAME_RETENTION_S}`,
+    ]);
+}
+
+/** The client that holds a lock. */
+export interface Holder {
+    /** Such as `worker-7 (pid 4211)`. */
+    readonly name: string;
+    /** When it acquired the lock, if the lock has a fence. */
+    readonly since?: Date;
+}
+
+/**
+ * Asks the nodes for the client that holds a lock. Resolves to `undefined` if it is free, or the
+ * client has not told its name.
+ */
+export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
+    const context = await redlatch.ready();
+    const answers = await look(context, namesOf(resource), ASK_TIMEOUT, undefined, true);
+    const agreed = answers[agreement(context, answers)];
+    if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
+    const { holder: token, fence = 0 } = agreed;
+    const names = await askAll(context, ["GET", nameKey(context.keyPrefix, token.slice(0, 16))]);
+    const name = names.find((text) => text);
+    if (!name) return undefined;
+    // Fences are the time of the grant in µs, or a little more.
+    return {
+        name: name.replace(/\p{Cc}/gu, " "),
+        ...(fence > 0 ? { since: new Date(fence / 1000) } : {}),
+    };
+}
+
+function nameKey(keyPrefix: string, id: string): string {
+    return CLIENT_KEY + keyPrefix + id;
+}

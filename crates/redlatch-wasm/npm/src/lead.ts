@@ -1,0 +1,50 @@
+// Elects a leader.
+import { type Client, type Work, workOf } from "./client.js";
+import type { Lock } from "./lock.js";
+import type { LockOptions } from "./options.js";
+import { ALWAYS, failureOf, pause } from "./recipe.js";
+import { CAMPAIGN, Failure } from "./shared.js";
+
+/**
+ * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until
+ * `work` returns. Resolves to its result, or to `undefined` if the `signal` of the options aborted
+ * before.
+ *
+ * `lock.fence` is the term. A leader that loses its lock is a candidate again when `work` has
+ * ended: the signal that `work` gets aborts before another client leads. The signal of the options
+ * makes the next candidate lead at once.
+ *
+ * Rejects if the options can never work, or the nodes keep rejecting the client's password or rights
+ * for 5 s. Everything else, such as an outage, ends the leadership but not the candidacy.
+ */
+export async function lead<T>(
+    redlatch: Client,
+    role: string,
+    ttl: number,
+    ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
+): Promise<T | undefined> {
+    const [options, work] = workOf<T>("lead", rest);
+    const { signal, wait = CAMPAIGN, renewUpTo = ALWAYS } = options;
+    const context = await redlatch.ready();
+    let denials = 0;
+    while (!signal?.aborted) {
+        let lock: Lock | undefined;
+        try {
+            const all = { ...options, wait, renewUpTo };
+            return await redlatch.using(role, ttl, all, (signal, held) =>
+                work(signal, (lock = held)),
+            );
+        } catch (error) {
+            if (signal?.aborted) break;
+            // After a loss, it does not matter what the work threw.
+            if (lock && !lock.loss) throw error;
+            const failure = lock ? Failure.Contended : failureOf(context, error);
+            const time = context.core.lead_pause(denials, failure);
+            if (time < 0) throw error;
+            if (failure === Failure.Denied) denials += 1;
+            if (failure === Failure.Contended) denials = 0;
+            await pause(time, signal);
+        }
+    }
+    return undefined;
+}

@@ -1,0 +1,151 @@
+// Questions to the nodes that no lock depends on.
+import { inBackground, wakeAfter } from "./clock.js";
+import type { Context } from "./context.js";
+import { decode, encode, textOf } from "./core.js";
+import { type NodeError, check, nodeError, overdue, unexpected } from "./error.js";
+import type { Reply, Signal } from "./node.js";
+import type { Peer } from "./scripts.js";
+import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./shared.js";
+
+/** The value of a lock key that readers hold. */
+export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");
+
+/** Names the resources of the next lock, or of the next look at one. */
+export function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
+    for (const name of names) core.name(encode(keyPrefix + name));
+}
+
+/** A lock as one node sees it, or why the node did not say. @internal */
+export interface Sighting {
+    /** The token in the key; `null` if the key is free. */
+    readonly holder?: string | null;
+    /** How long the key still lives. */
+    readonly remaining?: number;
+    readonly fence?: number;
+    readonly error?: NodeError;
+}
+
+/** The command that asks who holds a lock. Throws if these names cannot be locked. @internal */
+export function lookCommand(
+    context: Context,
+    names: readonly string[],
+    wantsFence?: boolean,
+): string[] {
+    const args: string[] = [];
+    nameAll(context, names);
+    const arg = (text: Uint8Array): number => args.push(decode(text));
+    check(context.core.look({ arg }, !!wantsFence && !context.isPlain));
+    return args;
+}
+
+/**
+ * Asks all nodes who holds the lock, until the answers are enough after that of one node, or all
+ * have had their time. @internal
+ */
+export function look(
+    context: Context,
+    names: readonly string[],
+    nodeTimeout: number,
+    isEnough?: (answers: (Sighting | undefined)[], node: number) => boolean,
+    wantsFence = false,
+): Promise<(Sighting | undefined)[]> {
+    const { nodes } = context;
+    const args = lookCommand(context, names, wantsFence);
+    const controller = new AbortController();
+    return new Promise((resolve) => {
+        const answers: (Sighting | undefined)[] = nodes.map(() => undefined);
+        let left = nodes.length;
+        let isOver = false;
+        const end = (): void => {
+            isOver = true;
+            resolve(answers);
+            // The nodes that have not answered are given up in time, which keeps no process alive.
+            inBackground(timer);
+        };
+        const timer = wakeAfter(nodeTimeout, () => {
+            controller.abort(overdue());
+            // Transports that heed the signal have failed by then, and others are not waited for.
+            if (!isOver) setTimeout(() => isOver || end(), 0);
+        });
+        const note = (index: number, answer: Sighting): void => {
+            left -= 1;
+            if (left === 0) clearTimeout(timer);
+            if (isOver) return;
+            answers[index] = answer;
+            if (isEnough?.(answers, index) || left === 0) end();
+        };
+        nodes.forEach((node, index) => {
+            node.send(args, { signal: controller.signal as Signal }).then(
+                (reply) => note(index, sightingOf(reply)),
+                (error: unknown) => note(index, { error: nodeError(error) }),
+            );
+        });
+    });
+}
+
+/**
+ * Returns a node that has the key on which a majority agrees, for as long as the majority. Negative
+ * if there is none: {@link FREE}, or the nodes do not agree. @internal
+ */
+export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
+    const holders = answers.map((answer) => answer?.holder);
+    // Equal tokens have equal numbers above zero.
+    const number = (holder: string | null | undefined): number =>
+        holder ? holders.indexOf(holder) + 1 : holder === null ? 0 : -1;
+    return core.agree(
+        answers.flatMap((answer) => [number(answer?.holder), answer?.remaining ?? Infinity]),
+    );
+}
+
+/** @internal */
+export const FREE = -1;
+
+/** A key in the form that the module takes. @internal */
+export function keyOf({ holder, remaining = Infinity }: Sighting): [Uint8Array, number] {
+    return [encode(holder ?? ""), holder === null ? -1 : remaining];
+}
+
+/** @internal */
+export function contentOf({ core }: Context, sighting: Sighting): Content {
+    return core.content(...keyOf(sighting));
+}
+
+function sightingOf(reply: unknown): Sighting {
+    const [holder, left, fence] = (Array.isArray(reply) ? reply : []) as [
+        string | Uint8Array | null,
+        number,
+        number,
+    ];
+    if (holder === undefined || !Number.isInteger(Number(left))) return { error: unexpected() };
+    return {
+        holder: holder === null ? null : textOf(holder),
+        remaining: left < 0 ? Infinity : Number(left),
+        ...(fence > 0 ? { fence: Number(fence) } : {}),
+    };
+}
+
+/**
+ * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
+ * answer. @internal
+ */
+export function askAll(
+    { nodes }: Context,
+    args: readonly string[],
+): Promise<(string | undefined)[]> {
+    return Promise.all(nodes.map((node) => ask(node, args).then(textOf, () => undefined)));
+}
+
+/** Asks one node something that no lock depends on. @internal */
+export function ask(node: Peer, args: readonly string[], timeout = ASK_TIMEOUT): Promise<Reply> {
+    const controller = new AbortController();
+    return new Promise((resolve, reject) => {
+        const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));
+        node.send(args, { signal: controller.signal as Signal })
+            .then(resolve, reject)
+            .finally(() => clearTimeout(timer));
+    });
+}
+
+export function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {
+    return answers.filter((one): one is Sighting => one !== undefined && one.error === undefined);
+}

@@ -1,0 +1,106 @@
+// Takes locks away from their holders, for operators.
+import { type Client, namesOf } from "./client.js";
+import type { Context } from "./context.js";
+import { hex } from "./core.js";
+import { NoQuorumError, RedlatchError, nodeError, overdue } from "./error.js";
+import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "./look.js";
+import { isDenied } from "./loop.js";
+import { keyIn, lookAt } from "./recipe.js";
+import type { Peer } from "./scripts.js";
+import {
+    ANY_TEXT,
+    ANY_TOKEN,
+    ASK_TIMEOUT,
+    Content,
+    FOREIGN_TEXT,
+    RECORD_TEXT,
+    REPLACE,
+    REVOKED_MARK,
+    TOKEN_DIGITS,
+} from "./shared.js";
+
+/** Enough time to release a lock. */
+const RELEASE_MS = 10_000;
+
+/**
+ * Takes a lock away from its holder. Resolves to `false` if there is none. The holder cannot renew
+ * the lock any more, and others get it when the current lease ends; with `now`, at once: then two
+ * clients can believe that they hold it until that time, and only the fence protects your data.
+ * Rejects if there is something else, such as a record of an application; `foreign` also takes away
+ * the lock of another library, for which any text is taken that expires.
+ */
+export async function revoke(
+    redlatch: Client,
+    resources: string | readonly string[],
+    options: { now?: boolean; foreign?: boolean } = {},
+): Promise<boolean> {
+    const context = await redlatch.ready();
+    const { now, foreign = false } = options;
+    const names = namesOf(resources);
+    const label = `\`${names.join("`, `")}\``;
+    // Rejects names that cannot be locked together.
+    lookCommand(context, names);
+    // For each name, the key on each node.
+    const keys = await Promise.all(
+        names.map(async (name) => (await look(context, [name], ASK_TIMEOUT)).map(keyIn)),
+    );
+    const others = keys
+        .flat()
+        .filter(
+            (key): key is Sighting => !!key && !context.core.may_revoke(...keyOf(key), foreign),
+        );
+    if (others.length > 0) {
+        const isRecord = others.some((key) => contentOf(context, key) === Content.Record);
+        const found = isRecord ? RECORD_TEXT : `${FOREIGN_TEXT} (see \`foreign\`)`;
+        throw new RedlatchError(
+            `${label} is no lock of Redlatch, and was not revoked: it has ${found}`,
+        );
+    }
+    const token = hex(crypto.getRandomValues(new Uint8Array(16))) + REVOKED_MARK;
+    const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
+        // A node that has not answered may have anything.
+        if (keys.some((ofName) => !ofName[index])) throw overdue();
+        const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
+        const pattern = foreign ? ANY_TEXT : ANY_TOKEN;
+        return (
+            await Promise.all(taken.map((name) => replace(context, node, name, token, pattern)))
+        ).includes(true);
+    };
+    const votes = await Promise.all(
+        context.nodes.map((node, index) => revokeOn(node, index).catch(() => undefined)),
+    );
+    if (2 * votes.filter((vote) => vote === undefined).length >= votes.length)
+        throw new NoQuorumError(`${label} was not revoked: too few nodes answered`);
+    if (!votes.includes(true)) return false;
+    if (now) {
+        // The lock is ours now, so it can be released as usual, which notifies the next waiter.
+        const lease = { token, remaining: RELEASE_MS };
+        const loop = redlatch.adoptLoop(context, names, 2 * RELEASE_MS, {}, lease, {});
+        // A minority may have had it.
+        await loop.release().catch((error) => loop.loss ?? Promise.reject(error));
+    }
+    return true;
+}
+
+/** Replaces the value of a lock on one node if it matches, as `replace.lua` says. @internal */
+export async function replace(
+    context: Context,
+    node: Peer,
+    name: string,
+    token: string,
+    pattern: string,
+): Promise<boolean> {
+    const key = context.keyPrefix + name;
+    try {
+        return `${await ask(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
+    } catch (error) {
+        // The user may not send it, and the node has only the scripts of an earlier release.
+        if (!isDenied(context.core, nodeError(error))) throw error;
+    }
+    const { holder, remaining } = (await lookAt(context, node, name)) ?? {};
+    if (holder === undefined) throw overdue();
+    const matches =
+        pattern === ANY_TEXT || (holder?.length === TOKEN_DIGITS && holder.match(pattern));
+    if (!matches || remaining === Infinity) return false;
+    return (await ask(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
+}

@@ -1,0 +1,97 @@
+//! A job that runs once, in virtual time. Two invariants hold in every run: no replica skips the job
+//! unless another has won it, and the job is finished at most once. Run with `--nocapture` to see
+//! the figures.
+//!
+//! Left out: fences, the restart guard, and nodes that lose their data.
+
+mod world;
+
+use world::{Bug, End, Fault, Outcome, Scenario};
+
+const SEEDS: u64 = 200;
+
+/// Cron on eight hosts.
+const RACE: Scenario = Scenario {
+    nodes: 3,
+    replicas: 8,
+    spread_ms: 2,
+    wait_ms: 0,
+    round_trip_ms: 80,
+    fault: None,
+    bug: None,
+};
+
+fn count(outcome: &Outcome, end: End) -> usize {
+    outcome.ends.iter().filter(|it| **it == end).count()
+}
+
+fn is_safe(outcome: &Outcome) -> bool {
+    outcome.baseless_skips == 0 && count(outcome, End::Ran) <= 1
+}
+
+/// The scenario with each number of nodes, distance, spread and wait.
+fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
+    (0..SEEDS).map(move |seed| {
+        let pick = |step: u64, values: [u64; 2]| values[(seed >> step & 1) as usize];
+        let (nodes, round_trip_ms) = (pick(0, [3, 5]) as usize, pick(1, [1, 80]));
+        let (spread_ms, wait_ms) = (pick(2, [2, 3_000]), pick(3, [0, 10_000]));
+        (Scenario { nodes, round_trip_ms, spread_ms, wait_ms, ..scenario }, seed)
+    })
+}
+
+#[test]
+fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
+    for fault in [None, Some(Fault::Down), Some(Fault::Hang), Some(Fault::Frozen)] {
+        let mut max_requests = 0;
+        for (scenario, seed) in variants(Scenario { fault, ..RACE }) {
+            let outcome = scenario.run(seed);
+            let is_right = count(&outcome, End::Ran) == 1 && count(&outcome, End::Error) == 0;
+            assert!(is_safe(&outcome) && is_right, "{scenario:?}, seed {seed}: {outcome:?}");
+            if scenario.nodes == 3 {
+                max_requests = max_requests.max(outcome.max_requests);
+            }
+        }
+        // A claim that has to expire first splits the votes of all that wait for it.
+        assert!(max_requests <= 40 || fault == Some(Fault::Frozen));
+        println!("{fault:?}: at most {max_requests} requests of one replica to three nodes");
+    }
+}
+
+#[test]
+fn a_waiter_runs_the_job_after_the_winner_has_failed() {
+    for (scenario, seed) in variants(Scenario { fault: Some(Fault::JobFails), ..RACE }) {
+        let outcome = Scenario { wait_ms: 10_000, ..scenario }.run(seed);
+        let is_right = count(&outcome, End::Ran) == 1 && count(&outcome, End::Error) == 0;
+        assert!(is_safe(&outcome) && is_right, "{scenario:?}, seed {seed}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_key_on_a_minority_makes_no_replica_skip_the_job() {
+    for seed in 0..SEEDS {
+        let outcome = Scenario { fault: Some(Fault::Leftover), ..RACE }.run(seed);
+        assert_eq!(outcome.ends, [End::Error; RACE.replicas], "seed {seed}");
+    }
+}
+
+#[test]
+fn the_invariants_hold_while_messages_are_lost() {
+    for (scenario, seed) in variants(Scenario { fault: Some(Fault::Loss), ..RACE }) {
+        let outcome = scenario.run(seed);
+        let has_ended = outcome.ends.len() == scenario.replicas;
+        assert!(is_safe(&outcome) && has_ended, "{scenario:?}, seed {seed}: {outcome:?}");
+    }
+}
+
+#[test]
+fn each_planted_bug_breaks_an_invariant() {
+    for (bug, fault) in [
+        (Bug::SkipsOnContention, Some(Fault::Frozen)),
+        (Bug::NoClaim, Some(Fault::Frozen)),
+        (Bug::OneNodeIsEvidence, Some(Fault::Leftover)),
+        (Bug::ForgetsRun, None),
+    ] {
+        let mut runs = variants(Scenario { fault, bug: Some(bug), ..RACE });
+        assert!(runs.any(|(scenario, seed)| !is_safe(&scenario.run(seed))), "{bug:?} is not found");
+    }
+}

@@ -1,0 +1,430 @@
+//! Replicas that run one job with the shipped `Contest` and `Session`, and the nodes that they ask.
+
+use std::time::Duration;
+
+use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::recipes::Failure;
+use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::settings::MAX_REQUESTS;
+use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
+use redlatch_core::{
+    Cause, Command, Config, Event, Instant, NodeId, Quorum, Renewal, Reply, Session, Token, Ttl,
+};
+use redlatch_node::{Key, Node, Value, no_listener};
+use redlatch_simulator::sim::{Schedule, dice::Dice};
+
+pub(crate) const MS: u64 = 1_000_000;
+const EPOCH_MS: u64 = 1_790_000_000_000;
+const KEEP: Duration = Duration::from_secs(3_600);
+const NAME: &[u8] = b"job@1";
+/// A run that needs more events spins.
+const MAX_EVENTS: usize = 1_000_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Scenario {
+    pub(crate) nodes: usize,
+    pub(crate) replicas: usize,
+    /// The replicas begin within this time.
+    pub(crate) spread_ms: u64,
+    pub(crate) wait_ms: u64,
+    /// Each message takes half of it, give or take 30 %.
+    pub(crate) round_trip_ms: u64,
+    pub(crate) fault: Option<Fault>,
+    pub(crate) bug: Option<Bug>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fault {
+    /// The first node refuses connections.
+    Down,
+    /// It does not answer.
+    Hang,
+    /// It is down, and the second one has the key of a run that has failed.
+    Leftover,
+    /// The first replica is frozen for good when it has sent its acquires.
+    Frozen,
+    /// The job fails the first time.
+    JobFails,
+    /// A tenth of the messages is lost.
+    Loss,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Bug {
+    /// A replica skips the job whenever its attempt is rejected.
+    SkipsOnContention,
+    /// An attempt takes the lock for the full time.
+    NoClaim,
+    /// A replica believes the first node that it hears.
+    OneNodeIsEvidence,
+    /// The winner releases its lock when it is done.
+    ForgetsRun,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum End {
+    Ran,
+    JobFailed,
+    Done,
+    Running,
+    Error,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// How each replica has ended, unless it is frozen.
+    pub(crate) ends: Vec<End>,
+    /// Replicas that skipped the job as running although none had won it and was still going to run
+    /// it, or as done although none had finished it.
+    pub(crate) baseless_skips: usize,
+    pub(crate) max_requests: u64,
+}
+
+impl Scenario {
+    pub(crate) fn run(self, seed: u64) -> Outcome {
+        let mut world = World {
+            scenario: self,
+            quorum: Quorum::of(self.nodes).expect("1 to 16 nodes"),
+            dice: Dice::new(seed),
+            schedule: Schedule::default(),
+            nodes: (1..=self.nodes as u64).map(Node::new).collect(),
+            replicas: Vec::new(),
+            sessions: Vec::new(),
+            outcome: Outcome::default(),
+            runs: 0,
+            is_finished: false,
+        };
+        if self.fault == Some(Fault::Leftover) {
+            let key = Key { token: Token::new([7; 16], 1), expires_at: EPOCH_MS + 3_000_000 };
+            world.nodes[1].set_key(NAME, Some(key));
+        }
+        for replica in 0..self.replicas {
+            let at = if replica == 0 { 0 } else { world.dice.between(0, self.spread_ms * MS) };
+            let (now, wait) = (Instant::from_nanos(at), Duration::from_millis(self.wait_ms));
+            let contest = Contest::new(now, world.quorum, KEEP, wait, true);
+            world.replicas.push(Replica { contest, began: at, look: 0, requests: 0, won: None });
+            world.schedule.add(at, (replica, Due::Step(0)));
+        }
+        for _ in 0..MAX_EVENTS {
+            let Some((replica, due)) = world.schedule.advance() else { return world.outcome };
+            world.handle(replica, due);
+        }
+        panic!("seed {seed}: a replica spins");
+    }
+}
+
+struct Replica {
+    contest: Contest,
+    began: u64,
+    /// The number of the look that is awaited. Answers to earlier ones are dropped.
+    look: u64,
+    requests: u64,
+    /// From the grant of its claim until it has released the lock, or for good.
+    won: Option<(u64, u64)>,
+}
+
+/// One lock of a replica.
+struct Hold {
+    session: Session,
+    stage: Stage,
+    timer: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Claiming,
+    Prolonging,
+    Working,
+    Finishing,
+    Over,
+}
+
+enum Due {
+    /// The look with this number is over.
+    Step(u64),
+    Attempt,
+    Look(NodeId, u64),
+    Sighting(NodeId, u64, Value),
+    /// For the session with this number.
+    Command(usize, Command),
+    Answer(usize, Command, Option<Value>),
+    Timer(usize),
+    Extend(usize),
+    Worked(usize),
+    Mark(NodeId, Token),
+}
+
+struct World {
+    scenario: Scenario,
+    quorum: Quorum,
+    dice: Dice,
+    /// Each event with the number of its replica.
+    schedule: Schedule<(usize, Due)>,
+    nodes: Vec<Node>,
+    replicas: Vec<Replica>,
+    sessions: Vec<Hold>,
+    outcome: Outcome,
+    runs: usize,
+    is_finished: bool,
+}
+
+impl World {
+    fn handle(&mut self, replica: usize, due: Due) {
+        let now = Instant::from_nanos(self.schedule.now());
+        match due {
+            Due::Step(look) if look == self.replicas[replica].look => self.step(replica),
+            Due::Attempt => self.attempt(replica),
+            Due::Look(node, look) => {
+                let mut buffer = [0; 256];
+                let args = wire().encode_look(false, &mut buffer).expect("a command");
+                if let Some(value) = self.execute(node, args.as_slice()) {
+                    self.send(replica, node, Due::Sighting(node, look, value));
+                }
+            }
+            Due::Sighting(node, look, value) if look == self.replicas[replica].look => {
+                let sighting = lend(&value, Sighting::of).expect("an answer to a look");
+                let contest = &mut self.replicas[replica].contest;
+                let is_credulous = self.scenario.bug == Some(Bug::OneNodeIsEvidence);
+                let nodes = self.quorum.nodes().iter().filter(|it| *it == node || is_credulous);
+                let is_enough = nodes.map(|it| contest.handle_sighting(it, &sighting)).last();
+                if is_enough == Some(true) {
+                    self.step(replica);
+                }
+            }
+            Due::Command(hold, command) => {
+                let mut buffer = [0; 512];
+                let args = wire().encode(&command.op, Form::Sha1, &mut buffer).expect("a command");
+                let value = self.execute(command.id.node(), args.as_slice());
+                self.send(replica, command.id.node(), Due::Answer(hold, command, value));
+            }
+            Due::Answer(hold, Command { id, op, .. }, value) => {
+                let answer = value.map(|value| lend(&value, |value| wire().decode(&op, value)));
+                let reply = if let Some(Answer::Reply(it)) = answer { it } else { Reply::Unknown };
+                self.sessions[hold].session.handle_reply(now, id, reply);
+                self.drive(replica, hold);
+            }
+            Due::Timer(hold) if self.sessions[hold].timer == now.as_nanos() => {
+                self.sessions[hold].timer = u64::MAX;
+                self.sessions[hold].session.handle_timeout(now);
+                self.drive(replica, hold);
+            }
+            Due::Extend(hold) => {
+                // A loss is reported as an event.
+                let _not_held = self.sessions[hold].session.extend(now);
+                self.drive(replica, hold);
+            }
+            Due::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
+                self.finish(replica, hold)
+            }
+            Due::Mark(node, token) => {
+                drop(Replacement::done(token).encode(NAME, |args| self.execute(node, args)))
+            }
+            Due::Step(_) | Due::Sighting(..) | Due::Timer(_) | Due::Worked(_) => {}
+        }
+    }
+
+    // The loop of a driver.
+
+    fn step(&mut self, replica: usize) {
+        let (now, random) = (self.schedule.now(), self.dice.next() as u8);
+        let Replica { contest, look, .. } = &mut self.replicas[replica];
+        *look += 1;
+        let look = *look;
+        match contest.next(Instant::from_nanos(now), random) {
+            Step::Attempt { after } => {
+                self.schedule.add(now + nanos(after), (replica, Due::Attempt))
+            }
+            Step::Look { after, nodes } => {
+                let mut end = now + nanos(after);
+                for node in nodes {
+                    let at = now + nanos(after) + self.delay();
+                    self.count(replica);
+                    self.schedule.add(at, (replica, Due::Look(node, look)));
+                    // A driver goes on when all have answered, or after a second.
+                    let may_hang = matches!(self.scenario.fault, Some(Fault::Hang | Fault::Loss));
+                    end = end
+                        .max(at + if may_hang { 1_000 } else { self.scenario.round_trip_ms } * MS);
+                }
+                self.schedule.add(end, (replica, Due::Step(look)));
+            }
+            Step::Done => self.skip(replica, End::Done),
+            Step::Running => self.skip(replica, End::Running),
+            Step::Blocked(_) | Step::Fail => self.outcome.ends.push(End::Error),
+        }
+    }
+
+    fn attempt(&mut self, replica: usize) {
+        let config = self.config();
+        let has_claim = self.scenario.bug != Some(Bug::NoClaim);
+        let mut session = Session::new(if has_claim { once::claim(config) } else { config });
+        let (now, nonce) = (Instant::from_nanos(self.schedule.now()), u128::from(self.dice.next()));
+        session.set_max_commands(MAX_REQUESTS - self.replicas[replica].contest.spent_requests());
+        session.acquire(now, nonce.to_be_bytes(), None).expect("a new session is idle");
+        self.begin(replica, session, Stage::Claiming);
+    }
+
+    fn begin(&mut self, replica: usize, session: Session, stage: Stage) {
+        self.sessions.push(Hold { session, stage, timer: u64::MAX });
+        self.drive(replica, self.sessions.len() - 1);
+    }
+
+    fn drive(&mut self, replica: usize, hold: usize) {
+        loop {
+            while let Some(command) = self.sessions[hold].session.poll_command() {
+                self.count(replica);
+                self.send(replica, command.id.node(), Due::Command(hold, command));
+            }
+            if self.is_frozen(replica) {
+                return;
+            }
+            let Some(event) = self.sessions[hold].session.poll_event() else { break };
+            self.report(replica, hold, event);
+        }
+        let Hold { session, timer, .. } = &mut self.sessions[hold];
+        if let Some(at) = session.poll_timeout().map(Instant::as_nanos).filter(|at| at < timer) {
+            *timer = at.max(self.schedule.now());
+            self.schedule.add(*timer, (replica, Due::Timer(hold)));
+        }
+    }
+
+    fn report(&mut self, replica: usize, hold: usize, event: Event) {
+        let (now, config) = (Instant::from_nanos(self.schedule.now()), self.config());
+        let Hold { session, stage, .. } = &mut self.sessions[hold];
+        match (*stage, event) {
+            (Stage::Claiming, Event::Granted(_)) => {
+                let lease = session.hand_over(now).expect("it was just granted");
+                self.replicas[replica].won = Some((now.as_nanos(), u64::MAX));
+                let mut session = Session::adopt(config, now, &lease);
+                session.extend(now).expect("it is held");
+                self.begin(replica, session, Stage::Prolonging);
+            }
+            (Stage::Claiming, Event::Failed { cause, .. }) => {
+                let is_contended = matches!(cause, Cause::Contended { .. });
+                if is_contended && self.scenario.bug == Some(Bug::SkipsOnContention) {
+                    return self.skip(replica, End::Running);
+                }
+                let failure = if is_contended { Failure::Contended } else { Failure::Outage };
+                self.replicas[replica].contest.handle_failure(now, failure);
+                self.step(replica);
+            }
+            (Stage::Prolonging, Event::Extended(_)) => {
+                *stage = Stage::Working;
+                let work = self.dice.between(0, 2_000 * MS);
+                self.schedule.add(now.as_nanos() + work, (replica, Due::Worked(hold)));
+            }
+            (Stage::Prolonging, Event::AtRisk { lease, .. })
+                if lease.valid_until > now.saturating_add(once::LAST_EXTENSION) =>
+            {
+                self.schedule
+                    .add(now.as_nanos() + nanos(once::PAUSE), (replica, Due::Extend(hold)));
+            }
+            (Stage::Prolonging, Event::AtRisk { .. })
+            | (Stage::Prolonging | Stage::Working | Stage::Finishing, Event::Lost { .. }) => {
+                self.release(replica, hold, End::Error);
+            }
+            (Stage::Finishing, Event::Extended(lease) | Event::AtRisk { lease, .. }) => {
+                *stage = Stage::Over;
+                session.hand_over(now);
+                self.outcome.ends.push(End::Ran);
+                for node in self.quorum.nodes() {
+                    self.count(replica);
+                    self.send(replica, node, Due::Mark(node, lease.token));
+                }
+            }
+            (_, _) => {}
+        }
+    }
+
+    fn finish(&mut self, replica: usize, hold: usize) {
+        self.runs += 1;
+        if self.runs == 1 && self.scenario.fault == Some(Fault::JobFails) {
+            self.release(replica, hold, End::JobFailed);
+        } else if self.scenario.bug == Some(Bug::ForgetsRun) {
+            self.release(replica, hold, End::Ran);
+        } else {
+            (self.is_finished, self.sessions[hold].stage) = (true, Stage::Finishing);
+            self.schedule.add(self.schedule.now(), (replica, Due::Extend(hold)));
+        }
+        self.drive(replica, hold);
+    }
+
+    fn release(&mut self, replica: usize, hold: usize, end: End) {
+        let now = self.schedule.now();
+        self.sessions[hold].stage = Stage::Over;
+        let _lost = self.sessions[hold].session.release(Instant::from_nanos(now));
+        if let Some((_, until)) = &mut self.replicas[replica].won {
+            *until = now + self.scenario.round_trip_ms * MS;
+        }
+        self.outcome.ends.push(end);
+    }
+
+    /// The invariant: a skip has a winner. It reads only what the replicas did, not the nodes.
+    fn skip(&mut self, replica: usize, end: End) {
+        let began = self.replicas[replica].began;
+        let has_won = |other: &Replica| other.won.is_some_and(|(_, until)| until >= began);
+        let has_basis =
+            if end == End::Done { self.is_finished } else { self.replicas.iter().any(has_won) };
+        self.outcome.baseless_skips += usize::from(!has_basis);
+        self.outcome.ends.push(end);
+    }
+
+    fn config(&self) -> Config {
+        let config = Config::new(self.quorum, Ttl::new(KEEP).expect("a ttl")).expect("a long ttl");
+        config.with_renewal(Renewal::up_to(Duration::MAX))
+    }
+
+    // The network and the nodes.
+
+    fn is_frozen(&self, replica: usize) -> bool {
+        replica == 0 && self.scenario.fault == Some(Fault::Frozen)
+    }
+
+    fn count(&mut self, replica: usize) {
+        self.replicas[replica].requests += 1;
+        self.outcome.max_requests = self.outcome.max_requests.max(self.replicas[replica].requests);
+    }
+
+    fn delay(&mut self) -> u64 {
+        let round_trip = self.scenario.round_trip_ms * MS;
+        self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100)
+    }
+
+    fn send(&mut self, replica: usize, node: NodeId, due: Due) {
+        let is_lost = match self.scenario.fault {
+            Some(Fault::Hang) => node.index() == 0,
+            Some(Fault::Loss) => self.dice.chance(100),
+            Some(Fault::Frozen) => self.is_frozen(replica) && matches!(due, Due::Answer(..)),
+            Some(_) | None => false,
+        };
+        if !is_lost {
+            let at = self.schedule.now() + self.delay();
+            self.schedule.add(at, (replica, due));
+        }
+    }
+
+    fn execute(&mut self, node: NodeId, args: &[&[u8]]) -> Option<Value> {
+        let is_down = matches!(self.scenario.fault, Some(Fault::Down | Fault::Leftover));
+        let wall = EPOCH_MS + self.schedule.now() / MS;
+        (node.index() > 0 || !is_down)
+            .then(|| self.nodes[node.index()].execute(wall, args, &mut no_listener))
+    }
+}
+
+fn wire() -> Wire<'static> {
+    Wire::new(Keys::new(&[NAME]).expect("a name"), Dialect::SCRIPTS).expect("one key")
+}
+
+fn nanos(duration: Duration) -> u64 {
+    duration.as_nanos() as u64
+}
+
+/// Passes on an answer of a node in the form of the protocol.
+fn lend<T>(value: &Value, read: impl FnOnce(&wire::Value<'_>) -> T) -> T {
+    let Value::Array(items) = value else { panic!("a script has answered {value:?}") };
+    let items = items.iter().map(|item| match item {
+        Value::Int(int) => wire::Value::Int(*int),
+        Value::Bytes(bytes) => wire::Value::Bytes(bytes),
+        Value::Nil | Value::Status(_) | Value::Array(_) | Value::Error(_) => wire::Value::Nil,
+    });
+    read(&wire::Value::Array(&items.collect::<Vec<_>>()))
+}

@@ -1,0 +1,48 @@
+//! Runs one operation of the conformance table with a client for Rust: as a program with the native
+//! one, and as a wasm module with that for the edge. Both have the same API, so they share the code.
+//!
+//! The arguments are `NAME=VALUE`, as in the table. The result is the outcome, and a message after a
+//! space.
+
+mod operation;
+
+#[cfg(not(target_arch = "wasm32"))]
+use redlatch as api;
+#[cfg(target_arch = "wasm32")]
+use redlatch_wasm as api;
+
+/// The work prints a line, and succeeds if it reads `0`.
+#[cfg(not(target_arch = "wasm32"))]
+fn main() {
+    let arguments = operation::Arguments(std::env::args().skip(1).collect());
+    let builder = api::Redlatch::builder().connect_timeout(std::time::Duration::from_secs(60));
+    let builder = arguments.all("node").fold(builder, |builder, url| builder.node(url));
+    let work = async || {
+        println!("working");
+        std::io::stdin().lines().next().is_some_and(|line| line.is_ok_and(|line| line == "0"))
+    };
+    let client = arguments.configure(builder).build();
+    println!("{}", pollster::block_on(operation::run(client.clone(), &arguments, work)));
+    if let Ok(client) = client {
+        pollster::block_on(client.shutdown());
+    }
+}
+
+#[cfg(target_arch = "wasm32")]
+fn main() {}
+
+/// `work` returns a promise of whether it has succeeded.
+#[cfg(target_arch = "wasm32")]
+#[wasm_bindgen::prelude::wasm_bindgen]
+pub async fn run(arguments: Vec<String>, work: js_sys::Function) -> String {
+    let arguments = operation::Arguments(arguments);
+    let token = arguments.all("token").next().unwrap_or_default();
+    let nodes = arguments.all("node").map(|url| api::Upstash::new(url, token).insecure());
+    let builder = nodes.fold(api::Redlatch::builder(), api::Builder::node);
+    let work = async || {
+        let promise = work.call0(&js_sys::global()).unwrap_or_default();
+        let output = wasm_bindgen_futures::JsFuture::from(js_sys::Promise::resolve(&promise)).await;
+        output.is_ok_and(|output| output.is_truthy())
+    };
+    operation::run(arguments.configure(builder).build(), &arguments, work).await
+}

@@ -1,0 +1,136 @@
+//! The operations of the table, and the words for their outcomes.
+
+use std::future::pending;
+use std::time::Duration;
+
+use crate::api::{Builder, Error, LockState, Options, Outcome, Redlatch};
+
+pub(crate) struct Arguments(pub(crate) Vec<String>);
+
+impl Arguments {
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(move |argument| argument.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    pub(crate) fn configure(&self, mut builder: Builder) -> Builder {
+        if self.has("plain") {
+            builder = builder.plain();
+        }
+        if let Some(prefix) = self.all("keyPrefix").next() {
+            builder = builder.key_prefix(prefix.as_bytes());
+        }
+        if let Some(max_ttl) = self.time("restartGuard") {
+            builder = builder.restart_guard(max_ttl);
+        }
+        if let Some(retention) = self.time("fenceRetention") {
+            builder = builder.fence_retention(retention);
+        }
+        builder
+    }
+
+    fn options(&self) -> Options {
+        let mut options = Options::new(self.time("ttl").unwrap_or_default());
+        if let Some(wait) = self.time("wait") {
+            options = options.wait(wait);
+        }
+        if let Some(node_timeout) = self.time("nodeTimeout") {
+            options = options.node_timeout(node_timeout);
+        }
+        if let Some(max_hold) = self.time("renewUpTo") {
+            options = options.renew_up_to(max_hold);
+        }
+        if self.all("fence").any(|value| value == "false") {
+            options = options.without_fence();
+        }
+        if self.has("shared") { options.shared() } else { options }
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.all(name).any(|value| value == "true")
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.all(name).next()?.parse().ok()
+    }
+
+    fn time(&self, name: &str) -> Option<Duration> {
+        self.number(name).map(Duration::from_millis)
+    }
+}
+
+pub(crate) async fn run(
+    client: Result<Redlatch, Error>,
+    arguments: &Arguments,
+    work: impl AsyncFn() -> bool,
+) -> String {
+    let result = async { operate(&client?, arguments, work).await };
+    match result.await {
+        Ok(outcome) => outcome.to_owned(),
+        Err(error) => format!("{} {error}", outcome_of(&error)),
+    }
+}
+
+async fn operate(
+    client: &Redlatch,
+    arguments: &Arguments,
+    work: impl AsyncFn() -> bool,
+) -> Result<&'static str, Error> {
+    let name = arguments.all("name").next().unwrap_or_default();
+    let (names, options) = (arguments.all("name").collect::<Vec<_>>(), arguments.options());
+    let work = async || if work().await { "ran" } else { "failed" };
+    Ok(match arguments.all("op").next().unwrap_or_default() {
+        "lock" => client.using(names, options, async |_| work().await).await?,
+        "nested" => {
+            let outer = Options::new(options.ttl).node_timeout(options.ttl);
+            let outer = if arguments.has("outerShared") { outer.shared() } else { outer };
+            let inner = async |_| client.using(name, options, async |_| work().await).await;
+            client.using(name, outer, inner).await??
+        }
+        "once" => {
+            let (job, run) = name.split_once('@').unwrap_or_default();
+            // `None` is the error of the work.
+            let work = async |_| if work().await == "ran" { Ok(()) } else { Err(None) };
+            match client.run_once(job, run, options, work).await {
+                Ok(Outcome::Ran(())) => "ran",
+                Ok(Outcome::DoneElsewhere) => "done",
+                Ok(Outcome::RunningElsewhere) => "running",
+                Err(None) => "failed",
+                Err(Some(error)) => return Err(error),
+            }
+        }
+        "lead" => client.lead(name, options, pending(), |_| work()).await?.unwrap_or_default(),
+        "permit" => {
+            let permits = arguments.number("permits").unwrap_or_default() as usize;
+            client.semaphore(name, permits)?.using(options, async |_| work().await).await?
+        }
+        "revoke" => {
+            let is_revoked = match (arguments.has("foreign"), arguments.has("now")) {
+                (true, now) => client.revoke_foreign(names, now).await?,
+                (false, true) => client.revoke_now(names).await?,
+                (false, false) => client.revoke(names).await?,
+            };
+            if is_revoked { "revoked" } else { "free" }
+        }
+        _ => match client.inspect(names).await?.state {
+            LockState::Free => "free",
+            LockState::Held { .. } => "held",
+            LockState::Shared { .. } => "shared",
+            LockState::Revoked { .. } => "revoked",
+            LockState::Done { .. } => "done",
+            LockState::Undecided | _ => "undecided",
+        },
+    })
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no row expects another error")]
+fn outcome_of(error: &Error) -> &'static str {
+    match error {
+        Error::Contended { .. } => "contended",
+        Error::NoQuorum { .. } => "outage",
+        Error::Blocked { .. } => "blocked",
+        Error::Lost { .. } => "lost",
+        Error::Invalid(_) => "invalid",
+        Error::NotALock { .. } => "refused",
+        _ => "unexpected",
+    }
+}

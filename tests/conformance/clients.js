@@ -1,0 +1,130 @@
+// The four clients. Each runs one call of the table on these nodes, and resolves to its outcome and
+// message. `work` resolves to whether it has succeeded.
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { pathToFileURL } from "node:url";
+import { start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+
+const target = join(import.meta.dirname, "../../target");
+/** The package as its users install it. */
+const npm = createRequire(join(target, "npm/fresh/"))("redlatch");
+const edge = await import(pathToFileURL(join(target, "conformance/core.js")));
+edge.initSync({ module: readFileSync(join(target, "conformance/core_bg.wasm")) });
+
+export const clients = {
+    async native(call, nodes, work) {
+        const args = argumentsOf({ ...call, node: nodes.map(({ redis }) => redis) });
+        const { lines } = await runProgram("redlatch-conformance", args, work);
+        return outcomeOf(lines.at(-1));
+    },
+
+    async edge(call, nodes, work) {
+        const args = argumentsOf({ ...call, node: nodes.map(({ url }) => url), token: nodes[0].token });
+        return outcomeOf(await edge.run(args, work));
+    },
+
+    async npm({ plain, restartGuard, fenceRetention, keyPrefix, ...call }, nodes, work) {
+        try {
+            const all = nodes.map(({ url, token }) => npm.upstash({ url, token, insecure: true }));
+            const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix });
+            return { outcome: await inJavaScript(redlatch, call, async () => ((await work()) ? "ran" : "failed")) };
+        } catch (error) {
+            return { outcome: errors[error.name] ?? error.name, message: error.message };
+        }
+    },
+
+    async command(call, nodes, work) {
+        const environment = { REDLATCH_NODES: nodes.map(({ redis }) => redis).join(), REDLATCH_CONFIG: "/dev/null" };
+        const { code, lines, message } = await runProgram("redlatch", commandLine(call), work, environment);
+        if (call.op === "inspect" && lines.length > 0) {
+            const { state, done, shared } = JSON.parse(lines.join("\n"));
+            return { outcome: done ? "done" : shared ? "shared" : state };
+        }
+        // It shares its exit codes with other failures.
+        if (/^redlatch: job .* was not run/.test(message) && [65, 75].includes(code)) return { outcome: "blocked", message };
+        const outcomes = call.op === "revoke" ? { ...exitCodes, 0: "revoked", 1: "free" } : exitCodes;
+        return { outcome: outcomes[code] ?? `exit code ${code}`, message };
+    },
+};
+
+const errors = {
+    BlockedError: "blocked",
+    ContendedError: "contended",
+    InvalidRequestError: "invalid",
+    LostError: "lost",
+    NoQuorumError: "outage",
+    RedlatchError: "refused",
+    WorkError: "failed",
+};
+
+const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
+
+async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, ...options }, work) {
+    switch (op) {
+        case "lock":
+            return redlatch.using(name, ttl, options, work);
+        case "nested":
+            return redlatch.using(name, ttl, { shared: outerShared, nodeTimeout: ttl }, () => redlatch.using(name, ttl, options, work));
+        case "once": {
+            const failure = Object.assign(new Error(), { name: "WorkError" });
+            const job = async () => (await work()) === "ran" || Promise.reject(failure);
+            return (await npm.runOnce(redlatch, ...name.split("@"), ttl, options, job)).state;
+        }
+        case "lead":
+            return npm.lead(redlatch, name, ttl, options, work);
+        case "permit":
+            return new npm.Semaphore(redlatch, name, permits).using(ttl, options, work);
+        case "revoke":
+            return (await npm.revoke(redlatch, name, { now, foreign })) ? "revoked" : "free";
+        default: {
+            const inspection = await redlatch.inspect(name);
+            return ["done", "shared", "revoked"].find((flag) => inspection[flag]) ?? inspection.state;
+        }
+    }
+}
+
+function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard, keyPrefix, permits, outerShared, ...flags }) {
+    const times = (values) => Object.entries(values).flatMap(([flag, ms]) => (ms === undefined ? [] : [`--${flag}=${ms}ms`]));
+    const set = (...names) => names.filter((flag) => flags[flag]).map((flag) => `--${flag}`);
+    const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard }), ...set("plain")];
+    if (keyPrefix) common.push(`--key-prefix=${keyPrefix}`);
+    const work = [...set("shared"), "--", "sh", "-c", 'echo working; read code; exit "$code"'];
+    const run = ["run", ...common, ...times({ wait, "max-hold": renewUpTo }), ...(flags.fence === false ? ["--no-fence"] : [])];
+    const lock = [...run, ...times({ ttl }), ...work];
+    return {
+        lock,
+        nested: ["run", ...common, "--keep-nodes", ...(outerShared ? ["--shared"] : []), "--", join(target, "debug/redlatch"), ...lock],
+        once: [...run, ...times({ once: ttl }), "--exit-if-done=10", "--exit-if-running=11", ...work],
+        lead: ["lead", ...common, ...times({ ttl }), ...work],
+        permit: [...run, ...times({ ttl }), `--limit=${permits}`, ...work],
+        revoke: ["revoke", ...common, ...set("now", "foreign")],
+        inspect: ["status", "--json", ...common],
+    }[op];
+}
+
+function argumentsOf(call) {
+    return Object.entries(call).flatMap(([key, values]) => [values ?? []].flat().map((value) => `${key}=${value}`));
+}
+
+function outcomeOf(line = "") {
+    const [outcome, ...words] = line.split(" ");
+    return { outcome, message: words.join(" ") };
+}
+
+/** The program prints `working` when its work begins, and then reads the exit code of the work. */
+async function runProgram(name, args, work, environment = {}) {
+    const child = start(join(target, "debug", name), args, { stdio: "pipe", env: { ...process.env, ...environment }, detached: true });
+    let message = "";
+    child.stderr.on("data", (bytes) => (message += bytes));
+    // A command that has lost its lock is stopped before it reads.
+    child.stdin.on("error", () => {});
+    const closed = new Promise((resolve) => child.once("close", resolve));
+    const lines = [];
+    for await (const line of createInterface({ input: child.stdout })) {
+        if (line === "working") child.stdin.write((await work()) ? "0\n" : "3\n");
+        else lines.push(line);
+    }
+    return { code: await closed, lines, message };
+}

@@ -1,0 +1,52 @@
+// Runs each row of the table with each client, on real servers: `just conformance`.
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { readFileSync, readdirSync } from "node:fs";
+import { join } from "node:path";
+import { after, describe, test } from "node:test";
+import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
+import { port, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { clients } from "./clients.js";
+import { Scene } from "./scene.js";
+import { table } from "./table.js";
+
+const startNodes = async () => Promise.all([0, 1, 2].map(async () => startRedis(await port())));
+const fleets = { current: await startNodes(), released: await startNodes() };
+
+const released = join(import.meta.dirname, "../../crates/redlatch-core/src/wire/lua/released");
+for (const file of readdirSync(released, { recursive: true }).filter((name) => name.endsWith(".lua"))) {
+    for (const { client } of fleets.released) await client.script("LOAD", readFileSync(join(released, file), "utf8"));
+}
+
+after(async () => {
+    for (const server of Object.values(fleets).flat()) {
+        server.client.disconnect();
+        await stop(server.process);
+    }
+});
+
+async function check({ given = [], call, work = [], outcome, message, leaves, scripts = "current" }, client) {
+    const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, client);
+    try {
+        for (const step of given) await step(scene);
+        const result = await scene.call(call, work);
+        assert.equal(result.outcome, outcome, `${result.outcome}: ${result.message}`);
+        if (typeof message === "string") assert.ok(result.message.includes(message), result.message);
+        else if (message) assert.match(result.message, message);
+        await scene.quiet();
+        // A call returns when a majority has answered.
+        if (leaves) await until(`the keys are ${leaves}`, async () => assert.deepEqual(await scene.contents(), leaves) ?? true, 10_000);
+    } finally {
+        await scene.close();
+    }
+}
+
+for (const [topic, rows] of Object.entries(table)) {
+    describe(topic, () => {
+        for (const [name, row] of Object.entries(rows)) {
+            describe(name, { concurrency: true }, () => {
+                for (const [who, client] of Object.entries(clients)) if (!row.except?.[who]) test(who, () => check(row, client));
+            });
+        }
+    });
+}

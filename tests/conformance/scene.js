@@ -1,0 +1,164 @@
+// The situation of one row: a name on three servers, and the links to them.
+import { once } from "node:events";
+import net from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
+import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { startUpstash } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
+
+const HOUR = 3_600_000;
+const NODES = [0, 1, 2];
+const PASSWORD = "correct-password";
+
+/** The values that a key can have, as docs/format.md says. */
+const values = {
+    lock: `${"a".repeat(32)}00000001`,
+    rival: `${"b".repeat(32)}00000001`,
+    done: `${"a".repeat(32)}fffffffe`,
+    revoked: `${"a".repeat(32)}ffffffff`,
+    readers: `${"f".repeat(32)}fffffffd`,
+    foreign: "of another library",
+    record: "a note",
+};
+
+/** Recognises a script by its arguments. */
+const commands = {
+    inspect: /@1\r\n\$1\r\n1\r\n/,
+    replace: /[0-9a-f]{32}ffffffff/,
+};
+
+export class Scene {
+    #servers;
+    #name;
+    #client;
+    #cut = [];
+    #user;
+    #password = PASSWORD;
+    /** For each node, functions that get each command before the node does. */
+    #hooks = NODES.map(() => []);
+    #pending = [];
+    #links;
+    #closers = [];
+
+    constructor(servers, name, client) {
+        [this.#servers, this.#name, this.#client] = [servers, name, client];
+    }
+
+    /** Runs a call with a new client. On a busy machine, a node may need long to answer. */
+    async call(call, steps = []) {
+        let failure;
+        const work = async () => {
+            for (const step of steps) if ((await (async () => step(this))().catch((error) => (failure = error))) === false) return false;
+            return true;
+        };
+        this.#links ??= Promise.all(NODES.map((node) => this.#link(node)));
+        const result = await this.#client({ name: this.#name, ttl: HOUR, nodeTimeout: 20_000, ...call }, await this.#links, work);
+        if (failure) throw failure;
+        return result;
+    }
+
+    /** Records never expire, unless the row says so. */
+    async set(content, nodes = NODES, ttl = ["record", "hash"].includes(content) ? Infinity : HOUR, suffix = "") {
+        const name = this.#name + suffix;
+        for (const node of nodes) {
+            const steps = this.#servers[node].client.multi().del(name);
+            if (content === "hash") steps.hset(name, "plan", "basic");
+            else if (content !== "free") steps.set(name, values[content]);
+            if (ttl < Infinity) steps.pexpire(name, ttl);
+            await steps.exec();
+        }
+    }
+
+    async contents() {
+        const read = async ({ client }) => {
+            const value = await client.get(this.#name).catch(() => "hash");
+            const isMarked = (known) => known.length === 40 && value?.slice(32) === known.slice(32);
+            return Object.keys(values).find((content) => values[content] === value || isMarked(values[content])) ?? value ?? "free";
+        };
+        return Promise.all(this.#servers.map(read));
+    }
+
+    /** These nodes close each connection. */
+    cut(nodes) {
+        this.#cut = nodes;
+    }
+
+    /** The client is a user with these rights. */
+    async logIn(rights, password = PASSWORD) {
+        [this.#user, this.#password] = [this.#name.replace(/\W/g, ""), password];
+        await this.allow(`on >${PASSWORD} ${rights}`);
+    }
+
+    async allow(rights) {
+        for (const { client } of this.#servers) await client.acl("SETUSER", this.#user, ...rights.split(" "));
+    }
+
+    /** Takes the step when a node has denied the user something. */
+    onDenial(step) {
+        const isDenied = async () => (await this.#servers[0].client.acl("LOG", 128)).flat().includes(this.#user);
+        this.#pending.push(until("a node denies access", isDenied).then(step));
+    }
+
+    /** Takes the step before a node gets this command for the first time. */
+    beforeCommand(command, node, step) {
+        let done;
+        this.#hooks[node].push((text) => commands[command].test(text) && (done ??= step()));
+    }
+
+    /** Takes the step when a node gets this command for the second time. */
+    onCommand(command, step) {
+        const counts = NODES.map(() => 0);
+        let done;
+        for (const node of NODES) this.#hooks[node].push((text) => commands[command].test(text) && ++counts[node] === 2 && (done ??= step()));
+    }
+
+    /** Each command about the name reaches this node so much later. */
+    delay(node, ms) {
+        this.#hooks[node].push((text) => {
+            if (!text.includes(this.#name)) return;
+            this.#pending.push(sleep(2 * ms));
+            return sleep(ms);
+        });
+    }
+
+    /** Waits until the commands that were held up have arrived. */
+    async quiet() {
+        await Promise.all(this.#pending);
+    }
+
+    async close() {
+        for (const close of this.#closers) await close();
+    }
+
+    /** A relay with the hooks before the server, and an HTTP proxy before that. */
+    async #link(node) {
+        const login = this.#user ? `${this.#user}:${this.#password}@` : "";
+        const token = this.#password;
+        const relay = await this.#relay(node);
+        const proxy = await startUpstash(relay, PASSWORD, this.#user && { username: this.#user, password: PASSWORD });
+        this.#closers.unshift(proxy.close);
+        if (this.#cut.includes(node)) proxy.link.before = () => [502, "bad gateway"];
+        return { redis: `redis://${login}127.0.0.1:${relay}`, url: proxy.url, token };
+    }
+
+    async #relay(node) {
+        const sockets = new Set();
+        const server = net.createServer({ noDelay: true }, async (client) => {
+            if (this.#cut.includes(node)) return client.destroy();
+            const upstream = net.connect({ port: this.#servers[node].port, host: "127.0.0.1", noDelay: true });
+            for (const socket of [client, upstream]) sockets.add(socket.on("error", () => {}));
+            upstream.pipe(client);
+            try {
+                for await (const bytes of client) {
+                    for (const hook of this.#hooks[node]) await hook(bytes.toString());
+                    upstream.write(bytes);
+                }
+            } catch {
+                // The client has gone.
+            }
+            upstream.end();
+        });
+        await once(server.listen(0, "127.0.0.1"), "listening");
+        this.#closers.push(() => (server.close(), sockets.forEach((socket) => void socket.destroy())));
+        return server.address().port;
+    }
+}

@@ -1,0 +1,207 @@
+// One table of behaviour for all four clients. A row has a name and these fields:
+//
+// given    the situation, as steps that scene.js carries out
+// call     the operation and its settings; times are in ms
+// work     steps that the work takes; it fails if one of them returns false
+// outcome  one word, which each client's results, errors or exit codes are mapped to
+// message  a part of the error
+// leaves   the content of the key on each node afterwards
+// scripts  "released" for nodes that have only the scripts of the last release
+// except   the clients that cannot express the row, each with the reason
+import assert from "node:assert/strict";
+
+const HOUR = 3_600_000;
+const MAJORITY = [0, 1];
+
+// Steps. Those without nodes concern all three.
+const key = (content, nodes, ttl) => (scene) => scene.set(content, nodes, ttl);
+const down = (...nodes) => (scene) => scene.cut(nodes);
+const user = (rights) => (scene) => scene.logIn(rights);
+const wrongPassword = (scene) => scene.logIn("+@all ~* &*", "wrong");
+const permits = (...numbers) => (scene) => Promise.all(numbers.map((number) => scene.set("lock", undefined, undefined, `#${number}`)));
+const fail = () => false;
+/** The client under test does this too, as another client. */
+const meanwhile = (call, outcome) => async (scene) => assert.equal((await scene.call(call)).outcome, outcome);
+/** Takes the step once the client has sent this command twice. */
+const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
+
+const all = (content) => [content, content, content];
+const lock = { op: "lock", wait: 0 };
+const once = { op: "once" };
+const revoke = { op: "revoke" };
+const inspect = { op: "inspect" };
+const lead = { op: "lead" };
+const permit = { op: "permit", permits: 2, wait: 0 };
+
+/** The rights that the guide lists for scripts, without those to send them. */
+const LEAST = "~job:* ~redlatch:queue:{job:*} +evalsha +get +set +pttl +pexpire +del +time +zrem +zrange";
+const FENCES = "~redlatch:fence:{job:*}";
+
+export const table = {
+    locks: {
+        "a free lock is granted and released": { call: lock, work: [meanwhile(inspect, "held")], outcome: "ran", leaves: all("free") },
+        "a lock is released after an error": { call: lock, work: [fail], outcome: "failed", leaves: all("free") },
+        "a holder keeps others out": { call: lock, work: [meanwhile(lock, "contended")], outcome: "ran" },
+        "a key on a majority keeps it out": { given: [key("lock", MAJORITY)], call: lock, outcome: "contended", leaves: ["lock", "lock", "free"] },
+        "a key on a minority does not": { given: [key("lock", [0])], call: lock, outcome: "ran", leaves: ["lock", "free", "free"] },
+        "a waiter gets a lock that expires": { given: [key("lock", undefined, 500)], call: { ...lock, wait: 20_000 }, outcome: "ran" },
+        "one node may be down": { given: [down(0)], call: lock, outcome: "ran" },
+        "two may not": { given: [down(0, 1)], call: lock, outcome: "outage", leaves: all("free") },
+        "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "outage" },
+        "a lock that the nodes have lost is reported": { call: lock, work: [key("free")], outcome: "lost" },
+        "the plain dialect locks": { call: { ...lock, plain: true }, work: [meanwhile(lock, "contended")], outcome: "ran", leaves: all("free") },
+        "a finished job says so": {
+            given: [key("done")],
+            call: { ...lock, wait: 1000 },
+            outcome: "contended",
+            message: "a job that is finished",
+            except: { edge: "it spends no request on an error", npm: "it spends no request on an error" },
+        },
+    },
+
+    "shared locks": {
+        "readers share a lock": {
+            call: { ...lock, shared: true },
+            work: [meanwhile({ ...lock, shared: true }, "ran"), meanwhile(inspect, "shared")],
+            outcome: "ran",
+            leaves: all("free"),
+        },
+        "a reader keeps a writer out": { call: { ...lock, shared: true }, work: [meanwhile(lock, "contended")], outcome: "ran" },
+        "a writer keeps a reader out": { call: lock, work: [meanwhile({ ...lock, shared: true }, "contended")], outcome: "ran" },
+    },
+
+    "a lock inside the same lock": Object.fromEntries(
+        [
+            ["a writer in a writer", { wait: 0 }],
+            ["a writer that waits in a reader", { outerShared: true, wait: 1000 }],
+            ["a reader in a writer", { shared: true, wait: 0 }],
+        ].map(([name, settings]) => [`${name} says so`, { call: { op: "nested", ...settings }, outcome: "contended", message: /this (client|command)/ }]),
+    ),
+
+    once: {
+        "the first replica runs the job, and others see that": { call: once, work: [meanwhile(once, "running")], outcome: "ran", leaves: all("done") },
+        "a job that is done is skipped": { given: [meanwhile(once, "ran")], call: once, outcome: "done" },
+        "it ends the wait": { given: [key("done")], call: { ...once, wait: HOUR / 2 }, outcome: "done" },
+        "a majority is enough evidence": { given: [key("done", MAJORITY), down(2)], call: once, outcome: "done" },
+        "so is one of a winner that is marking its keys": { given: [key("done", [0]), key("lock", [1])], call: once, outcome: "done" },
+        "a job that has failed is not done": { call: once, work: [fail], outcome: "failed", leaves: all("free") },
+        "a waiter runs it then": { given: [key("lock"), after("inspect", key("free"))], call: { ...once, wait: 20_000 }, outcome: "ran" },
+        "a waiter learns that it is done": { given: [key("lock"), after("inspect", key("done"))], call: { ...once, wait: 20_000 }, outcome: "done" },
+        "a job that has lost its lock is not done": { call: once, work: [key("free")], outcome: "lost", leaves: all("free") },
+        "nor does it mark the lock of the next replica": { call: once, work: [key("lock")], outcome: "lost", leaves: all("lock") },
+        "the mark leaves a record on a minority alone": { given: [key("record", [2])], call: once, outcome: "ran", leaves: ["done", "done", "record"] },
+        "the claim of an attempt that failed is no evidence": { given: [key("lock", undefined, 3000)], call: once, outcome: "ran" },
+        "nor for a short keep": { given: [key("lock", undefined, 3000)], call: { ...once, ttl: 15_000 }, outcome: "ran" },
+        "split votes are no error": { given: [key("lock", [0], 2000), key("rival", [1], 2000)], call: once, outcome: "ran" },
+        "a key on a minority is no evidence": { given: [key("lock", [0]), down(1)], call: once, outcome: "blocked", message: "no majority shows a winner" },
+        "nor is a mark there": { given: [key("done", [0]), down(1)], call: once, outcome: "blocked" },
+        "a mark that expires meanwhile does not let the job run again": { given: [key("done", [0]), down(1), after("inspect", key("free"))], call: once, outcome: "blocked" },
+        "the keys of two attempts are no evidence": { given: [key("lock", [0]), key("rival", [1])], call: once, outcome: "blocked" },
+        "a record is in the way": { given: [key("record")], call: once, outcome: "blocked", message: "no lock at all", leaves: all("record") },
+        "so is a text that expires": { given: [key("foreign")], call: once, outcome: "blocked", message: "a text that expires" },
+        "so are readers": { given: [key("readers")], call: once, outcome: "blocked", message: "readers" },
+        "so is a revoked lock": { given: [key("revoked")], call: once, outcome: "blocked", message: "revoked" },
+        "an outage is an error": { given: [down(0, 1)], call: once, outcome: "outage" },
+        "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
+        "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
+        "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },
+        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, outcome: "ran", leaves: all("done") },
+    },
+
+    lead: {
+        "a leader returns the result of its work": { call: lead, outcome: "ran", leaves: all("free") },
+        "also a failure": { call: lead, work: [fail], outcome: "failed" },
+        "a candidate waits for the leader": { given: [key("lock", undefined, 500)], call: lead, outcome: "ran" },
+        "a ttl above the restart guard ends it at once": { call: { ...lead, restartGuard: 1000 }, outcome: "invalid", message: "longer than the restart guard" },
+        "a password that stays wrong ends it": { given: [wrongPassword], call: lead, outcome: "outage" },
+        "so does a right that the user lacks": { given: [user("+@all ~other:*")], call: lead, outcome: "outage", message: "NOPERM" },
+        "also one that only a script needs": { given: [user("+@all ~* &* -time")], call: lead, outcome: "outage" },
+        "it survives a right that comes late": {
+            given: [user("+@all ~other:*"), (scene) => scene.onDenial(() => scene.allow("~* &*"))],
+            call: lead,
+            outcome: "ran",
+        },
+    },
+
+    semaphores: {
+        "a free permit is found": { given: [permits(1)], call: permit, work: [meanwhile(permit, "contended")], outcome: "ran" },
+        "a full semaphore refuses": { given: [permits(1, 2)], call: permit, outcome: "contended" },
+        "a waiter gets a permit that becomes free": {
+            given: [permits(1), (scene) => scene.set("lock", undefined, 1000, "#2")],
+            call: { ...permit, wait: 20_000 },
+            outcome: "ran",
+        },
+    },
+
+    revoke: {
+        "a free lock is not revoked": { call: revoke, outcome: "free", leaves: all("free") },
+        "a lock is revoked until it expires": { given: [key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },
+        "its holder learns that": { call: lock, work: [meanwhile(revoke, "revoked"), meanwhile(lock, "contended")], outcome: "lost" },
+        "with `now` it is free at once": { given: [key("lock")], call: { ...revoke, now: true }, outcome: "revoked", leaves: all("free") },
+        "readers are revoked": { given: [key("readers")], call: revoke, outcome: "revoked", leaves: all("revoked") },
+        "a record on one node stops it on all": {
+            given: [key("lock", MAJORITY), key("hash", [2])],
+            call: revoke,
+            outcome: "refused",
+            message: "no lock at all",
+            leaves: ["lock", "lock", "hash"],
+        },
+        "a hash of a file is no token": { given: [key("lock", undefined, Infinity)], call: { ...revoke, foreign: true }, outcome: "refused" },
+        "another library's lock is refused": { given: [key("foreign")], call: revoke, outcome: "refused", message: "other libraries", leaves: all("foreign") },
+        "unless it is meant": { given: [key("foreign")], call: { ...revoke, foreign: true }, outcome: "revoked", leaves: all("revoked") },
+        "a record that replaces the lock after the look stays": {
+            given: [key("lock"), (scene) => scene.beforeCommand("replace", 2, () => scene.set("record", [2]))],
+            call: revoke,
+            outcome: "revoked",
+            leaves: ["revoked", "revoked", "record"],
+        },
+        "a node that does not answer is left alone": {
+            given: [key("lock", MAJORITY), key("hash", [2]), (scene) => scene.delay(2, 1500)],
+            call: revoke,
+            outcome: "revoked",
+            leaves: ["revoked", "revoked", "hash"],
+        },
+        "too few answers are an error": { given: [key("lock"), down(0, 1)], call: revoke, outcome: "outage" },
+        "the plain dialect revokes its lock": { given: [key("lock")], call: { ...revoke, plain: true }, outcome: "revoked", leaves: all("revoked") },
+        "and no hash that expires": { given: [key("hash", undefined, HOUR)], call: { ...revoke, plain: true, foreign: true }, outcome: "refused", leaves: all("hash") },
+        "the scripts of a release suffice": { scripts: "released", given: [user(LEAST), key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },
+    },
+
+    inspect: {
+        ...Object.fromEntries(
+            [
+                ["free", "free"],
+                ["lock", "held"],
+                ["done", "done"],
+                ["revoked", "revoked"],
+                ["readers", "shared"],
+                ["foreign", "held"],
+            ].map(([content, outcome]) => [`a majority with ${content} is ${outcome}`, { given: [key("rival", [2]), key(content, MAJORITY)], call: inspect, outcome }]),
+        ),
+        "split votes are undecided": { given: [key("lock", [0]), key("rival", [1])], call: inspect, outcome: "undecided" },
+        "the plain dialect sees the same": { given: [key("done")], call: { ...inspect, plain: true }, outcome: "done" },
+    },
+
+    settings: Object.fromEntries(
+        [
+            ["a restart guard with the plain dialect", { ...lock, plain: true, restartGuard: HOUR }, "the plain dialect has no restart guard"],
+            ["a fence retention with it", { ...lock, plain: true, fenceRetention: HOUR }, "no fences to retain", { command: "it has no such setting" }],
+            ["a short fence retention", { ...lock, fenceRetention: 1000 }, "a minute or longer", { command: "it has no such setting" }],
+            ["a restart guard of zero", { ...lock, restartGuard: 0 }, "the restart guard must be 1 ms to 100 years"],
+            ["a ttl above the restart guard", { ...lock, restartGuard: 1000 }, "the ttl is longer than the restart guard"],
+            ["a keep above it", { ...once, restartGuard: 60_000 }, "the ttl is longer than the restart guard"],
+            ["a ttl of zero", { ...lock, ttl: 0 }, /ttl.* 1/],
+            ["a ttl that drift uses up", { ...lock, ttl: 2 }, "drift"],
+            ["a node timeout of zero", { ...lock, nodeTimeout: 0 }, /node ?timeout/i],
+            ["a longest hold of zero", { ...lock, renewUpTo: 0 }, "at least 1"],
+            ["a name of the library's own", { ...lock, name: "redlatch:job" }, "redlatch:"],
+            ["several resources with the plain dialect", { ...lock, plain: true, name: ["{a}1", "{a}2"] }, /one (resource|key)/],
+            ["a shared lock with it", { ...lock, plain: true, shared: true }, "shared"],
+            ["a shared job", { ...once, shared: true }, "cannot be shared"],
+            ["a wait as long as the keep", { ...once, wait: HOUR }, "the wait must be shorter"],
+            ["a shared permit", { ...permit, shared: true }, "cannot be shared"],
+            ["no permits", { ...permit, permits: 0 }, "1 to 100 permits"],
+            ["too many permits", { ...permit, permits: 101 }, "1 to 100 permits"],
+        ].map(([name, call, message, except]) => [`${name} is refused`, { call, outcome: "invalid", message, except }]),
+    ),
+};
