@@ -142,10 +142,13 @@ by then, so that it does not run at the same time as another holder. (A grace of
 more than a third of --ttl or --max-hold begins a third before the end, and
 continues after it.) The exit code is then 76.
 
-Processes that the command starts: the lock is held until they have ended, too. If a
-signal ends the command, they get SIGTERM, and SIGKILL after --grace. Use --close for
-a command that starts a daemon. A process that leaves the command's process group and
-closes all files, as some daemons do, goes on without the lock.
+Processes: the lock is held until the command and all that it starts have ended, except
+for daemons (processes that make a new session), which are named and live on. If the
+lock is lost or a signal ends the command, all of them get SIGTERM, daemons too, and
+SIGKILL after --grace.
+
+Only Linux shows them all. On other systems, redlatch sees the process group of the
+command, and at a terminal only the command.
 
 Signals: if HUP, INT (Ctrl-C) or TERM ends the command, redlatch releases the lock
 and ends by the same signal, so that Ctrl-C also ends the script around it.
@@ -157,9 +160,11 @@ redlatch passes INT, QUIT, TSTP, CONT and WINCH on to all of it. Signals that
 redlatch was started to ignore, for example by nohup, stay ignored. While
 redlatch waits for the lock, HUP, INT, QUIT and TERM end it.
 
-If redlatch is killed with SIGKILL, Linux kills the command too, but not its
-child processes or set-user-ID programs. On other systems the command continues.
-The lock then expires after its ttl.
+In a systemd unit, set KillMode=mixed. Otherwise the command gets SIGTERM twice: from
+systemd and from redlatch.
+
+If redlatch is killed with SIGKILL, the lock expires after its ttl. On Linux the command
+is killed too, and without a terminal its process group. On other systems it continues.
 
 Exit codes: 64 to 75 mean that the command was not started, 76 that it was stopped
 because the lock was lost, 126 and 127 that it cannot be executed or was not found,
@@ -204,10 +209,12 @@ pub(crate) struct ProgramFlags {
     /// [default: 10s, at most a third of --ttl and --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) grace: Option<Duration>,
-    /// Release the lock when the command ends, even if processes that it has started go on: for
-    /// commands that start a daemon
+    /// Release the lock when the command ends, even if processes that it has started go on
     #[arg(short = 'o', long)]
     pub(crate) close: bool,
+    /// Hold the lock until the daemons that the command has started have ended, too
+    #[arg(long, conflicts_with = "close")]
+    pub(crate) wait_for_daemons: bool,
     /// Leave REDLATCH_NODES, which may have passwords, in the environment of the command
     #[arg(long)]
     pub(crate) keep_nodes: bool,
@@ -415,7 +422,8 @@ pub(crate) struct NodeFlags {
     /// Read settings from this file [default: $REDLATCH_CONFIG, else ~/.config/redlatch.toml]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// How long a node may take to answer [default: a tenth of the ttl, 50ms to 500ms]
+    /// How long a node may take to answer, and to be connected if that is more than 1s [default: a
+    /// tenth of the ttl, 50ms to 500ms]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) node_timeout: Option<Duration>,
     /// Ignore the vote of a node for this long after it has restarted, because it may have

@@ -9,18 +9,17 @@ compile_error!(
 
 mod acquire;
 mod args;
-mod child;
 mod config;
 mod doctor;
 mod document;
 mod exit;
-mod family;
 mod generate;
 mod lease;
 mod output;
 mod run;
 mod signals;
 mod status;
+mod supervisor;
 mod usage;
 
 use std::process::ExitCode;
@@ -32,7 +31,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Log;
 
 fn main() -> ExitCode {
-    if let Some(code) = child::become_command() {
+    if let Some(code) = supervisor::act_as_helper() {
         return code;
     }
     let arguments = match Arguments::try_parse() {
@@ -50,6 +49,7 @@ fn main() -> ExitCode {
         log.fail(&failure);
         failure.exit
     });
+    output::flush();
     if let Exit::Signal(number) = exit {
         signals::end_by(number);
     }
@@ -80,7 +80,10 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
     let runtime = runtime.map_err(|error| {
         Failure::new(Exit::Internal, format!("cannot start the event loop: {error}"))
     })?;
-    runtime.block_on(task)
+    let result = runtime.block_on(task);
+    // A name lookup cannot be cancelled, and may take long.
+    runtime.shutdown_background();
+    result
 }
 
 impl Command {

@@ -2,10 +2,16 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use crate::args::Verbosity;
 use crate::exit::{Exit, Failure};
+
+const MAX_QUEUED_LINES: usize = 256;
+const MAX_FLUSH: Duration = Duration::from_secs(5);
 
 /// Writes messages to standard error, in lines that begin with `redlatch:`.
 #[derive(Clone, Copy)]
@@ -51,9 +57,54 @@ impl Log {
 
     fn write(self, level: Level, message: impl fmt::Display) {
         if level <= self.level {
-            // There is no place to report that standard error is closed.
-            drop(writeln!(io::stderr(), "redlatch: {message}"));
+            let line = format!("redlatch: {message}\n");
+            match &*writer() {
+                // A reader that is so far behind misses the line.
+                Some(Writer { lines, .. }) => drop(lines.try_send(line)),
+                None => write_line(&line),
+            }
         }
+    }
+}
+
+/// A thread that writes the messages.
+struct Writer {
+    lines: SyncSender<String>,
+    /// Is closed when the thread has written the last line.
+    done: Receiver<()>,
+}
+
+fn writer() -> MutexGuard<'static, Option<Writer>> {
+    static WRITER: Mutex<Option<Writer>> = Mutex::new(None);
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write_line(line: &str) {
+    // There is no place to report that standard error is closed.
+    drop(io::stderr().write_all(line.as_bytes()));
+}
+
+/// From now on, no message waits for the reader of standard error. A command shares that pipe and
+/// may fill it, and must still be stopped in time.
+pub(crate) fn write_in_background() {
+    let mut writer = writer();
+    if writer.is_none() {
+        let (lines, queue) = sync_channel::<String>(MAX_QUEUED_LINES);
+        let (running, done) = sync_channel(0);
+        let thread = thread::Builder::new().spawn(move || {
+            queue.iter().for_each(|line| write_line(&line));
+            drop(running);
+        });
+        *writer = thread.ok().map(|_| Writer { lines, done });
+    }
+}
+
+/// Waits for a limited time until all messages are written. Must come last in `main`.
+pub(crate) fn flush() {
+    let writer = writer().take();
+    if let Some(Writer { lines, done }) = writer {
+        drop(lines);
+        let _stalled = done.recv_timeout(MAX_FLUSH);
     }
 }
 

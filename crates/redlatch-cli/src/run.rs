@@ -2,55 +2,23 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::os::unix::process::ExitStatusExt;
-use std::pin::pin;
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use redlatch::{Guard, Loss, Options, Outcome, Redlatch};
-use rustix::process::Signal;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::acquire;
 use crate::args::{LeadArgs, ProgramFlags, RunArgs};
-use crate::child::{self, Running};
 use crate::config::{NODES, RESOURCE, Settings};
 use crate::exit::{Exit, Failure};
 use crate::lease::{AFTER_FAILURE, AFTER_SUCCESS};
 use crate::output::{Log, human};
-use crate::signals::{self, STOPS, Signals, Terminal};
+use crate::signals;
+use crate::supervisor::{Ended, Limits, Supervisor};
 
-/// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same.
-const GRACE: Duration = Duration::from_secs(10);
 /// How long to wait for a majority to confirm the release, so that slow nodes do not delay the
 /// result of the command.
 const MAX_RELEASE: Duration = Duration::from_secs(1);
-/// When to explain why redlatch goes on after the command has ended.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
-/// How long a signal that has arrived may take to reach the event loop.
-const SIGNAL_DELAY: Duration = Duration::from_millis(2);
-/// How long to wait for processes that were killed.
-const AFTER_KILL: Duration = Duration::from_secs(1);
-
-/// How long the lock may be held, and when the command has to be stopped before it is lost.
-#[derive(Clone, Copy)]
-struct Limits {
-    max_hold: Duration,
-    /// From SIGTERM to SIGKILL.
-    grace: Duration,
-    /// From SIGTERM to the end of the lock, if it cannot be renewed. The lock is renewed when a
-    /// third of it is used up, so with at most a third, a lock that can be renewed never stops the
-    /// command.
-    lead: Duration,
-}
-
-impl Limits {
-    fn new(settings: &Settings, max_hold: Duration) -> Self {
-        let fits = settings.ttl().min(max_hold) / 3;
-        let grace = settings.grace.unwrap_or(GRACE.min(fits));
-        Self { max_hold, grace, lead: grace.min(fits) }
-    }
-}
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
@@ -83,11 +51,9 @@ pub(crate) async fn lead(args: LeadArgs) -> Result<Exit, Failure> {
 struct Runner {
     redlatch: Redlatch,
     resources: Vec<String>,
-    program: ProgramFlags,
-    limits: Limits,
     options: Options,
-    terminal: Terminal,
-    signals: Signals,
+    keeps_nodes: bool,
+    supervisor: Supervisor,
     /// Whether it has had a lock.
     has_run: bool,
     log: Log,
@@ -103,18 +69,13 @@ impl Runner {
     ) -> Result<Self, Failure> {
         let settings = settings.with_grace(program.grace);
         let limits = Limits::new(&settings, max_hold);
-        let terminal = Terminal::find();
         Ok(Self {
             redlatch: settings.connect_to_lock(log)?,
             resources,
-            program,
-            limits,
             // The lock has to be valid for long enough to be renewed.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
-            terminal,
-            // Before the lock is taken, so that a signal cannot end redlatch while it holds the
-            // lock.
-            signals: Signals::for_command(terminal)?,
+            keeps_nodes: program.keep_nodes,
+            supervisor: Supervisor::new(program, limits, log)?,
             has_run: false,
             log,
         })
@@ -124,7 +85,7 @@ impl Runner {
     async fn run(&mut self, permits: Option<usize>) -> Result<Exit, Failure> {
         let (begun, options) = (Instant::now(), self.options.clone());
         let acquire = acquire::acquire(&self.redlatch, &self.resources, permits, options, self.log);
-        let guard = match self.signals.unless_stopped(acquire).await {
+        let guard = match self.supervisor.unless_stopped(acquire).await {
             Ok(guard) => guard?,
             Err(signal) => return Ok(signals::exit(signal)),
         };
@@ -145,7 +106,7 @@ impl Runner {
             log.info(format_args!("not started: another client {why} the command"));
             Ok(code.map_or(Exit::Done, Exit::Command))
         };
-        let guard = match self.signals.unless_stopped(compete).await {
+        let guard = match self.supervisor.unless_stopped(compete).await {
             Ok(Ok(Outcome::Ran(guard))) => guard,
             Ok(Ok(Outcome::DoneElsewhere)) => return skip("has run", if_done),
             Ok(Ok(Outcome::RunningElsewhere)) => return skip("is running", if_running),
@@ -171,7 +132,7 @@ impl Runner {
         loop {
             let (begun, options, log) = (Instant::now(), self.options.clone(), self.log);
             let elect = acquire::elect(&self.redlatch, &self.resources, options, self.has_run, log);
-            let guard = match self.signals.unless_stopped(elect).await {
+            let guard = match self.supervisor.unless_stopped(elect).await {
                 Ok(guard) => guard?,
                 Err(signal) => return Ok(signals::exit(signal)),
             };
@@ -180,6 +141,7 @@ impl Runner {
                 log.fail(&failure);
             }
             match ended {
+                Err(failure) if self.supervisor.has_survivors() => return Err(failure),
                 Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
                     log.fail(&failure);
                 }
@@ -199,30 +161,13 @@ impl Runner {
             let why = "the lock expired before the command was started; try again";
             return Err(Failure::new(Exit::Contended, why));
         }
-        let nodes = if self.program.keep_nodes { env::var_os(NODES) } else { None };
+        let nodes = if self.keeps_nodes { env::var_os(NODES) } else { None };
         let environment = [
             (RESOURCE, Some(OsString::from(self.resources.join("\n")))),
             ("REDLATCH_FENCE", guard.fence().map(|fence| fence.to_string().into())),
             (NODES, nodes),
         ];
-        match Running::start(&self.program.command, &environment, self.terminal) {
-            Ok(child) => {
-                let supervisor = Supervisor {
-                    child,
-                    guard,
-                    limits: self.limits,
-                    close: self.program.close,
-                    held_since: Instant::now(),
-                    stopped_by: None,
-                    log: self.log,
-                };
-                supervisor.supervise(&mut self.signals).await
-            }
-            Err(error) => Ok(Ended {
-                exit: child::exit_not_started(&self.program.command, &error),
-                stopped_by: None,
-            }),
-        }
+        self.supervisor.run(guard, &environment).await
     }
 
     /// Waits for releases, for a limited time.
@@ -247,265 +192,4 @@ async fn release(guard: Guard, log: Log) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-/// The end of a command that has kept its lock.
-struct Ended {
-    exit: Exit,
-    /// The signal that asked it, or what it had started, to stop.
-    stopped_by: Option<Signal>,
-}
-
-/// Watches a running command, what it starts, and its lock.
-struct Supervisor<'a> {
-    child: Running,
-    guard: &'a Guard,
-    limits: Limits,
-    /// Whether processes that the command has started may go on without the lock.
-    close: bool,
-    /// When the lock was granted, or a little later.
-    held_since: Instant,
-    stopped_by: Option<Signal>,
-    log: Log,
-}
-
-/// Whether the command and what it has started were asked to stop.
-#[derive(Clone, Copy)]
-enum Stage {
-    Running,
-    /// SIGTERM was sent.
-    Terminated {
-        why: Why,
-        kill_at: Instant,
-    },
-    /// SIGKILL was sent.
-    Killed {
-        why: Why,
-    },
-}
-
-#[derive(Clone, Copy)]
-enum Why {
-    /// A signal has ended the command, or asked it to end.
-    Signal,
-    Lost(Loss),
-}
-
-impl Supervisor<'_> {
-    /// Waits until the command has ended, and all that it has started, and stops them if the lock
-    /// is being lost.
-    async fn supervise(mut self, signals: &mut Signals) -> Result<Ended, Failure> {
-        let mut stage = Stage::Running;
-        let mut latest = None;
-        let status = loop {
-            tokio::select! {
-                biased;
-                status = self.child.wait() => break status,
-                signal = signals.next() => {
-                    // `timeout` and systemd send CONT after TERM.
-                    if STOPS.contains(&signal) {
-                        self.stopped_by = Some(signal);
-                    }
-                    latest = latest.filter(|_| signal == Signal::CONT).or(Some(signal));
-                    self.relay(signal, signals);
-                }
-                next = next_stage(self.guard, self.limits, self.held_since, stage) => {
-                    stage = self.enter(next);
-                }
-            }
-        };
-        // The terminal and systemd signal both processes, and the command may be the quicker one.
-        if let Ok(signal) = timeout(SIGNAL_DELAY, signals.next_ending()).await {
-            (latest, self.stopped_by) = (Some(signal), Some(signal));
-        }
-        let status = status.map_err(|error| {
-            Failure::new(Exit::Internal, format!("cannot wait for the command: {error}"))
-        })?;
-        match stage {
-            Stage::Running => {
-                if let Some(signal) = latest.filter(|signal| has_ended_it(*signal, status)) {
-                    stage = self.terminate_rest(signal);
-                }
-            }
-            // At a terminal, only the command itself has had it.
-            Stage::Terminated { .. } => self.child.terminate_rest(Signal::TERM),
-            Stage::Killed { .. } => self.child.kill(),
-        }
-        if !self.close || stage.loss().is_some() {
-            stage = self.wait_for_rest(stage, signals).await;
-        }
-        match stage.loss() {
-            Some(loss) => Err(stopped(loss, self.limits)),
-            None if self.guard.is_valid() => {
-                Ok(Ended { exit: child::exit(status), stopped_by: self.stopped_by })
-            }
-            None => Err(Failure::new(
-                Exit::Lost,
-                "the lock was lost just before the command ended; another client may have held it",
-            )),
-        }
-    }
-
-    /// Keeps the lock until all that the command has started has ended. Then the next holder can
-    /// begin.
-    async fn wait_for_rest(&mut self, mut stage: Stage, signals: &mut Signals) -> Stage {
-        let mut explain = pin!(sleep(EXPLAIN_AFTER));
-        let mut is_explained = false;
-        loop {
-            tokio::select! {
-                biased;
-                () = self.child.wait_for_rest() => return stage,
-                signal = signals.next() => {
-                    self.relay(signal, signals);
-                    if STOPS.contains(&signal) && matches!(stage, Stage::Running) {
-                        stage = self.terminate_rest(signal);
-                    }
-                }
-                next = next_stage(self.guard, self.limits, self.held_since, stage) => {
-                    stage = self.enter(next);
-                }
-                // What belongs to another user cannot be killed. The lock is lost anyway.
-                () = sleep(AFTER_KILL), if matches!(stage, Stage::Killed { why: Why::Lost(_) }) => {
-                    self.log.warn(format_args!("cannot stop {}", self.child.rest()));
-                    return stage;
-                }
-                () = &mut explain, if !is_explained => {
-                    is_explained = true;
-                    self.log.warn(format_args!(
-                        "the command has ended; the lock is held until what it has started ends, too: {} \
-                         (to start a daemon, use --close)",
-                        self.child.rest()
-                    ));
-                }
-            }
-        }
-    }
-
-    fn relay(&mut self, signal: Signal, signals: &Signals) {
-        if !signals.is_from_terminal(signal) {
-            self.child.signal(signal);
-        }
-    }
-
-    fn terminate_rest(&mut self, signal: Signal) -> Stage {
-        self.stopped_by = Some(signal);
-        self.child.terminate_rest(signal);
-        Stage::Terminated { why: Why::Signal, kill_at: Instant::now() + self.limits.grace }
-    }
-
-    fn enter(&mut self, stage: Stage) -> Stage {
-        match stage {
-            Stage::Running => {}
-            Stage::Terminated { .. } => {
-                if let Some(why) = stage.loss() {
-                    self.warn_of(why);
-                }
-                self.child.terminate();
-                if self.child.has_ended() {
-                    self.child.terminate_rest(Signal::TERM);
-                }
-            }
-            Stage::Killed { .. } => {
-                self.log.warn("the command did not stop in time; killing it");
-                self.child.kill();
-            }
-        }
-        stage
-    }
-
-    fn warn_of(&self, why: Loss) {
-        let left = self.guard.remaining();
-        self.log.warn(match why {
-            _ if left.is_zero() => "the lock was lost; stopping the command".to_owned(),
-            Loss::Expired => format!(
-                "the lock could not be renewed and will be lost in {}; stopping the command",
-                human(left)
-            ),
-            Loss::Rejected => {
-                "most nodes do not have the lock any more; stopping the command".to_owned()
-            }
-            Loss::MaxHold => format!(
-                "the lock reaches its limit of {} (--max-hold) in {}; stopping the command",
-                human(self.limits.max_hold),
-                human(left)
-            ),
-        });
-    }
-}
-
-impl Stage {
-    /// Why the lock is lost, if that is why the command was stopped.
-    fn loss(self) -> Option<Loss> {
-        match self {
-            Self::Terminated { why: Why::Lost(loss), .. }
-            | Self::Killed { why: Why::Lost(loss) } => Some(loss),
-            Self::Running | Self::Terminated { .. } | Self::Killed { .. } => None,
-        }
-    }
-}
-
-/// Whether the command has ended because of the latest signal that it got.
-fn has_ended_it(signal: Signal, status: ExitStatus) -> bool {
-    // A command that handles these may exit with any code. HUP often means that it reads its
-    // settings.
-    [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
-        || status.signal() == Some(signal.as_raw())
-}
-
-/// Waits until the command has to be terminated or killed.
-async fn next_stage(guard: &Guard, limits: Limits, held_since: Instant, stage: Stage) -> Stage {
-    let lost = async || Why::Lost(about_to_be_lost(guard, limits, held_since).await);
-    match stage {
-        Stage::Running => {
-            let why = lost().await;
-            Stage::Terminated { why, kill_at: Instant::now() + limits.grace }
-        }
-        Stage::Terminated { why: Why::Signal, kill_at } => tokio::select! {
-            why = lost() => Stage::Killed { why },
-            () = sleep_until(kill_at) => Stage::Killed { why: Why::Signal },
-        },
-        Stage::Terminated { why, kill_at } => {
-            sleep_until(kill_at).await;
-            Stage::Killed { why }
-        }
-        Stage::Killed { why: Why::Signal } => Stage::Killed { why: lost().await },
-        Stage::Killed { why: Why::Lost(_) } => std::future::pending().await,
-    }
-}
-
-/// Waits until the command has to be stopped because the lock is being lost. Returns the reason.
-async fn about_to_be_lost(guard: &Guard, limits: Limits, held_since: Instant) -> Loss {
-    let mut lost = pin!(guard.lost());
-    loop {
-        let left = guard.remaining();
-        if left <= limits.lead {
-            // The lock is not renewed beyond its longest hold.
-            let end = held_since.elapsed() + left;
-            return if end >= limits.max_hold.saturating_sub(limits.lead / 2) {
-                Loss::MaxHold
-            } else {
-                Loss::Expired
-            };
-        }
-        tokio::select! {
-            loss = &mut lost => return loss,
-            // The lock may be renewed in the meantime.
-            () = sleep(left - limits.lead) => {}
-        }
-    }
-}
-
-fn stopped(why: Loss, limits: Limits) -> Failure {
-    Failure::new(
-        Exit::Lost,
-        match why {
-            Loss::Expired | Loss::Rejected => {
-                format!("command stopped: its lock was lost, because {}", why.reason())
-            }
-            Loss::MaxHold => format!(
-                "command stopped: it reached the limit of {} (--max-hold)",
-                human(limits.max_hold)
-            ),
-        },
-    )
 }

@@ -78,10 +78,7 @@ impl Signals {
         let ignored = ignored();
         let mut streams = Vec::new();
         for signal in signals.filter(|signal| !is_in(ignored, *signal)) {
-            let stream = unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| {
-                Failure::new(Exit::Internal, format!("cannot handle signals: {error}"))
-            })?;
-            streams.push((signal, stream));
+            streams.push((signal, hear(signal)?));
         }
         Ok(Self { terminal, streams })
     }
@@ -125,6 +122,12 @@ impl Signals {
     pub(crate) fn is_from_terminal(&self, signal: Signal) -> bool {
         self.terminal == Terminal::Present && RELAYED.contains(&(signal, Relay::UnlessTerminal))
     }
+}
+
+/// Receives one signal, even if redlatch was started to ignore it.
+pub(crate) fn hear(signal: Signal) -> Result<unix::Signal, Failure> {
+    unix::signal(SignalKind::from_raw(signal.as_raw()))
+        .map_err(|error| Failure::new(Exit::Internal, format!("cannot handle signals: {error}")))
 }
 
 /// The exit code of a process that `signal` has ended.

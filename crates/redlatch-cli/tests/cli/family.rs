@@ -75,3 +75,116 @@ fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
     // It has the pipe that `end` waits for.
     running.end().with_code(76);
 }
+
+#[cfg(target_os = "linux")]
+mod on_linux {
+    use std::fs;
+    use std::io::pipe;
+
+    use super::*;
+    use crate::support::{REDLATCH, ended, program, run};
+
+    /// A daemon that ends with the input of the script, and tells its number.
+    const DAEMON: &str = "exec 3<&0; setsid sh -c 'echo $$; exec cat <&3 >/dev/null 2>&1' &";
+
+    fn next_pid(running: &mut Running) -> Pid {
+        Pid::from_raw(running.line().parse().expect("a pid")).expect("a pid")
+    }
+
+    fn is_running(pid: Pid) -> bool {
+        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+    }
+
+    #[test]
+    fn a_daemon_is_named_and_lives_on() {
+        let cluster = Cluster::start(3);
+        let mut running = start_script(&cluster, &[], "job", DAEMON);
+        let (_input, daemon) = (running.stdin(), next_pid(&mut running));
+        let said = running.end().with_code(0).stderr;
+        assert!(
+            said.contains("a daemon goes on") && said.contains(&format!("({daemon})")),
+            "{said}"
+        );
+        assert!(is_running(daemon) && is_free(&cluster, "job"));
+    }
+
+    #[test]
+    fn a_flag_waits_for_daemons_and_a_signal_stops_them() {
+        let cluster = Cluster::start(3);
+        let script = format!("echo $$; {DAEMON}");
+        let mut running = start_script(&cluster, &["--wait-for-daemons"], "job", &script);
+        let (_input, shell, daemon) =
+            (running.stdin(), next_pid(&mut running), next_pid(&mut running));
+        eventually("the shell has ended", || test_kill_process(shell).is_err());
+        assert!(!is_free(&cluster, "job"));
+        running.signal(Signal::TERM);
+        running.end();
+        assert!(!is_running(daemon) && is_free(&cluster, "job"));
+    }
+
+    #[test]
+    fn a_child_that_redlatch_had_before_is_not_waited_for() {
+        let cluster = Cluster::start(1);
+        let script = "exec 3<&0; cat <&3 >/dev/null 2>&1 & exec \"$0\" run job -- true";
+        let mut command = program("sh", &cluster.urls(), ["-c", script, REDLATCH]);
+        command.stdin(Stdio::piped());
+        let mut running = start(command);
+        let _input = running.stdin();
+        assert_eq!(running.end().with_code(0).stderr, "");
+    }
+
+    #[test]
+    fn orphans_leave_no_zombies() {
+        let cluster = Cluster::start(1);
+        let mut running = start_script(&cluster, &[], "job", "sh -c 'sleep 0.1 & echo $!'; cat");
+        let orphan = next_pid(&mut running);
+        eventually("it is reaped", || test_kill_process(orphan).is_err());
+        drop(running.stdin());
+        running.end().with_code(0);
+    }
+
+    #[test]
+    fn the_workers_die_with_redlatch() {
+        let cluster = Cluster::start(1);
+        let mut running = start_script(&cluster, &[], "job", "sleep 600 & echo $!; wait");
+        let worker = next_pid(&mut running);
+        let children = format!("/proc/{0}/task/{0}/children", running.pid());
+        let count = |children: String| children.split_whitespace().count();
+        eventually("the watchdog runs", || fs::read_to_string(&children).map_or(2, count) == 2);
+        running.signal(Signal::KILL);
+        eventually("the worker has ended", || !is_running(worker));
+    }
+
+    #[test]
+    fn a_log_that_nobody_reads_does_not_delay_the_stop() {
+        let cluster = Cluster::start(1);
+        let (_reader, writer) = pipe().expect("a pipe");
+        let args = ["run", "--max-hold", "2s", "job", "--", "sh", "-c", "echo $$; exec yes >&2"];
+        let mut command = redlatch(&cluster.urls(), args);
+        command.stderr(writer);
+        let mut running = start(command);
+        let job = next_pid(&mut running);
+        eventually("the command has ended", || !is_running(job));
+    }
+
+    #[test]
+    fn a_leader_that_loses_its_lock_while_it_stops_is_not_started_again() {
+        let cluster = Cluster::start(1);
+        let script = "trap 'echo stopping' TERM; echo started; while :; do sleep 0.01; done";
+        let args = ["lead", "--ttl", "3s", "job", "--", "sh", "-c", script];
+        let mut running = start(redlatch(&cluster.urls(), args));
+        running.wait_for("started");
+        running.signal(Signal::TERM);
+        running.wait_for("stopping");
+        run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
+        assert!(!running.end().with_code(143).stdout.contains("started"));
+    }
+
+    #[test]
+    fn few_open_files_are_enough() {
+        let cluster = Cluster::start(3);
+        let script = "ulimit -n 32; exec \"$0\" run job -- echo ran";
+        let ended = ended(program("sh", &cluster.urls(), ["-c", script, REDLATCH])).with_code(0);
+        assert_eq!(ended.stdout, "ran\n");
+    }
+}

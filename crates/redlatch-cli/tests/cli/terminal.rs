@@ -116,3 +116,21 @@ fn whoever_the_command_has_started_ends_with_it() {
         }
     }
 }
+
+/// Python closes the files that its workers would inherit.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_lock_is_held_for_workers_that_outlive_the_command() {
+    let cluster = Cluster::start(3);
+    let worker = "while kill -0 $0 2>/dev/null; do sleep 0.01; done; echo alone; read line";
+    let job = "import os, subprocess, sys; print('started', flush=True); \
+               subprocess.Popen(['sh', '-c', sys.argv[1], str(os.getpid())])";
+    let args = ["run", "job", "--", "python3", "-c", job, worker];
+    let (mut running, mut keyboard) = start_program(&cluster, REDLATCH, &args);
+    running.wait_for("alone");
+    let next = ["run", "--wait", "300ms", "job", "--", "true"];
+    crate::support::run(&cluster.urls(), next).with_code(75);
+    keyboard.write_all(b"\n").expect("the terminal is open");
+    running.end().with_code(0);
+    assert!(is_free(&cluster, "job"));
+}

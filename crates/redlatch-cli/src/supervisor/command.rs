@@ -1,0 +1,140 @@
+//! Starts the command so that it cannot outlive redlatch.
+//!
+//! Both means for that need a process that runs our code, and between fork and exec only unsafe
+//! code can run. So redlatch starts itself again under another name.
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
+
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process, kill_process_group};
+
+use super::process::Process;
+use crate::exit::Exit;
+use crate::signals::Terminal;
+
+/// The name under which redlatch becomes the command.
+const LAUNCHER: &str = "redlatch (about to run)";
+/// The name under which redlatch is a [`Watchdog`].
+const WATCHDOG: &str = "redlatch (watchdog)";
+/// This program, even if its file was replaced. Only Linux has it.
+const OURSELVES: &str = "/proc/self/exe";
+
+/// Changes to the environment. `None` removes a variable.
+pub(crate) type Environment<'a> = [(&'a str, Option<OsString>)];
+
+/// Starts `command`. Without a terminal it gets a process group; with one it stays in ours, or it
+/// could not use the terminal. The caller has to reap it.
+pub(super) fn start(
+    command: &[OsString],
+    environment: &Environment<'_>,
+    terminal: Terminal,
+) -> io::Result<Pid> {
+    let [program, args @ ..] = command else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let mut command = match ourselves(LAUNCHER, getpid()) {
+        Some(mut launcher) => {
+            launcher.arg(program);
+            launcher
+        }
+        None => Command::new(program),
+    };
+    command.args(args);
+    for (name, value) in environment {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    if terminal == Terminal::Absent {
+        command.process_group(0);
+    }
+    Ok(Pid::from_child(&command.spawn()?))
+}
+
+/// A process that kills the command and its process group if redlatch dies. The kernel would spare
+/// the group, and a command that has changed its user.
+pub(super) struct Watchdog(Child);
+
+impl Watchdog {
+    pub(super) fn start(command: Pid) -> Option<Self> {
+        let mut watchdog = ourselves(WATCHDOG, command)?;
+        // Its input ends with redlatch. A signal to our process group must not reach it.
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+        watchdog.spawn().ok().map(Self)
+    }
+
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+
+    /// Ends the watchdog, and leaves the command's processes alone.
+    pub(super) fn dismiss(mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+fn ourselves(name: &str, pid: Pid) -> Option<Command> {
+    Path::new(OURSELVES).exists().then(|| {
+        let mut command = Command::new(OURSELVES);
+        command.arg0(name).arg(pid.to_string());
+        command
+    })
+}
+
+/// If this process was started as the launcher or the watchdog, does that job. Must come first in
+/// `main`.
+pub(crate) fn act_as_helper() -> Option<ExitCode> {
+    let mut args = env::args_os();
+    let name = args.next().filter(|name| name == LAUNCHER || name == WATCHDOG)?;
+    let pid = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
+    if name == WATCHDOG {
+        watch(pid);
+        return Some(ExitCode::SUCCESS);
+    }
+    let program = args.next()?;
+    let error = match die_with(pid) {
+        Ok(()) => Command::new(&program).args(args).exec(),
+        Err(error) => error,
+    };
+    Some(not_started(&program, &error).into())
+}
+
+fn watch(command: Pid) {
+    let started = || Process::read(command).map(|process| process.started);
+    let at_first = started();
+    drop(io::copy(&mut io::stdin(), &mut io::sink()));
+    // The command may have ended long ago, and its pid may belong to another process.
+    if started().is_none_or(|started| Some(started) == at_first) {
+        let _gone = kill_process_group(command, Signal::KILL);
+        let _gone = kill_process(command, Signal::KILL);
+    }
+}
+
+fn die_with(parent: Pid) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // If the parent ended before the call above, there will be no signal.
+    if getppid() == Some(parent) { Ok(()) } else { Err(io::Error::other("redlatch has ended")) }
+}
+
+/// The exit code for a command that ended like this.
+pub(super) fn exit(status: ExitStatus) -> Exit {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => Exit::Command(u8::try_from(code).unwrap_or(u8::MAX)),
+        (None, Some(signal)) => Exit::Signal(u8::try_from(signal).unwrap_or(u8::MAX)),
+        (None, None) => Exit::Command(u8::MAX),
+    }
+}
+
+/// Prints why the command was not started, and returns the exit code that shells use for it.
+pub(super) fn not_started(program: &OsStr, error: &io::Error) -> Exit {
+    const NOT_FOUND: u8 = 127;
+    const NOT_EXECUTABLE: u8 = 126;
+    eprintln!("redlatch: cannot run {}: {error}", program.display());
+    Exit::Command(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
+}

@@ -1,0 +1,191 @@
+//! The command and all processes that it starts.
+//!
+//! On Linux, redlatch is a subreaper: a process whose parent ends becomes its child. So all of them
+//! stay below it, whatever files they close and whatever group or session they move to. Other
+//! systems only have the process group of the command.
+
+use std::ffi::OsString;
+use std::io;
+use std::iter;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpgrp, kill_process, kill_process_group,
+    test_kill_process_group, wait, waitid,
+};
+
+use super::command::{self, Environment, Watchdog};
+use super::process::Process;
+use crate::signals::{STOPS, Terminal};
+
+pub(super) struct Family {
+    command: Pid,
+    /// How the command has ended.
+    status: Option<ExitStatus>,
+    /// The process group of the command, unless it is in ours or the group has ended.
+    group: Option<Pid>,
+    terminal: Terminal,
+    /// What was below redlatch before the command, such as the `tee` of `exec redlatch > >(tee)`.
+    strangers: Vec<Process>,
+    watchdog: Option<Watchdog>,
+}
+
+/// A process of a family that has not ended.
+pub(super) struct Member {
+    /// `None` stands for all in the `group`, if the system does not show them.
+    pid: Option<Pid>,
+    group: Option<Pid>,
+    name: String,
+    /// It has made a session, or is in one that a member has made.
+    pub(super) is_daemon: bool,
+}
+
+impl Family {
+    pub(super) fn start(
+        command: &[OsString],
+        environment: &Environment<'_>,
+        terminal: Terminal,
+    ) -> io::Result<Self> {
+        // A sandbox may refuse this. Then orphans are only found by their process group.
+        #[cfg(target_os = "linux")]
+        let _refused = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        let own = Process::own().filter(|_| has_children());
+        let strangers = own.map(|own| own.descendants(|_| false)).unwrap_or_default();
+        let command = command::start(command, environment, terminal)?;
+        let group = (terminal == Terminal::Absent).then_some(command);
+        let watchdog = Watchdog::start(command);
+        Ok(Self { command, status: None, group, terminal, strangers, watchdog })
+    }
+
+    /// Lets the members that are left outlive redlatch.
+    pub(super) fn leave(self) {
+        self.watchdog.into_iter().for_each(Watchdog::dismiss);
+    }
+
+    /// How the command has ended, if it has.
+    pub(super) fn status(&mut self) -> Option<ExitStatus> {
+        self.reap();
+        self.status
+    }
+
+    /// Returns whether a child had ended.
+    fn reap(&mut self) -> bool {
+        let mut has_reaped = false;
+        for (pid, status) in ended_children() {
+            has_reaped = true;
+            if pid == self.command {
+                self.status.get_or_insert(status);
+            }
+            self.watchdog.take_if(|watchdog| watchdog.pid() == pid);
+        }
+        // Its number may be given to another group.
+        self.group.take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
+        has_reaped
+    }
+
+    /// The members that are left. `None` if that is not certain, and has to be asked again: a
+    /// process that ended meanwhile may have started another one, which was missed.
+    pub(super) fn settled_members(&mut self) -> Option<Vec<Member>> {
+        let members = self.members();
+        (!self.reap()).then_some(members)
+    }
+
+    pub(super) fn members(&self) -> Vec<Member> {
+        let own = Process::own();
+        let is_excluded = |process: &Process| {
+            self.strangers.iter().any(|stranger| stranger.is(process))
+                || self.watchdog.as_ref().is_some_and(|watchdog| watchdog.pid() == process.pid)
+        };
+        let found = own.as_ref().map(|own| own.descendants(is_excluded)).unwrap_or_default();
+        let unseen = self.group.filter(|_| found.iter().all(|it| it.group != self.group));
+        let unseen = unseen.map(|group| Member {
+            pid: None,
+            group: Some(group),
+            name: format!("process group {group}"),
+            is_daemon: false,
+        });
+        // The command itself may make a session, and is no daemon for that.
+        let sessions = [own.and_then(|own| own.session), Some(self.command)];
+        let member = |process: Process| Member {
+            pid: Some(process.pid),
+            group: process.group,
+            name: format!("{} ({})", process.name, process.pid),
+            is_daemon: !sessions.contains(&process.session),
+        };
+        found.into_iter().filter(|process| !process.has_ended).map(member).chain(unseen).collect()
+    }
+
+    /// Passes a signal on to the process group of the command, or at a terminal to the command.
+    pub(super) fn signal(&self, signal: Signal) {
+        // Here and below, whether a signal had its effect shows in the members that are left.
+        let _failed = match (self.group, self.status) {
+            (Some(group), _) => kill_process_group(group, signal),
+            (None, None) => kill_process(self.command, signal),
+            // Its pid may belong to another process.
+            (None, Some(_)) => return,
+        };
+    }
+
+    /// Asks the command to end.
+    pub(super) fn terminate(&self) {
+        self.signal(Signal::TERM);
+        // A suspended process could not react.
+        self.signal(Signal::CONT);
+    }
+
+    /// Asks what is left to end, after `signal` has ended the command or asked it to end. Nobody is
+    /// asked twice: some programs take that for an order to drop their work.
+    pub(super) fn terminate_rest(&self, signal: Signal) {
+        let had_it = match self.terminal {
+            Terminal::Absent if STOPS.contains(&signal) => self.group,
+            // The terminal sends these to its foreground, where redlatch is too.
+            Terminal::Present if [Signal::INT, Signal::QUIT].contains(&signal) => Some(getpgrp()),
+            Terminal::Absent | Terminal::Present => None,
+        };
+        for member in self.members() {
+            if had_it.is_none() || member.group != had_it {
+                member.signal(Signal::TERM);
+            }
+            member.signal(Signal::CONT);
+        }
+    }
+
+    pub(super) fn kill(&self) {
+        // First those that are found, because the end of the command may hide them.
+        self.members().iter().for_each(|member| member.signal(Signal::KILL));
+        self.signal(Signal::KILL);
+    }
+}
+
+impl Member {
+    fn signal(&self, signal: Signal) {
+        let _failed = match (self.pid, self.group) {
+            (Some(pid), _) => kill_process(pid, signal),
+            (None, Some(group)) => kill_process_group(group, signal),
+            (None, None) => return,
+        };
+    }
+}
+
+/// The first few members, for a message.
+pub(super) fn names(members: &[Member]) -> String {
+    const SHOWN: usize = 3;
+    let mut names: Vec<_> = members.iter().take(SHOWN).map(|member| member.name.clone()).collect();
+    if members.len() > SHOWN {
+        names.push(format!("{} more", members.len() - SHOWN));
+    }
+    if names.is_empty() { "the command".to_owned() } else { names.join(", ") }
+}
+
+/// Reaps the children that have ended, whoever has started them.
+pub(super) fn ended_children() -> impl Iterator<Item = (Pid, ExitStatus)> {
+    let ended = iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
+    ended.map(|(pid, status)| (pid, ExitStatus::from_raw(status.as_raw())))
+}
+
+fn has_children() -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    !matches!(waitid(WaitId::All, options), Err(Errno::CHILD))
+}

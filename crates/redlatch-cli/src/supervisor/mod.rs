@@ -1,0 +1,347 @@
+//! Keeps a command and its processes within their lock.
+//!
+//! The lock is held until the command and its workers have ended; a process that makes a session
+//! is a daemon, and lives on after a normal end. A loss or a signal stops all of them.
+
+mod command;
+mod family;
+mod process;
+mod stage;
+
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use redlatch::{Guard, Loss};
+use rustix::process::Signal;
+use tokio::signal::unix;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::command::Environment;
+pub(crate) use self::command::act_as_helper;
+use self::family::{Family, ended_children, names};
+pub(crate) use self::stage::Limits;
+use self::stage::Stage;
+use crate::args::ProgramFlags;
+use crate::exit::{Exit, Failure};
+use crate::output::{self, Log, human};
+use crate::signals::{self, STOPS, Signals, Terminal};
+
+/// When to explain why redlatch goes on, after the command has ended or was killed.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long a signal that has arrived may take to reach the event loop.
+const SIGNAL_DELAY: Duration = Duration::from_millis(2);
+/// How often to look at the processes that are left, at first and at last. No signal tells that a
+/// worker has become a daemon.
+const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+/// Signals that end a program, with any exit code. HUP often means that it reads its settings.
+const ENDS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
+
+/// Runs a command, once or more often, and receives the signals of redlatch.
+pub(crate) struct Supervisor {
+    program: ProgramFlags,
+    limits: Limits,
+    terminal: Terminal,
+    signals: Signals,
+    child_ended: unix::Signal,
+    /// A signal that has asked the command to end. It holds for redlatch, too.
+    stop: Option<Signal>,
+    /// Whether processes could not be stopped, and go on without a lock.
+    has_survivors: bool,
+    log: Log,
+}
+
+/// The end of a command that has kept its lock.
+pub(crate) struct Ended {
+    pub(crate) exit: Exit,
+    /// The signal that asked it, or what it had started, to stop.
+    pub(crate) stopped_by: Option<Signal>,
+}
+
+impl Supervisor {
+    /// Must be called before a lock is taken, so that no signal ends redlatch while it holds one.
+    pub(crate) fn new(program: ProgramFlags, limits: Limits, log: Log) -> Result<Self, Failure> {
+        let terminal = Terminal::find();
+        let (signals, child_ended) =
+            (Signals::for_command(terminal)?, signals::hear(Signal::CHILD)?);
+        Ok(Self {
+            program,
+            limits,
+            terminal,
+            signals,
+            child_ended,
+            stop: None,
+            has_survivors: false,
+            log,
+        })
+    }
+
+    /// Waits for `task`, unless a signal asks to end, or has asked an earlier command to.
+    pub(crate) async fn unless_stopped<T>(
+        &mut self,
+        task: impl Future<Output = T>,
+    ) -> Result<T, Signal> {
+        if let Some(signal) = self.stop {
+            return Err(signal);
+        }
+        let mut task = pin!(self.signals.unless_stopped(task));
+        loop {
+            tokio::select! {
+                result = &mut task => return result,
+                // The first process of a container inherits the orphans of all others.
+                _ = self.child_ended.recv() => ended_children().for_each(drop),
+            }
+        }
+    }
+
+    /// Whether the command must not be started again, because it could not be stopped.
+    pub(crate) fn has_survivors(&self) -> bool {
+        self.has_survivors
+    }
+
+    /// Runs the command until the lock of `guard` may be released, or is lost.
+    pub(crate) async fn run(
+        &mut self,
+        guard: &Guard,
+        environment: &Environment<'_>,
+    ) -> Result<Ended, Failure> {
+        output::write_in_background();
+        let family = match Family::start(&self.program.command, environment, self.terminal) {
+            Ok(family) => family,
+            Err(error) => {
+                let program = self.program.command.first().map(OsString::as_os_str);
+                let exit = command::not_started(program.unwrap_or_default(), &error);
+                return Ok(Ended { exit, stopped_by: None });
+            }
+        };
+        let now = Instant::now();
+        let mut run = Run {
+            supervisor: self,
+            family,
+            guard,
+            held_since: now,
+            stage: Stage::Running,
+            latest_signal: None,
+            stopped_by: None,
+            explain_at: None,
+            look_interval: LOOK_INTERVAL.0,
+        };
+        let ended = run.supervise().await;
+        run.family.leave();
+        ended
+    }
+}
+
+/// One run of the command under one lock.
+struct Run<'a> {
+    supervisor: &'a mut Supervisor,
+    family: Family,
+    guard: &'a Guard,
+    /// When the lock was granted, or a little later.
+    held_since: Instant,
+    stage: Stage,
+    latest_signal: Option<Signal>,
+    stopped_by: Option<Signal>,
+    /// When to say which processes are still there.
+    explain_at: Option<Instant>,
+    look_interval: Duration,
+}
+
+impl Run<'_> {
+    async fn supervise(&mut self) -> Result<Ended, Failure> {
+        let status = loop {
+            match self.family.status() {
+                Some(status) => break status,
+                None => self.handle_next_event(false).await?,
+            }
+        };
+        // The terminal and systemd signal both processes, and the command may be the quicker one.
+        if let Ok(signal) = timeout(SIGNAL_DELAY, self.supervisor.signals.next_ending()).await {
+            self.note(signal);
+        }
+        let fatal = self.latest_signal.filter(|signal| has_ended_it(*signal, status));
+        match (self.stage, fatal) {
+            (Stage::Running, Some(signal)) => self.terminate_rest(signal),
+            (Stage::Terminated { .. }, _) => self.family.terminate_rest(Signal::TERM),
+            (Stage::Running, None) | (Stage::Killed { .. }, _) => {}
+        }
+        if !self.supervisor.program.close || self.stage != Stage::Running {
+            self.wait_for_rest().await?;
+        }
+        match self.stage.loss() {
+            Some(loss) => Err(stopped(loss, self.supervisor.limits)),
+            None if self.guard.is_valid() => {
+                Ok(Ended { exit: command::exit(status), stopped_by: self.stopped_by })
+            }
+            None => Err(Failure::new(
+                Exit::Lost,
+                "the lock was lost just before the command ended; another client may have held it",
+            )),
+        }
+    }
+
+    /// Waits until the workers have ended, and the daemons too unless they may live on.
+    async fn wait_for_rest(&mut self) -> Result<(), Failure> {
+        self.explain_at.get_or_insert(Instant::now() + EXPLAIN_AFTER);
+        loop {
+            let spares_daemons =
+                self.stage == Stage::Running && !self.supervisor.program.wait_for_daemons;
+            match self.family.settled_members().as_deref() {
+                Some([]) => return Ok(()),
+                Some(rest) if spares_daemons && rest.iter().all(|member| member.is_daemon) => {
+                    let daemons = names(rest);
+                    self.warn(format_args!("a daemon goes on without the lock: {daemons}"));
+                    return Ok(());
+                }
+                Some(_) | None => self.handle_next_event(true).await?,
+            }
+        }
+    }
+
+    /// Waits until something happens to the lock or may have happened to the processes.
+    async fn handle_next_event(&mut self, has_command_ended: bool) -> Result<(), Failure> {
+        let is_killed = matches!(self.stage, Stage::Killed { .. });
+        if is_killed {
+            // Again and again, because a process may start another one just before it is killed.
+            self.family.kill();
+        }
+        let Supervisor { limits, signals, child_ended, .. } = &mut *self.supervisor;
+        tokio::select! {
+            biased;
+            stage = self.stage.next(self.guard, *limits, self.held_since) => {
+                // A command that has ended was not stopped.
+                if has_command_ended || self.family.status().is_none() {
+                    self.enter(stage, has_command_ended);
+                }
+            }
+            signal = signals.next() => self.relay(signal, has_command_ended),
+            _ = child_ended.recv() => {}
+            () = sleep(self.look_interval), if has_command_ended || is_killed => {
+                self.look_interval = LOOK_INTERVAL.1.min(2 * self.look_interval);
+                if self.explain_at.take_if(|at| *at <= Instant::now()).is_some() {
+                    return self.explain();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Says what redlatch is waiting for. Fails if the lock is lost and processes have survived.
+    fn explain(&mut self) -> Result<(), Failure> {
+        let mut rest = self.family.members();
+        if self.stage == Stage::Running && !self.supervisor.program.wait_for_daemons {
+            rest.retain(|member| !member.is_daemon);
+        }
+        let rest = names(&rest);
+        let cannot = format!("cannot stop {rest}, which may belong to another user");
+        match self.stage {
+            Stage::Running => self.warn(format_args!(
+                "the command has ended; the lock is held until what it has started ends, too: \
+                 {rest} (to release it at once, use --close)"
+            )),
+            Stage::Terminated { .. } => {}
+            Stage::Killed { loss: None } => self.warn(format_args!("{cannot}; keeping the lock")),
+            Stage::Killed { loss: Some(_) } => {
+                self.supervisor.has_survivors = true;
+                let message = format!("{cannot}; it goes on without the lock");
+                return Err(Failure::new(Exit::Lost, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, signal: Signal) {
+        if STOPS.contains(&signal) {
+            self.stopped_by = Some(signal);
+        }
+        if ENDS.contains(&signal) {
+            self.supervisor.stop = Some(signal);
+        }
+        // `timeout` and systemd send CONT after TERM.
+        if signal != Signal::CONT {
+            self.latest_signal = Some(signal);
+        }
+    }
+
+    fn relay(&mut self, signal: Signal, has_command_ended: bool) {
+        self.note(signal);
+        if !self.supervisor.signals.is_from_terminal(signal) {
+            self.family.signal(signal);
+        }
+        if has_command_ended && STOPS.contains(&signal) && self.stage == Stage::Running {
+            self.terminate_rest(signal);
+        }
+    }
+
+    fn terminate_rest(&mut self, signal: Signal) {
+        self.stopped_by = Some(signal);
+        self.family.terminate_rest(signal);
+        self.stage = Stage::terminated(None, self.supervisor.limits);
+    }
+
+    fn enter(&mut self, stage: Stage, has_command_ended: bool) {
+        let before = std::mem::replace(&mut self.stage, stage);
+        self.look_interval = LOOK_INTERVAL.0;
+        match stage {
+            Stage::Running | Stage::Terminated { loss: None, .. } => {}
+            Stage::Terminated { loss: Some(loss), .. } => {
+                self.warn_of(loss);
+                self.family.terminate();
+                if has_command_ended {
+                    self.family.terminate_rest(Signal::TERM);
+                }
+            }
+            Stage::Killed { .. } => {
+                if !matches!(before, Stage::Killed { .. }) {
+                    self.warn("the command did not stop in time; killing it");
+                }
+                self.explain_at = Some(Instant::now() + EXPLAIN_AFTER);
+            }
+        }
+    }
+
+    fn warn(&self, message: impl std::fmt::Display) {
+        self.supervisor.log.warn(message);
+    }
+
+    fn warn_of(&self, why: Loss) {
+        let left = self.guard.remaining();
+        self.warn(match why {
+            _ if left.is_zero() => "the lock was lost; stopping the command".to_owned(),
+            Loss::Expired => format!(
+                "the lock could not be renewed and will be lost in {}; stopping the command",
+                human(left)
+            ),
+            Loss::Rejected => {
+                "most nodes do not have the lock any more; stopping the command".to_owned()
+            }
+            Loss::MaxHold => format!(
+                "the lock reaches its limit of {} (--max-hold) in {}; stopping the command",
+                human(self.supervisor.limits.max_hold),
+                human(left)
+            ),
+        });
+    }
+}
+
+/// Whether the command has ended because of the latest signal that it got.
+fn has_ended_it(signal: Signal, status: ExitStatus) -> bool {
+    ENDS.contains(&signal) || status.signal() == Some(signal.as_raw())
+}
+
+fn stopped(why: Loss, limits: Limits) -> Failure {
+    Failure::new(
+        Exit::Lost,
+        match why {
+            Loss::Expired | Loss::Rejected => {
+                format!("command stopped: its lock was lost, because {}", why.reason())
+            }
+            Loss::MaxHold => format!(
+                "command stopped: it reached the limit of {} (--max-hold)",
+                human(limits.max_hold)
+            ),
+        },
+    )
+}

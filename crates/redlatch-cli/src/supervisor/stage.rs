@@ -1,0 +1,101 @@
+//! When the command and its processes have to be stopped.
+
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use redlatch::{Guard, Loss};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::config::Settings;
+
+/// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// How long the lock may be held, and when the command has to be stopped before it is lost.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub(super) max_hold: Duration,
+    /// From SIGTERM to SIGKILL.
+    pub(super) grace: Duration,
+    /// From SIGTERM to the end of the lock, if it cannot be renewed. The lock is renewed when a
+    /// third of it is used up, so with at most a third, a lock that can be renewed never stops the
+    /// command.
+    pub(crate) lead: Duration,
+}
+
+impl Limits {
+    pub(crate) fn new(settings: &Settings, max_hold: Duration) -> Self {
+        let fits = settings.ttl().min(max_hold) / 3;
+        let grace = settings.grace.unwrap_or(GRACE.min(fits));
+        Self { max_hold, grace, lead: grace.min(fits) }
+    }
+}
+
+/// Whether the processes were asked to stop: because of a `loss`, or else because of a signal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Running,
+    /// SIGTERM was sent.
+    Terminated {
+        loss: Option<Loss>,
+        kill_at: Instant,
+    },
+    /// SIGKILL was sent.
+    Killed {
+        loss: Option<Loss>,
+    },
+}
+
+impl Stage {
+    pub(super) fn terminated(loss: Option<Loss>, limits: Limits) -> Self {
+        Self::Terminated { loss, kill_at: Instant::now() + limits.grace }
+    }
+
+    pub(super) fn loss(self) -> Option<Loss> {
+        match self {
+            Self::Running => None,
+            Self::Terminated { loss, .. } | Self::Killed { loss } => loss,
+        }
+    }
+
+    /// Waits until the processes have to be terminated or killed.
+    pub(super) async fn next(self, guard: &Guard, limits: Limits, held_since: Instant) -> Self {
+        let lost = async || Some(about_to_be_lost(guard, limits, held_since).await);
+        match self {
+            Self::Running => Self::terminated(lost().await, limits),
+            Self::Terminated { loss: None, kill_at } => tokio::select! {
+                loss = lost() => Self::Killed { loss },
+                () = sleep_until(kill_at) => Self::Killed { loss: None },
+            },
+            Self::Terminated { loss, kill_at } => {
+                sleep_until(kill_at).await;
+                Self::Killed { loss }
+            }
+            Self::Killed { loss: None } => Self::Killed { loss: lost().await },
+            Self::Killed { loss: Some(_) } => pending().await,
+        }
+    }
+}
+
+/// Waits until the command has to be stopped because the lock is being lost. Returns the reason.
+async fn about_to_be_lost(guard: &Guard, limits: Limits, held_since: Instant) -> Loss {
+    let mut lost = pin!(guard.lost());
+    loop {
+        let left = guard.remaining();
+        if left <= limits.lead {
+            // The lock is not renewed beyond its longest hold.
+            let end = held_since.elapsed() + left;
+            return if end >= limits.max_hold.saturating_sub(limits.lead / 2) {
+                Loss::MaxHold
+            } else {
+                Loss::Expired
+            };
+        }
+        tokio::select! {
+            loss = &mut lost => return loss,
+            // The lock may be renewed in the meantime.
+            () = sleep(left - limits.lead) => {}
+        }
+    }
+}
