@@ -53,7 +53,8 @@ main() {
     if command -v sha256sum >/dev/null; then check='sha256sum -c'; else check='shasum -a 256 -c'; fi
     (cd "$place" && $check "$archive.sha256" >/dev/null 2>&1) || fail "the checksum of $source/$archive is wrong"
 
-    tar -xzf "$place/$archive" -C "$place" "$program"
+    # Without -o, root would give the file to the user who packed it.
+    tar -xzof "$place/$archive" -C "$place" "$program"
     mkdir -p "$folder"
     mv -f "$place/$program" "$folder/$program"
     echo "installed $folder/$program"

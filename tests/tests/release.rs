@@ -79,7 +79,7 @@ impl Release {
 
     fn pack(&self, version: &str) {
         fs::write(self.path("redlatch"), format!("echo version {version}\n")).expect("a program");
-        let packed = self.sh("chmod +x redlatch && tar -czf \"$ARCHIVE\" redlatch");
+        let packed = self.sh("chmod +x redlatch && tar -czf \"$ARCHIVE\" --owner 1001 redlatch");
         assert!(packed.status.success(), "{packed:?}");
     }
 
@@ -105,6 +105,9 @@ fn install_sh_installs_only_what_has_the_right_checksum() {
     let installed = release.install();
     assert!(installed.status.success(), "{installed:?}");
     assert_eq!(release.sh("bin/redlatch").stdout, b"version 1\n");
+
+    // Root's tar would restore the owner in the archive.
+    assert!(release.sh("test -O bin/redlatch").status.success());
 
     release.pack("2");
     let rejected = release.install();
