@@ -58,6 +58,7 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1 --adapter wasm") \
     (run "scripted mixed-answers --adapter wasm") \
     (run "scripted different-lists --adapter wasm") \
+    (run "scripted idle-connection-dropped --adapter wasm") \
     (run "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
     (run "scripted orphans -- target/debug/redlatch run --quiet job --")
 

@@ -1,7 +1,7 @@
 //! The native driver on every server that is here: those that the tests need, and whatever `just
 //! compat` has put beside them. It prints a table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -243,7 +243,37 @@ async fn the_user_of_the_guide_can_lock_on_every_server() {
         let redlatch = builder.key_prefix("a:").restart_guard(FOREVER).build().expect("a client");
         assert_eq!(problems(&redlatch).await, [], "{program:?}");
         assert_eq!(redlatch.declare_fresh().await.len(), 1, "the check leaves a new node new");
-        redlatch.using("job", options(), async |_| {}).await.expect("a lock");
+        for name in ["job", "{order:7}:stock"] {
+            for kind in [options(), options().shared(), options().without_fence()] {
+                let guard = redlatch.acquire(name, kind).await.expect(name);
+                guard.extend().await.expect(name);
+                let wait = options().wait(Duration::from_millis(300));
+                let waited = redlatch.acquire(name, wait).await.expect_err(name);
+                assert!(waited.is_contended(), "{waited}");
+                guard.release().await.expect(name);
+            }
+            let permit = redlatch.semaphore(name, 2).expect(name).acquire(options()).await;
+            permit.expect(name).release().await.expect(name);
+            let job = options().wait(Duration::ZERO);
+            for expected in [Some(()), None] {
+                let ran = redlatch.once(name, 1, &job, async |_| Ok::<_, Error>(())).await;
+                assert_eq!(ran.expect(name), expected);
+            }
+            let _revoked = redlatch.acquire(name, options()).await.expect(name);
+            redlatch.revoke_now(name).await.expect(name);
+        }
+        let several = ["{order:8}:stock", "{order:8}:invoice"];
+        redlatch.using(several, options(), async |_| {}).await.expect("two resources");
+        // Some denials only cost a place in a queue or a notification. The guide says why `EVAL` is
+        // denied, and redis-rs tells its name when it connects.
+        let denials = server.query::<Vec<HashMap<String, redis::Value>>>(&["ACL", "LOG"]);
+        let objects = denials.iter().map(|denial| format!("{:?}", denial["object"]));
+        let is_expected = |it: &String| ["eval", "client"].iter().any(|name| it.contains(name));
+        assert_eq!(
+            objects.filter(|it| !is_expected(it)).collect::<Vec<_>>(),
+            [""; 0],
+            "{program:?}"
+        );
     }
 }
 
@@ -300,4 +330,22 @@ async fn a_client_connects_again_when_its_server_is_demoted() {
 async fn problems(redlatch: &Redlatch) -> Vec<Problem> {
     let diagnostics = redlatch.check_health(options()).await.expect("a report").diagnostics;
     diagnostics.into_iter().filter(|it| it.node.is_some()).map(|it| it.problem).collect()
+}
+
+#[tokio::test]
+async fn a_sentinel_of_every_server_is_recognised() {
+    for program in programs() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (config, socket) = (folder.path().join("sentinel.conf"), folder.path().join("socket"));
+        fs::write(&config, format!("port 0\nunixsocket {}\n", socket.display())).expect("a file");
+        let mut sentinel = tokio::process::Command::new(&program);
+        sentinel.arg(config).arg("--sentinel").stdout(std::process::Stdio::null());
+        let _sentinel = sentinel.kill_on_drop(true).spawn().expect("a sentinel");
+        let redlatch = Redlatch::new([format!("unix:{}", socket.display())]).expect("a client");
+        eventually("the error says what it is", async || {
+            let error = redlatch.try_acquire("job", options()).await.expect_err("no locks there");
+            error.to_string().contains("is a sentinel")
+        })
+        .await;
+    }
 }

@@ -133,9 +133,18 @@ impl Settings {
         }
     }
 
-    /// Creates a client.
-    pub(crate) fn connect(&self) -> Result<Redlatch, Failure> {
-        self.builder().build().map_err(Failure::from)
+    /// Creates a client. If nodes may take long to answer, it waits as long for connections.
+    pub(crate) async fn connect(&self) -> Result<Redlatch, Failure> {
+        let redlatch = self.builder().build()?;
+        if let Some(timeout) = self.long_timeout() {
+            redlatch.connect_within(timeout).await;
+        }
+        Ok(redlatch)
+    }
+
+    /// The node timeout, if it is longer than the usual time for a name lookup and a handshake.
+    fn long_timeout(&self) -> Option<Duration> {
+        self.node_timeout.filter(|timeout| *timeout > Builder::CONNECT_TIMEOUT)
     }
 
     /// Creates a client that says which parts of the nodes' addresses have no effect, and warns of
@@ -161,6 +170,9 @@ impl Settings {
                 Some(name) => builder.named_node(name.as_str(), url),
                 None => builder.node(url),
             };
+        }
+        if let Some(timeout) = self.long_timeout() {
+            builder = builder.connect_timeout(timeout);
         }
         if let Some(prefix) = &self.key_prefix {
             builder = builder.key_prefix(prefix.as_bytes());
@@ -244,7 +256,7 @@ fn nodes_of_environment() -> Result<Vec<NodeAddress>, Failure> {
 
 /// Whether such a URL can have several hosts.
 fn names_several(url: &str) -> bool {
-    let scheme = url.split("://").next().unwrap_or_default();
+    let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
     scheme.ends_with("+sentinel") || scheme.ends_with("+cluster")
 }
 

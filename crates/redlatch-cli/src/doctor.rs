@@ -58,7 +58,7 @@ struct Diagnostic<'a> {
 /// Checks the nodes.
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.nodes)?.with_ttl(args.ttl);
-    let report = settings.connect()?.check_health(settings.options()).await?;
+    let report = settings.connect().await?.check_health(settings.options()).await?;
     let diagnostics = diagnostics(&report, settings.is_local());
     output::print(&if args.json {
         output::json(&document(&report, &diagnostics))?

@@ -99,7 +99,7 @@ pub(crate) async fn extend(args: ExtendArgs) -> Result<Exit, Failure> {
         Some(path) => Sink::File(LeaseFile::prepare(path)?),
         None => Sink::StandardOutput,
     };
-    let redlatch = settings.connect()?;
+    let redlatch = settings.connect().await?;
     let result = match extend_lease(&redlatch, &lease, &settings).await {
         Ok(lease) => document::write(&lease, form).and_then(|text| sink.write(&text)).map(|()| {
             log.info(format_args!("extended {} for {}", lease.resources, human(lease.ttl)));
@@ -144,7 +144,7 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Failure> {
     let log = Log::new(&args.verbosity);
     let settings = Settings::load(&args.nodes)?;
     let (lease, _) = document::read(&read(args.source.lease_file.as_deref())?)?;
-    let redlatch = settings.connect()?;
+    let redlatch = settings.connect().await?;
     redlatch.connect_within(Duration::MAX).await;
     let result = redlatch.release(&lease).await;
     redlatch.shutdown_within(AFTER_SUCCESS).await;

@@ -56,7 +56,7 @@ struct NodeStatus<'a> {
 
 /// Shows whether a lock is held.
 pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect()?;
+    let redlatch = Settings::load(&args.nodes)?.connect().await?;
     let inspection = redlatch.inspect(args.resources.clone()).await?;
     output::print(&if args.json {
         output::json(&document(&args.resources, &inspection))?
@@ -182,7 +182,7 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
 
 /// Takes a lock away from its holder.
 pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect()?;
+    let redlatch = Settings::load(&args.nodes)?.connect().await?;
     let resources = args.resources.clone();
     let is_revoked = match (args.foreign, args.now) {
         (true, now) => redlatch.revoke_foreign(resources, now).await,
@@ -211,7 +211,7 @@ struct Fresh<'a> {
 /// Lets new nodes vote at once.
 pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.nodes)?;
-    let fresh: Vec<Arc<str>> = settings.connect()?.declare_fresh().await;
+    let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
     output::print(&if args.json {
         output::json(&Fresh {
             version: VERSION,
@@ -233,7 +233,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
 
 /// Loads the scripts of Redlatch into the nodes.
 pub(crate) async fn load_scripts(args: LoadScriptsArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect()?;
+    let redlatch = Settings::load(&args.nodes)?.connect().await?;
     let results = redlatch.load_scripts().await;
     let failed = results.into_iter().filter_map(|(node, result)| Some((node, result.err()?)));
     let failed: Vec<_> = failed.map(|(node, error)| format!("{node}: {error}")).collect();

@@ -21,7 +21,7 @@ use crate::health::{self, HealthReport};
 use crate::holder::ClientNames;
 use crate::inspect;
 use crate::lease::LeaseParts;
-use crate::node::{Node, SharedSettings};
+use crate::node::{Node, SharedSettings, is_worth_repeating};
 use crate::notify::{Notifications, Waiter, client_of};
 use crate::recorder::{ClientMetrics, End, LockMetrics};
 
@@ -58,6 +58,8 @@ pub(crate) struct Inner {
 /// How many of the client's own locks a call that does not wait looks through to explain its error.
 /// The engine stands still meanwhile, and such calls may fail thousands of times a second.
 const QUICK_SEARCH: usize = 256;
+/// How long the first acquire waits for connections before its attempt begins.
+const MAX_COLD_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) type AdjustOptions = Box<dyn Fn(&Resources, Options) -> Options + Send + Sync>;
 
@@ -266,6 +268,27 @@ impl Redlatch {
         resources: Resources,
         options: Options,
     ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
+        // An acquire that waits makes its next attempt on the new connections anyway.
+        let has_one_attempt = !options.can_wait() && options.deadline().is_none();
+        let again = has_one_attempt.then(|| (self.clone(), resources.clone(), options.clone()));
+        let (begun, acquire) = (clock::now(), self.start_session(resources, options)?);
+        Ok(async move {
+            match (acquire.await, again) {
+                (Err(Error::NoQuorum { .. }), Some((this, resources, options)))
+                    if is_worth_repeating(&this.inner.nodes, begun).await =>
+                {
+                    Box::pin(this.start_session(resources, options)?).await
+                }
+                (result, _) => result,
+            }
+        })
+    }
+
+    fn start_session(
+        &self,
+        resources: Resources,
+        options: Options,
+    ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
         let Inner { is_closed, notifications, metrics, dialect, .. } = &*self.inner;
         self.inner.engine.check_process()?;
         if is_closed.load(Ordering::Relaxed) {
@@ -296,7 +319,7 @@ impl Redlatch {
         let this = self.clone();
         Ok(async move {
             if this.inner.is_cold.load(Ordering::Relaxed) {
-                this.connect_within(deadline.unwrap_or(Duration::MAX)).await;
+                this.connect_within(deadline.unwrap_or(Duration::MAX).min(MAX_COLD_WAIT)).await;
                 if this.inner.is_closed.load(Ordering::Relaxed) {
                     return Err(Error::Closed);
                 }
@@ -340,18 +363,17 @@ impl Redlatch {
         })
     }
 
-    /// Waits until a majority is connected, for at most this time and 2 s. A handshake takes
+    /// Waits until a majority is connected, for at most this time. A handshake takes
     /// several round trips, which must not use up the time that nodes have for a command.
     #[doc(hidden)]
     pub async fn connect_within(&self, within: Duration) {
-        const MAX_WAIT: Duration = Duration::from_secs(2);
         let (nodes, majority) = (self.inner.nodes.clone(), self.inner.quorum.majority());
         let connected = async move {
             let tries: FuturesUnordered<_> = nodes.iter().map(Node::connection).collect();
             tries.filter(|result| ready(result.is_ok())).take(majority).count().await
         };
         // The first command reports what has failed.
-        drop(self.spawn(clock::timeout(within.min(MAX_WAIT), connected)).await);
+        drop(self.spawn(clock::timeout(within, connected)).await);
         self.inner.is_cold.store(false, Ordering::Relaxed);
     }
 
@@ -419,7 +441,8 @@ impl Redlatch {
         let was_seen_over = Arc::new(AtomicBool::new(false));
         let view = LeaseView::new(fence, seen, was_seen_over.clone());
         let lock = |id| {
-            let lock = ManagedLock::new(id, context, session, status, was_seen_over, metrics);
+            let lock =
+                ManagedLock::new(id, context.clone(), session, status, was_seen_over, metrics);
             match acquirer {
                 Some((call, caller, waiter)) => lock.with_acquirer(call, caller, waiter),
                 None => lock,
@@ -427,7 +450,7 @@ impl Redlatch {
         };
         let engine = &self.inner.engine;
         let lock = engine.add(lock).ok_or(Error::Closed)?;
-        Ok(Guard::new(resources, ttl, lock, view, engine.clone()))
+        Ok(Guard::new(resources, ttl, lock, view, engine.clone(), context))
     }
 
     /// Writes the name of this client to the nodes, once an hour. No lock waits

@@ -12,9 +12,11 @@ use redlatch_types::{Error, Resources};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::engine::{Engine, Status};
+use crate::engine::{Engine, LockContext, Status};
+use crate::inspect::release_again;
 use crate::lease::LeaseParts;
 use crate::node::inbox::LockId;
+use crate::node::is_worth_repeating;
 use crate::recorder::End;
 
 /// A lock that is held until it is released, dropped, or lost.
@@ -33,6 +35,7 @@ pub struct Guard {
     view: LeaseView,
     /// Keeps the thread and its connections alive.
     engine: Arc<Engine>,
+    context: Arc<LockContext>,
 }
 
 impl Guard {
@@ -42,8 +45,9 @@ impl Guard {
         lock: LockId,
         view: LeaseView,
         engine: Arc<Engine>,
+        context: Arc<LockContext>,
     ) -> Self {
-        Self { resources, ttl, lock: Some(lock), view, engine }
+        Self { resources, ttl, lock: Some(lock), view, engine, context }
     }
 
     pub(crate) fn with_fence(mut self, fence: Option<Fence>) -> Self {
@@ -112,10 +116,14 @@ impl Guard {
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
     /// tried again. [`Error::Lost`] if the lock is not held any more.
     pub async fn extend(&self) -> Result<(), Error> {
-        match self.lock {
-            Some(lock) => self.engine.extend(lock).await.unwrap_or_else(|_| Err(self.lost_error())),
-            None => Err(self.lost_error()),
+        let (begun, lock) = (clock::now(), self.lock.ok_or_else(|| self.lost_error())?);
+        let mut result = self.engine.extend(lock).await;
+        if matches!(result, Ok(Err(Error::AtRisk { .. })))
+            && is_worth_repeating(&self.context.nodes, begun).await
+        {
+            result = self.engine.extend(lock).await;
         }
+        result.unwrap_or_else(|_| Err(self.lost_error()))
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
@@ -125,12 +133,17 @@ impl Guard {
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
     /// before. In both cases it is not held any more.
     pub async fn release(mut self) -> Result<(), Error> {
-        match self.lock.take() {
-            Some(lock) => {
-                self.engine.release(lock).await.unwrap_or_else(|_| Err(self.lost_error()))
-            }
-            None => Err(self.lost_error()),
+        let (begun, lock) = (clock::now(), self.lock.take().ok_or_else(|| self.lost_error())?);
+        let status = *self.view.status.borrow();
+        let result = self.engine.release(lock).await.unwrap_or_else(|_| Err(self.lost_error()));
+        if let (Err(Error::Unconfirmed { .. }), Status::Held { lease, .. }) = (&result, status)
+            && is_worth_repeating(&self.context.nodes, begun).await
+            && self.engine.spawn(release_again(self.context.clone(), lease.token)).await
+                == Some(true)
+        {
+            return Ok(());
         }
+        result
     }
 
     /// Takes the lease out of the guard, to [adopt](crate::Redlatch::adopt) it in another process.

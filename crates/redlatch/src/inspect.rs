@@ -10,7 +10,7 @@ use redlatch_core::inspection::Sighting;
 use redlatch_core::names::{POLLER, POLLER_SCORE};
 use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
-use redlatch_core::{Quorum, Token};
+use redlatch_core::{Op, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
 
 use crate::clock;
@@ -203,12 +203,40 @@ async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), No
     Ok(())
 }
 
+/// Sends a release once more, after its session has given up. Returns whether a majority confirms it.
+pub(crate) async fn release_again(context: Arc<LockContext>, token: Token) -> bool {
+    let (context, op) = (&*context, &Op::Release { token, position: None });
+    let mut answers = FuturesUnordered::new();
+    for node in &*context.nodes {
+        answers.push(ask(node, move |connection| async move {
+            let command = context.encode(context.dialect.with(connection.compare), op)?;
+            run_script(node, &connection, command).await
+        }));
+    }
+    let mut missing = context.settings.quorum.majority();
+    while missing > 0
+        && let Some(answer) = answers.next().await
+    {
+        missing -= usize::from(answer.is_ok());
+    }
+    missing == 0
+}
+
 /// Asks one node something that no lock depends on.
 pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     ask: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
-    let answer = node.ask(clock::now().saturating_add(ASK_TIMEOUT), ask);
     let timeout = |_| Err(NodeError::new("no answer within 1 s"));
-    clock::timeout(ASK_TIMEOUT, answer).await.unwrap_or_else(timeout)
+    let attempt =
+        || clock::timeout(ASK_TIMEOUT, node.ask(clock::now().saturating_add(ASK_TIMEOUT), &ask));
+    let begun = clock::now();
+    let mut answer = attempt().await;
+    if answer.is_err() {
+        node.note_silence();
+        if node.is_replaced_since(begun).await {
+            answer = attempt().await;
+        }
+    }
+    answer.unwrap_or_else(timeout)
 }

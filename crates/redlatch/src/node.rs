@@ -7,10 +7,12 @@ mod error;
 pub(crate) mod inbox;
 pub(crate) mod lookup;
 mod reporter;
+mod resolve;
 mod resp;
 pub(crate) mod script;
 mod server_info;
 mod shared_settings;
+mod silence;
 mod socket;
 pub(crate) mod stream;
 #[cfg(feature = "tls")]
@@ -46,6 +48,8 @@ pub use self::resp::fuzz_answers;
 pub(crate) use self::script::run_script;
 pub(crate) use self::server_info::ServerInfo;
 pub(crate) use self::shared_settings::SharedSettings;
+use self::silence::Probe;
+pub(crate) use self::silence::is_worth_repeating;
 use self::socket::{Channel, MAX_IN_FLIGHT};
 pub(crate) use self::socket::{Recipient, Socket};
 pub(crate) use self::url::Address;
@@ -72,6 +76,8 @@ pub(crate) struct Node {
     answered_at: AtomicU64,
     /// When the node last failed to answer in time.
     silent_at: AtomicU64,
+    /// When a silent connection was last replaced.
+    replaced_at: AtomicU64,
     in_flight: Arc<AtomicUsize>,
     /// The [`ScriptCall`] that has worked last.
     script_call: AtomicU16,
@@ -116,7 +122,7 @@ enum State {
     },
     Up {
         connection: Connection,
-        is_probing: bool,
+        probe: Option<Probe>,
     },
 }
 
@@ -155,6 +161,7 @@ impl Node {
             state: Mutex::new(state),
             answered_at: AtomicU64::new(0),
             silent_at: AtomicU64::new(0),
+            replaced_at: AtomicU64::new(0),
             in_flight: Arc::default(),
             script_call: ScriptCall::HASH.to_bits().into(),
         }
@@ -373,44 +380,6 @@ impl Node {
         }
     }
 
-    /// Whether the node has not answered since it last missed a deadline.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.silent_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
-    }
-
-    /// Notes that the node did not answer in time. A hung server answers when it wakes up, but a
-    /// broken network may go unnoticed for minutes. So this opens a second connection, which
-    /// replaces the first if that stays silent.
-    pub(crate) fn note_silence(self: &Arc<Self>) {
-        if !self.is_silent() {
-            trace::silent(&self.name);
-        }
-        self.metrics.silent();
-        self.silent_at.store(clock::now().as_nanos(), Ordering::Relaxed);
-        if matches!(self.endpoint, Endpoint::Connection(_)) {
-            return;
-        }
-        if let State::Up { is_probing: is_probing @ false, .. } = &mut *self.state() {
-            *is_probing = true;
-            tokio::spawn(self.clone().probe());
-        }
-    }
-
-    async fn probe(self: Arc<Self>) {
-        let since = clock::now().as_nanos();
-        let opened = self.open().await;
-        let mut state = self.state();
-        if let State::Up { connection, is_probing } = &mut *state {
-            *is_probing = false;
-            if let Ok(new) = opened
-                && self.answered_at.load(Ordering::Relaxed) < since
-            {
-                *connection = new;
-                self.metrics.connected();
-            }
-        }
-    }
-
     async fn connect(self: Arc<Self>) -> Result<Connection, NodeError> {
         let opened = self.open().await;
         let mut state = self.state();
@@ -419,7 +388,7 @@ impl Node {
             State::Down { .. } | State::Up { .. } => 1,
         };
         *state = match &opened {
-            Ok(connection) => State::Up { connection: connection.clone(), is_probing: false },
+            Ok(connection) => State::Up { connection: connection.clone(), probe: None },
             Err(error) => {
                 let (min, max) = RECONNECT_DELAY;
                 let delay = match failures {
@@ -461,6 +430,7 @@ impl Node {
             Ok(connection)
         })
         .await
+        .map_err(NodeError::of_handshake)
     }
 
     /// Limits the time for connecting. Code of the application runs in it, which may panic.

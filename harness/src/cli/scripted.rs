@@ -1,6 +1,8 @@
 //! `scripted`: scenarios with fixed steps.
 
-use redlatch_harness::live::scripted::{different_lists, mixed_answers, orphans, readers};
+use redlatch_harness::live::scripted::{
+    different_lists, idle_connection_dropped, mixed_answers, orphans, readers,
+};
 
 use super::adapter::runtime;
 use super::client::Client;
@@ -12,6 +14,8 @@ pub(crate) enum Scenario {
     MixedAnswers(Client),
     /// Two clients have lists of servers with only one in common
     DifferentLists(Client),
+    /// A load balancer forgets the idle connections of a client, and tells neither end
+    IdleConnectionDropped(Client),
     /// Readers share a lock and a writer waits, while a node fails
     Readers {
         /// The program that wraps a reader, after --, such as `redlatch run --shared job --`
@@ -34,6 +38,10 @@ pub(crate) fn run(scenario: &Scenario) -> Result<Verdict, Error> {
         Scenario::DifferentLists(client) => {
             ("different-lists", runtime()?.block_on(different_lists(&client.command()?))?)
         }
+        Scenario::IdleConnectionDropped(client) => (
+            "idle-connection-dropped",
+            runtime()?.block_on(idle_connection_dropped(&client.command()?))?,
+        ),
         Scenario::Readers { wrapper } => ("readers", readers(wrapper)?),
         Scenario::Orphans { wrapper } => ("orphans", orphans(wrapper)?),
     };

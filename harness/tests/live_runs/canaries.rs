@@ -10,7 +10,9 @@ use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::run::{Setup, run};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scripted::{different_lists, mixed_answers, orphans, readers};
+use redlatch_harness::live::scripted::{
+    different_lists, idle_connection_dropped, mixed_answers, orphans, readers,
+};
 
 use crate::alone;
 
@@ -111,6 +113,14 @@ fn different_lists_convict_a_client_that_does_not_compare_them() {
             is_guilty,
             "{name}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
+    for (name, is_guilty) in [("toy", true), ("native", false)] {
+        let violation = idle_connection_dropped(&adapter(name)).await.expect(name);
+        assert_eq!(violation.is_some(), is_guilty, "{name}: {violation:?}");
     }
 }
 

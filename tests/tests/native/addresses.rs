@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch::{Error, InvalidInput, Options, Problem, Redlatch, Severity};
-use redlatch_tests::{Cluster, PATIENCE, RedisServer, Sentinels};
+use redlatch_tests::{Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Sentinels, Then};
 
 fn options() -> Options {
     Options::new(Duration::from_secs(600)).node_timeout(PATIENCE)
@@ -86,4 +86,14 @@ async fn a_sentinel_in_the_place_of_a_server_is_recognised() {
     let report = redlatch.check_health(options()).await.expect("a report");
     let is_told = |it: &redlatch::Diagnostic| matches!(it.problem, Problem::Unreachable { .. });
     assert!(report.diagnostics.iter().any(is_told), "{report:?}");
+}
+
+/// Twemproxy does this when it gets a command that it does not know.
+#[tokio::test]
+async fn a_server_that_hangs_up_at_once_may_be_a_proxy() {
+    let server = RedisServer::start();
+    let proxy = FaultProxy::start(&server);
+    proxy.inject(Match::command("INFO"), Fault::DropRequest(Then::Reset));
+    let error = client(&proxy.url()).try_acquire("job", options()).await.expect_err("no INFO");
+    assert!(error.to_string().contains("a proxy that lacks INFO"), "{error}");
 }

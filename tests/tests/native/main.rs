@@ -11,6 +11,7 @@ mod dialects;
 mod fake;
 mod faults;
 mod health;
+mod idle;
 mod lists;
 mod loss;
 mod peers;

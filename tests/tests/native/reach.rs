@@ -357,6 +357,33 @@ async fn a_lock_follows_its_slot_to_another_server() {
     assert!(guard.fence() > first);
 }
 
+/// A command with several keys is refused meanwhile, unless they all exist.
+#[tokio::test]
+async fn a_lock_is_released_while_its_slot_is_being_moved() {
+    let servers = three_masters().await;
+    let redlatch = builder().node(cluster_url(&servers)).build().expect("a client");
+    let guard = hold(&redlatch, "job").await;
+    let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
+    let home = usize::from(slot / 5461).min(2);
+    let (from, to, slot) = (&servers[home], &servers[(home + 1) % 3], slot.to_string());
+    let id = |server: &RedisServer| server.query::<String>(&["CLUSTER", "MYID"]);
+    to.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)]);
+    from.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)]);
+    guard.release().await.expect("a release");
+    let keys = from.query::<Vec<String>>(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]);
+    assert_eq!(keys, ["redlatch:fence:{job}"]);
+}
+
+#[tokio::test]
+async fn a_server_in_the_address_of_a_redis_cluster_may_hang() {
+    let servers = three_masters().await;
+    let hung = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let first = format!("://{},", hung.local_addr().expect("its address"));
+    let url = cluster_url(&servers).replacen("://", &first, 1);
+    let redlatch = builder().connect_timeout(FOREVER).node(url).build().expect("a client");
+    hold(&redlatch, "job").await.release().await.expect("a release");
+}
+
 /// A Redis Cluster in which the first master, which has the slot of `job`, has a replica.
 struct Replicated {
     servers: Cluster,

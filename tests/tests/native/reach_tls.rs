@@ -59,6 +59,28 @@ async fn assert_not_trusted(url: &str) {
     }
 }
 
+#[tokio::test]
+async fn a_certificate_that_cannot_be_trusted_is_answered_by_what_to_do() {
+    let server = RedisServer::builder().tls(ClientAuth::Optional).start();
+    let folder = server.directory();
+    let request = "req -x509 -newkey ed25519 -nodes -keyout own.key -out own.crt -subj /CN=localhost \
+                   -addext basicConstraints=critical,CA:TRUE";
+    let made = std::process::Command::new("openssl")
+        .args(request.split(' '))
+        .current_dir(&folder)
+        .output();
+    assert!(made.expect("openssl").status.success());
+    let [certificate, key] = ["own.crt", "own.key"].map(|it| folder.join(it).display().to_string());
+    let second = RedisServer::builder().tls(ClientAuth::Optional);
+    let second = second.args(&["--tls-cert-file", &certificate, "--tls-key-file", &key]).start();
+    let insecure = format!("{}#insecure", server.tls_url());
+    for (url, advice) in [(second.tls_url(), "CA:FALSE"), (insecure, "leave out `#insecure`")] {
+        let redlatch = builder().node(&url).build().expect("a client");
+        let error = redlatch.try_acquire("job", options()).await.expect_err(&url);
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+}
+
 #[test]
 fn sentinels_and_the_master_that_they_name_are_reached_by_tls() {
     const NAME: &str = "sentinels_and_the_master_that_they_name_are_reached_by_tls";

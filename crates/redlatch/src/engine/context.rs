@@ -3,12 +3,13 @@
 use std::sync::{Arc, Mutex};
 
 use redlatch_core::wire::{
-    Answer, Args, Compare, Dialect, Form, Value, Wire, WireError, node_time,
+    Answer, Args, Compare, Dialect, Form, RELEASE, Value, Wire, WireError, node_time,
 };
 use redlatch_core::{CommandId, Hints, NodeClock, Op};
 use redlatch_types::Resources;
 
 use crate::clock;
+use crate::node::script::args;
 use crate::node::{Node, NodeError, SharedSettings, value};
 use crate::sync::lock;
 
@@ -100,4 +101,15 @@ pub(crate) fn command(args: &Args<'_>) -> redis::Cmd {
         command.arg(*arg);
     }
     command
+}
+
+/// Takes the key of the queue out of the release of one resource. While a slot of a Redis Cluster is
+/// being moved, a command with several keys is refused unless they all exist, and a queue seldom does.
+pub(crate) fn without_queue(command: redis::Cmd) -> redis::Cmd {
+    match args(&command).as_slice() {
+        [name, sha1, b"2", lock, _queue, rest @ ..] if *sha1 == RELEASE.sha1.as_bytes() => {
+            redis::Cmd::new().arg(name).arg(sha1).arg(1).arg(lock).arg(rest).clone()
+        }
+        _ => command,
+    }
 }

@@ -15,7 +15,7 @@ use redlatch_core::{Command, CommandId, Hints, Op, Reply};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
-use super::context::{ClientDialect, LockContext, unexpected};
+use super::context::{ClientDialect, LockContext, unexpected, without_queue};
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
 use crate::node::script::Call;
@@ -49,6 +49,8 @@ struct Request {
     connection: Option<Connection>,
     /// A connection broke after the command was sent, so the node may have run it.
     is_repeated: bool,
+    /// It is a release, and its slot of a Redis Cluster is being moved.
+    is_moving: bool,
     task: Option<Task>,
 }
 
@@ -68,7 +70,14 @@ impl Requests {
 
     pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) {
         self.send(
-            Request { command, call: None, connection: None, is_repeated: false, task: None },
+            Request {
+                command,
+                call: None,
+                connection: None,
+                is_repeated: false,
+                is_moving: false,
+                task: None,
+            },
             outbox,
         );
     }
@@ -129,12 +138,19 @@ impl Requests {
         };
         let dialect = self.context.dialect.with(connection.compare);
         let call = request.call.get_or_insert_with(|| Call::to(node));
-        let encode = || self.context.encode(dialect, &op).map(|command| call.adapt(command));
+        let encode = || {
+            let command = self.context.encode(dialect, &op)?;
+            Ok::<_, NodeError>(call.adapt(if request.is_moving {
+                without_queue(command)
+            } else {
+                command
+            }))
+        };
         let Some(socket) = connection.socket() else {
             let answer = node.send_unnoted(connection, encode()?);
             return Ok(outbox.spawn(lock, id, async { Progress::Answered(answer.await) }));
         };
-        let is_usual = call.is_usual();
+        let is_usual = call.is_usual() && !request.is_moving;
         let bytes = match outbox.encoded.take() {
             Some(last) if is_usual && (last.0, last.1, last.2) == (lock, op, dialect) => last.3,
             Some(_) | None => encode()?.get_packed_command(),
@@ -181,6 +197,14 @@ impl Request {
             }
             Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
                 (self.is_repeated, self.connection, self.call) = (true, None, None);
+                None
+            }
+            Err(error)
+                if error.text.starts_with("TRYAGAIN")
+                    && matches!(op, Op::Release { .. })
+                    && !self.is_moving =>
+            {
+                self.is_moving = true;
                 None
             }
             Err(error) => encode().and_then(|command| call.failed(&command, error)).err().map(Err),

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use tokio::net::UnixStream;
 use super::endpoint::{Endpoint, Sentinels, display};
 use super::error::NodeError;
 use super::inbox::Inbox;
+use super::resolve::Resolver;
 use super::socket::{Channel, Limited, MAX_IN_FLIGHT, Multiplexed, Socket};
 use super::stream::Stream;
 #[cfg(feature = "tls")]
@@ -92,7 +92,7 @@ async fn ask_sentinel(
 #[derive(Clone, Default)]
 pub(crate) struct Connector {
     credentials: Option<Provider>,
-    resolver: Option<Resolver>,
+    resolver: Resolver,
     #[cfg(feature = "tls")]
     tls: Arc<Tls>,
 }
@@ -115,7 +115,7 @@ impl Connector {
     }
 
     pub(crate) fn set_resolver(&mut self, resolver: impl AsyncDNSResolver) {
-        self.resolver = Some(Resolver(Arc::new(resolver)));
+        self.resolver = Resolver::custom(resolver);
     }
 
     /// Connects to the node. The caller limits the time.
@@ -218,10 +218,7 @@ impl Connector {
     }
 
     async fn connect_tcp(&self, host: &str, port: u16) -> redis::RedisResult<TcpStream> {
-        let addresses: Vec<_> = match &self.resolver {
-            Some(resolver) => resolver.resolve(host, port).await?.collect(),
-            None => tokio::net::lookup_host((host, port)).await?.collect(),
-        };
+        let addresses: Vec<_> = self.resolver.resolve(host, port).await?.collect();
         if addresses.is_empty() {
             let unknown = format!("{host} has no address");
             return Err(io::Error::new(io::ErrorKind::NotFound, unknown).into());
@@ -229,6 +226,7 @@ impl Connector {
         let connect = |address| Box::pin(TcpStream::connect(address));
         let (stream, _) = select_ok(addresses.into_iter().map(connect)).await?;
         stream.set_nodelay(true)?;
+        keep_alive(&stream);
         Ok(stream)
     }
 
@@ -242,10 +240,8 @@ impl Connector {
         let mut config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(MAX_IN_FLIGHT)
-            .set_response_timeout(None);
-        if let Some(resolver) = &self.resolver {
-            config = config.set_dns_resolver(resolver.clone());
-        }
+            .set_response_timeout(None)
+            .set_dns_resolver(self.resolver.clone());
         if let Some(pushes) = pushes {
             config = config.set_push_sender(pushes);
         }
@@ -324,20 +320,48 @@ impl Connector {
         Ok(Some(Connected { channel, server: Some(Arc::new(server)), watch: Some(watch) }))
     }
 
+    /// Tries the servers of the address side by side, because redis-rs would wait for all of them.
+    /// Each has a head start on the next, so that a healthy cluster gets one set of connections.
     #[cfg(feature = "cluster")]
     async fn connect_to_cluster(
         &self,
         login: Option<Credentials>,
-        servers: &[ConnectionInfo],
+        seeds: &[ConnectionInfo],
+        timeout: Duration,
+    ) -> redis::RedisResult<redis::cluster_async::ClusterConnection> {
+        const MAX_HEAD_START: Duration = Duration::from_millis(100);
+        let count = u32::try_from(seeds.len()).unwrap_or(u32::MAX);
+        let head_start = MAX_HEAD_START.min(timeout / 4 / count);
+        let connect = |(place, seed)| {
+            let connect = self.connect_by_seed(login.clone(), seed, timeout);
+            Box::pin(async move {
+                crate::clock::sleep(head_start * place).await;
+                connect.await
+            })
+        };
+        Ok(select_ok((0..).zip(seeds).map(connect)).await?.0)
+    }
+
+    #[cfg(feature = "cluster")]
+    async fn connect_by_seed(
+        &self,
+        login: Option<Credentials>,
+        seed: &ConnectionInfo,
         timeout: Duration,
     ) -> redis::RedisResult<redis::cluster_async::ClusterConnection> {
         /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
         const MAX_REDIRECTIONS: u32 = 4;
+        /// The least and the most between two of them. The default is longer than a node timeout.
+        const RETRY_WAIT_MS: (u64, u64) = (10, 40);
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
         // redis-rs waits for servers before it follows a slot. Each command has its own deadline as
         // well.
-        let mut cluster = redis::cluster::ClusterClientBuilder::new(servers.iter().cloned())
-            .connection_timeout(timeout)
+        let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
+            // It waits for a server that hangs, and the others have to be connected in time.
+            .connection_timeout(timeout / 2)
+            .min_retry_wait(RETRY_WAIT_MS.0)
+            .max_retry_wait(RETRY_WAIT_MS.1)
+            .async_dns_resolver(self.resolver.clone())
             .response_timeout(timeout)
             .overall_response_timeout(None)
             .retries(MAX_REDIRECTIONS)
@@ -348,11 +372,19 @@ impl Connector {
                 cluster = cluster.username(username);
             }
         }
-        if let Some(resolver) = &self.resolver {
-            cluster = cluster.async_dns_resolver(resolver.clone());
-        }
         cluster.build()?.get_async_connection().await
     }
+}
+
+/// Lets the system send a packet each minute, so that load balancers and NAT do not forget an idle
+/// connection. A system that cannot do that loses nothing else.
+fn keep_alive(
+    #[cfg_attr(not(unix), expect(unused_variables, reason = "no option"))] stream: &TcpStream,
+) {
+    #[cfg(unix)]
+    let _refused = rustix::net::sockopt::set_socket_keepalive(stream, true);
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
+    let _refused = rustix::net::sockopt::set_tcp_keepidle(stream, Duration::from_secs(60));
 }
 
 /// How to connect to the server of `client` with these credentials.
@@ -374,19 +406,5 @@ async fn is_replica(channel: &dyn Channel) -> bool {
     match channel.send(Arc::new(redis::cmd("ROLE"))).await {
         Ok(Value::Array(role)) => role.first() != Some(&Value::BulkString(b"master".to_vec())),
         Ok(_) | Err(_) => false,
-    }
-}
-
-/// One resolver for all nodes.
-#[derive(Clone)]
-struct Resolver(Arc<dyn AsyncDNSResolver>);
-
-impl AsyncDNSResolver for Resolver {
-    fn resolve<'a, 'b: 'a>(
-        &'a self,
-        host: &'b str,
-        port: u16,
-    ) -> redis::RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
-        self.0.resolve(host, port)
     }
 }

@@ -11,6 +11,13 @@ const PASSWORD: &str =
 const ENCODING: &str =
     "(in its address, special characters of the password are percent-encoded: % is %25)";
 
+const HUNG_UP: &str = "(it hung up at once: it may expect TLS, which is rediss://, or be a proxy that \
+    lacks INFO, such as twemproxy; list the servers behind such a proxy)";
+const INSECURE: &str = "this build always checks certificates: leave out `#insecure`, and name the \
+    file of the server's certificate or of its authority in SSL_CERT_FILE";
+const SELF_SIGNED: &str = "the server's certificate is that of an authority (CA:TRUE): make one with \
+    `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`, and name its file in SSL_CERT_FILE";
+
 /// An error for people, without credentials, lock tokens or control characters.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeError {
@@ -47,6 +54,21 @@ impl NodeError {
 
     fn of_kind(kind: NodeErrorKind, text: &str) -> Self {
         Self { text: redact(text).into(), kind, is_denied: false }
+    }
+
+    /// Adds what to do to an error that has occurred while a connection was being made.
+    pub(crate) fn of_handshake(self) -> Self {
+        const CLOSED: [&str; 3] = ["broken pipe", "connection reset", "unexpected end of file"];
+        let text = self.text.to_lowercase();
+        if text.contains("tls-rustls-insecure") {
+            Self { text: INSECURE.into(), is_denied: true, ..self }
+        } else if text.contains("causedasendentity") {
+            Self { text: SELF_SIGNED.into(), ..self }
+        } else if CLOSED.iter().any(|closed| text.contains(closed)) {
+            Self { text: format!("{self} {HUNG_UP}").into(), ..self }
+        } else {
+            self
+        }
     }
 
     /// Puts an explanation before the text.

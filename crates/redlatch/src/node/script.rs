@@ -97,7 +97,7 @@ impl Call {
     }
 }
 
-fn args(command: &redis::Cmd) -> Vec<&[u8]> {
+pub(crate) fn args(command: &redis::Cmd) -> Vec<&[u8]> {
     let bytes = |arg| if let redis::Arg::Simple(bytes) = arg { Some(bytes) } else { None };
     command.args_iter().filter_map(bytes).collect()
 }

@@ -65,7 +65,7 @@ impl ServerInfo {
     }
 
     pub(crate) fn is_sentinel(&self) -> bool {
-        field(&self.server, "redis_mode:") == Some("sentinel")
+        ["redis_mode:", "server_mode:"].iter().any(|it| field(&self.server, it) == Some("sentinel"))
     }
 
     /// Name and version of the server.

@@ -30,28 +30,36 @@ pub(crate) struct Address {
 impl Address {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
+        if text.starts_with(['"', '\'']) {
             return Err("there are quotation marks around it: leave them out, for example in the env file of a \
                         container"
                 .to_owned());
         }
-        let Some((scheme, rest)) = text.split_once("://") else {
+        // The address of a socket needs only the slash of its path.
+        let of_socket = || {
+            let (scheme, path) = text.split_once(':')?;
+            (scheme.to_ascii_lowercase().ends_with("unix") && path.starts_with('/'))
+                .then_some((scheme, path))
+        };
+        let split = text.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
+        let Some((scheme, rest)) = split.or_else(of_socket) else {
             return Err(format!(
                 "it does not begin with redis:// or, for TLS, rediss://. Also {ENCODE}"
             ));
         };
-        if rest.contains("://") {
+        if rest.split([',', ';', ' ', '\t', '\n']).skip(1).any(|part| part.contains("://")) {
             return Err("these are several addresses: give each of them by itself".to_owned());
         }
         let parts = |scheme| Parts::parse(scheme, rest);
-        match scheme {
+        let hosts = |scheme, port| Hosts::of(Parts::parse_with_hosts(scheme, rest)?, port);
+        match scheme.to_ascii_lowercase().as_str() {
             "redis" | "valkey" => server(parts("redis")?),
             "rediss" | "valkeys" => server(parts("rediss")?),
             "unix" | "redis+unix" | "valkey+unix" => socket(parts("redis+unix")?),
-            "redis+sentinel" => sentinels(&Hosts::of(parts("redis")?, SENTINEL_PORT)?),
-            "rediss+sentinel" => sentinels(&Hosts::of(parts("rediss")?, SENTINEL_PORT)?),
-            "redis+cluster" => cluster(&Hosts::of(parts("redis")?, SERVER_PORT)?),
-            "rediss+cluster" => cluster(&Hosts::of(parts("rediss")?, SERVER_PORT)?),
+            "redis+sentinel" => sentinels(&hosts("redis", SENTINEL_PORT)?),
+            "rediss+sentinel" => sentinels(&hosts("rediss", SENTINEL_PORT)?),
+            "redis+cluster" => cluster(&hosts("redis", SERVER_PORT)?),
+            "rediss+cluster" => cluster(&hosts("rediss", SERVER_PORT)?),
             _ => Err("it must begin with redis://, rediss:// (for TLS), redis+unix://, redis+sentinel:// or \
                       redis+cluster://"
                 .to_owned()),
@@ -75,6 +83,26 @@ impl<'a> Parts<'a> {
     /// Parses what follows `://`.
     fn parse(scheme: &'static str, rest: &'a str) -> Result<Self, String> {
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+        Self::with_fragment(scheme, rest, fragment)
+    }
+
+    /// The same for an address with several hosts. A `#` in its query is a part of a password.
+    fn parse_with_hosts(scheme: &'static str, rest: &'a str) -> Result<Self, String> {
+        let is_password = |(before, _): (&str, &str)| {
+            before.rsplit(['?', '&']).next().is_some_and(|pair| pair.starts_with("sentinel_"))
+        };
+        if rest.split_once('#').is_some_and(is_password) {
+            Self::with_fragment(scheme, rest, "")
+        } else {
+            Self::parse(scheme, rest)
+        }
+    }
+
+    fn with_fragment(
+        scheme: &'static str,
+        rest: &'a str,
+        fragment: &'a str,
+    ) -> Result<Self, String> {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, hosts) = match authority.rfind('@') {
@@ -87,9 +115,10 @@ impl<'a> Parts<'a> {
             return Err("with TLS, only `#insecure` may stand at its end".to_owned());
         }
         let is_file = scheme == "redis+unix";
+        // After a login, or after a word such as `client_name`, it is no piece of a password.
         let is_password = |(key, value): &(&str, &str)| {
-            key.contains('@')
-                || (value.contains('@') && !key.contains("pass") && !key.contains("user"))
+            let is_parameter = !login.is_empty() || (key.len() >= 4 && is_word(key));
+            key.contains('@') || (value.contains('@') && !is_parameter)
         };
         if (path.contains('@') && !is_file)
             || fragment.contains('@')
@@ -108,6 +137,7 @@ impl<'a> Parts<'a> {
     /// languages take it from the query.
     fn database(&self) -> Result<Option<i64>, String> {
         let number = self.parameter("db").or_else(|| self.parameter("database"));
+        let number = number.filter(|number| !number.is_empty());
         let number = number.map(|number| number.parse().ok().filter(|number| *number >= 0));
         number.map(|number| number.ok_or_else(|| NO_DATABASE.to_owned())).transpose()
     }
@@ -132,8 +162,12 @@ const NO_DATABASE: &str = "the database must be a number";
 
 /// The name of a parameter, unless it may be a piece of something secret.
 fn named(key: &str) -> String {
-    let is_word = key.len() <= 40 && key.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
-    if is_word { format!("`{key}`") } else { "an unknown parameter".to_owned() }
+    let is_shown = is_word(key) && !key.contains(char::is_uppercase);
+    if is_shown { format!("`{key}`") } else { "an unknown parameter".to_owned() }
+}
+
+fn is_word(key: &str) -> bool {
+    key.len() <= 40 && key.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_')
 }
 
 fn server(parts: Parts<'_>) -> Result<Address, String> {

@@ -1,0 +1,63 @@
+//! A load balancer that forgets idle connections, and tells neither end.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::NODES;
+use crate::live::PATIENCE;
+use crate::live::adapter::{Ability, Adapter, AdapterCommand, Init, Options};
+use crate::live::node::{Backend, Processes};
+use crate::live::proxy::{Fault, Link, Match, Then};
+use crate::live::run::RunError;
+
+const TTL: Duration = Duration::from_secs(120);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// It stands for the minutes that a load balancer waits.
+const IDLE: Duration = Duration::from_millis(1500);
+
+/// Lets the connections of a client die silently before an acquire, an extension and a release,
+/// while new ones work. Returns the violation, if there is one.
+///
+/// # Errors
+/// [`RunError`] if the client gets no lock on its first connections.
+pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
+    let servers = Processes::new().without_clocks().start(NODES)?;
+    let links = servers.iter().map(|server| Link::alone(&server.url(), server.addr()));
+    let links = links.collect::<Result<Vec<_>, _>>()?;
+    let options = Options { node_timeout: Some(NODE_TIMEOUT), ..Options::default() };
+    let init = Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
+    let (mut client, hello) = Adapter::start(adapter, &init, PATIENCE).await?;
+    if let Err(failure) = client.acquire("first", TTL, Duration::ZERO, PATIENCE).await?.outcome {
+        return Err(RunError::Plan(format!("c0 got no lock on healthy nodes: {failure}")));
+    }
+    let violation = |call, failure| {
+        Some(format!(
+            "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
+             silent while a new one answers, repeat the call on the new one"
+        ))
+    };
+    forget_connections(&links).await;
+    let grant = match client.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome {
+        Ok(grant) => grant,
+        Err(failure) => return Ok(violation("an acquire", failure)),
+    };
+    if hello.abilities.contains(&Ability::Extend) {
+        forget_connections(&links).await;
+        if let Err(failure) = client.extend(&grant.handle, TTL, PATIENCE).await?.outcome {
+            return Ok(violation("an extension", failure));
+        }
+    }
+    forget_connections(&links).await;
+    let released = client.release(&grant.handle, PATIENCE).await?.outcome;
+    Ok(released.err().and_then(|failure| violation("a release", failure)))
+}
+
+async fn forget_connections(links: &[Link]) {
+    sleep(IDLE).await;
+    for link in links {
+        let last = link.log().commands.iter().map(|command| command.connection).max().unwrap_or(0);
+        let old = Match::any().when(move |command| command.connection() <= last);
+        link.inject(old, Fault::DropRequest(Then::Hang));
+    }
+}
