@@ -7,7 +7,7 @@ const names = [
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
     "acquireLock acquireLoop adoptLoop ready work workAndRelease",
-    "core firstRound hasTwins isPlain latestGrants notifications registers retries",
+    "core firstRound hasTwins isPlain latestGrants notifications registers retries timeoutHint",
     // `Extras`, `Request` and `LoopOptions`.
     "cleansUpFirst isAdopted isClaim isRenewed isSingleAttempt label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.

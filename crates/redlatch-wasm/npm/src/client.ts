@@ -421,13 +421,14 @@ function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        const { address, prefersHashes, scriptHeader, subscribe } = node;
+        const { address, prefersHashes, scriptHeader, subscribe, timeoutHint } = node;
         const { isHttp = false, isOrdered = false } = node;
         return {
             name,
             address,
             prefersHashes,
             scriptHeader,
+            timeoutHint,
             isHttp,
             isOrdered,
             send: (args, options) => node.send(args, options),

@@ -177,8 +177,8 @@ export class NodeError extends Error {
 }
 
 /** @internal */
-export function overdue(): NodeError {
-    return new NodeError("no answer in time", "ETIMEDOUT");
+export function overdue(hint?: string): NodeError {
+    return new NodeError(`no answer in time${hint ? `; ${hint}` : ""}`, "ETIMEDOUT");
 }
 
 /** @internal */

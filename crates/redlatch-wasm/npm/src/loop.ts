@@ -515,7 +515,7 @@ export class LockLoop {
     }
 
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
-        const { name: node } = this.#context.nodes[this.#votes.length] as { name: string };
+        const { name: node, timeoutHint } = this.#context.nodes[this.#votes.length] as Peer;
         const time = remaining < 0 ? {} : { remaining };
         switch (answer) {
             case Answer.Accepted:
@@ -531,7 +531,7 @@ export class LockLoop {
                 this.#votes.push({ node, vote: "failed", error: error ?? unexpected() });
                 break;
             case Answer.Overdue:
-                this.#votes.push({ node, vote: "failed", error: overdue() });
+                this.#votes.push({ node, vote: "failed", error: overdue(timeoutHint) });
                 break;
             case Answer.Pending:
                 this.#votes.push({ node, vote: "silent" });
@@ -579,13 +579,15 @@ export class LockLoop {
                 );
             case EventKind.FailedQuarantined:
                 return this.#failed(new QuarantinedError(names, votes, time));
-            case EventKind.FailedDeadline:
+            case EventKind.FailedDeadline: {
+                const silent = this.#context.nodes[votes.findIndex((it) => it.vote === "silent")];
+                // If the lock was contended, the nodes do answer.
+                const hint = !this.#isContended && silent?.timeoutHint;
+                const text = `${names} was not locked: the wait ended before enough nodes answered`;
                 return this.#failed(
-                    new DeadlineExceededError(
-                        `${names} was not locked: the wait ended before enough nodes answered`,
-                        votes,
-                    ),
+                    new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes),
                 );
+            }
             case EventKind.Cancelled:
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
@@ -700,7 +702,7 @@ export class LockLoop {
  */
 function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];
-    if (typeof reply === "string" || reply instanceof Uint8Array)
+    if (typeof reply === "string" || ArrayBuffer.isView(reply))
         return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
     const items = Array.isArray(reply) ? reply : [reply];
     if (items.length > 8) return undefined;

@@ -41,6 +41,8 @@ export interface Node {
      * so, waiters ask less often, and the node has more time to answer.
      */
     readonly isHttp?: boolean;
+    /** What an error adds if the node did not answer in time. @internal */
+    readonly timeoutHint?: string | undefined;
     /**
      * Sends one command and resolves to its reply. Rejects if the node answers with an error, the
      * connection breaks, or the reply is invalid. Does not retry. Gives up when `signal` aborts, if

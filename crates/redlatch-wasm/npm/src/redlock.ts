@@ -7,7 +7,7 @@ import type { Context } from "./context.js";
 import type { LockLoop, VoteObserver, VoteRecorder } from "./loop.js";
 import { loadModule } from "./module/inlined.js";
 import type { Node, Signal } from "./node.js";
-import { type IoredisLike, commands, hasKeyPrefix } from "./nodes/clients.js";
+import { type IoredisLike, commands, hasKeyPrefix, isMock } from "./nodes/clients.js";
 import type { LockOptions } from "./options.js";
 
 /** A client, or a cluster, of ioredis. */
@@ -534,20 +534,22 @@ function unqueued(args: readonly string[]): string[] {
 const COUNT = 2;
 
 function nodeOf(client: RedisClient): Node {
-    if (typeof client.call !== "function" && "evalsha" in client) {
+    if (typeof client.call !== "function" && "evalsha" in client && !isMock(client)) {
         throw new InvalidRequestError(
             "`Redlock` takes clients of ioredis; for one of @upstash/redis, use " +
                 "`new Redlatch([upstash(client)])` of `redlatch`",
         );
     }
-    const { send, subscribe, address, isOrdered = false } = commands(client);
-    const isPrefixed = hasKeyPrefix(client);
+    const { send, subscribe, address, timeoutHint, isOrdered = false } = commands(client);
+    // The integers of a mock's Lua have 32 bits, which is too few for the times in a queue.
+    const hasNoQueues = hasKeyPrefix(client) || isMock(client);
     return {
         address,
+        timeoutHint,
         prefersHashes: true,
         isOrdered,
-        ...(subscribe && !isPrefixed && { subscribe }),
+        ...(subscribe && !hasNoQueues && { subscribe }),
         send: (args, options) =>
-            send((isPrefixed || args.some(isShared) ? unqueued(args) : args).map(bare), options),
+            send((hasNoQueues || args.some(isShared) ? unqueued(args) : args).map(bare), options),
     };
 }

@@ -306,12 +306,10 @@ suite("transports", () => {
         }
     });
 
-    test("a client of ioredis that changes numbers or keys is refused", () => {
-        for (const options of [{ stringNumbers: true }, { keyPrefix: "app:" }]) {
-            const refused = { name: "InvalidRequestError", message: new RegExp(Object.keys(options)[0]) };
-            assert.throws(() => ioredis(client(servers[0], { ...options, lazyConnect: true })), refused);
-            assert.throws(() => ioredis(new Cluster([servers[0]], { redisOptions: options, lazyConnect: true })), refused);
-        }
+    test("a client of ioredis that changes keys is refused", () => {
+        const [options, refused] = [{ keyPrefix: "app:" }, { name: "InvalidRequestError", message: /keyPrefix/ }];
+        assert.throws(() => ioredis(client(servers[0], { ...options, lazyConnect: true })), refused);
+        assert.throws(() => ioredis(new Cluster([servers[0]], { redisOptions: options, lazyConnect: true })), refused);
         assert.throws(() => ioredis(new Cluster([servers[0]], { keyPrefix: "app:", lazyConnect: true })), /keyPrefix/);
     });
 

@@ -85,10 +85,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 50_000],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 12_490],
-    ["all that there is", 'export * from "redlatch"', {}, 56_750],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 51_300],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 50_100],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 12_550],
+    ["all that there is", 'export * from "redlatch"', {}, 58_150],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 52_500],
 ];
 
 for (const [what, code, options, max] of bundles) {

@@ -288,12 +288,6 @@ test("one text is one resource, and what is no name is refused", async () => {
     }
 });
 
-test("a client whose numbers are strings is refused", () => {
-    assert.throws(() => new Redlock([client(servers[0], { stringNumbers: true })]), /stringNumbers/);
-    const cluster = new Cluster([servers[0]], { redisOptions: { stringNumbers: true }, lazyConnect: true });
-    assert.throws(() => new Redlock([cluster]), /stringNumbers/);
-});
-
 suite("where node-redlock has defects", () => {
     test("an even number of clients ends in a decision", async () => {
         const name = resource();

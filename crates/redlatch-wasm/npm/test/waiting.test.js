@@ -2,8 +2,9 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { GlideClient } from "@valkey/valkey-glide";
 import { Redis } from "ioredis";
-import { ContendedError, Redlatch, Semaphore, ioredis, isDone, once } from "redlatch";
+import { ContendedError, Redlatch, Semaphore, glide, ioredis, isDone, once } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import NodeRedlock from "redlock";
@@ -59,6 +60,27 @@ test("a user who may not subscribe polls", async () => {
     await until("it has tried", async () => (await servers[0].client.acl("LOG")).length > 0);
     await lock.release();
     await (await waiting).release();
+});
+
+test("a user of GLIDE who may not subscribe polls, and does not flood the server", async (t) => {
+    const [{ client: redis, port }] = servers;
+    const credentials = { username: "deaf", password: "secret" };
+    const configuration = { addresses: [{ host: "127.0.0.1", port }], credentials, requestTimeout: 20_000 };
+    const valkey = await GlideClient.createClient(configuration);
+    t.after(() => valkey.close());
+    const count = async (pattern) => Number(pattern.exec(await redis.info("commandstats"))?.[1] ?? 0);
+    const rejected = () => count(/cmdstat_subscribe:.*rejected_calls=(\d+)/);
+    const scripts = () => count(/cmdstat_evalsha:calls=(\d+)/);
+    const lock = await client([redis]).acquire("flood", DAY, patience);
+    const earlier = await rejected();
+    const waiting = new Redlatch([glide(valkey, configuration)]).acquire("flood", DAY, patience);
+    await until("it has tried", async () => (await rejected()) > earlier);
+    const polls = await scripts();
+    await until("it has polled", async () => (await scripts()) >= polls + 3);
+    await lock.release();
+    await (await waiting).release();
+    const sent = (await rejected()) - earlier;
+    assert.ok(sent < 100, `${sent} commands`);
 });
 
 for (const queues of [true, false]) {

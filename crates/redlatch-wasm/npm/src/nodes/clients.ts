@@ -1,6 +1,7 @@
 import { InvalidRequestError, nodeError } from "../error.js";
 import type { Node, Reply, Signal, Subscription } from "../node.js";
 import { type Server, addressOf, addressOfUrl } from "./address.js";
+import { duplicateOf, firstKey, isReadOnly, sleep, watchdogOf } from "./watchdog.js";
 
 /** What this package uses of a client, or a cluster, of ioredis. */
 export interface IoredisLike {
@@ -21,6 +22,8 @@ interface Options {
     name?: string;
     keyPrefix?: unknown;
     stringNumbers?: boolean;
+    enableAutoPipelining?: boolean;
+    socketTimeout?: number;
     redisOptions?: Options;
 }
 
@@ -48,11 +51,8 @@ export function hasKeyPrefix(client: IoredisLike): boolean {
 export function commands(client: IoredisLike, name?: string): Node {
     const options: Options = client.options ?? {};
     const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
-    if (stringNumbers || redisOptions?.stringNumbers) {
-        throw new InvalidRequestError(
-            "a client with `stringNumbers` cannot lock: numbers must be numbers",
-        );
-    }
+    const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
+    const watchdog = watchdogOf(client);
     return {
         // By Sentinel, every client has the same host, which is not used.
         ...named(
@@ -66,13 +66,56 @@ export function commands(client: IoredisLike, name?: string): Node {
         prefersHashes: true,
         // In a cluster, a server does not count the subscribers of the others.
         ...("duplicate" in client &&
-            !("slots" in client) && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
-        send([command = "", ...args]) {
-            // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without
-            // them it adds no prefix, and asks the wrong node of a cluster.
-            return client.call(command.toLowerCase(), ...args) as Promise<Reply>;
+            !("slots" in client) &&
+            !isMock(client) && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
+        ...("slots" in client &&
+            !redisOptions?.socketTimeout && {
+                timeoutHint: "if idle connections get dropped, set `redisOptions.socketTimeout`",
+            }),
+        send(args) {
+            const reply = call(client, args);
+            watchdog?.watch(args, reply);
+            return reply.then(hasStringNumbers ? withNumbers : undefined, (error) =>
+                rethrowWithAdvice(error, "if this lasts, set `reconnectOnError` of ioredis"),
+            );
         },
     };
+}
+
+/** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */
+export function isMock(client: object): boolean {
+    const { call, defineCommand } = client as { call?: unknown; defineCommand?: unknown };
+    return call === undefined && "options" in client && typeof defineCommand === "function";
+}
+
+function call(client: any, [command = "", ...args]: readonly string[]): Promise<Reply> {
+    // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without them it
+    // adds no prefix, and asks the wrong node of a cluster.
+    const name = command.toLowerCase();
+    if (isMock(client)) return client[name](...args);
+    if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
+    // An automatic pipeline of a cluster takes the hash of a script for its key, and then fails
+    // for keys on different servers.
+    if ("slots" in client)
+        return client
+            .pipeline()
+            [name](...args)
+            .exec()
+            .then(onlyReply);
+    // In an automatic pipeline of ioredis 4, `call` loses the name of the command.
+    return client[name](...args);
+}
+
+function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
+    if (error) throw error;
+    return reply;
+}
+
+/** Undoes `stringNumbers`. A text that looks like a number reads the same afterwards. */
+function withNumbers(reply: Reply): Reply {
+    if (Array.isArray(reply)) return reply.map(withNumbers);
+    const number = Number(reply);
+    return Number.isSafeInteger(number) && `${number}` === reply ? number : reply;
 }
 
 function ioredisAddress(client: object, options: Options): string | undefined {
@@ -86,12 +129,7 @@ type Subscribe = NonNullable<Node["subscribe"]>;
 
 function ioredisSubscriber(client: any): Subscribe {
     return async (channel, listener, subscription) => {
-        const never = (): null => null;
-        const own = client.duplicate({
-            lazyConnect: true,
-            retryStrategy: never,
-            sentinelRetryStrategy: never,
-        });
+        const own = duplicateOf(client);
         const end = (): void => subscription.abort();
         own.on("error", end)
             .on("close", end)
@@ -149,22 +187,32 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
                 isOrdered: true,
                 subscribe: subscriber(client),
             }),
-        send(args, { signal }) {
-            const options = { abortSignal: signal as Signal };
-            const { sendCommand } = client as { sendCommand(...args: any[]): Promise<Reply> };
-            // A cluster wants to know the first key, and both whether the command only reads.
-            if ("masters" in client)
-                return sendCommand.call(
-                    client,
-                    args[args[0]?.startsWith("EVAL") ? 3 : 1],
-                    false,
-                    args,
-                    options,
-                );
-            if ("getSentinelNode" in client) return sendCommand.call(client, false, args, options);
-            return sendCommand.call(client, args, options);
-        },
+        // node-redis cannot replace a connection without failing the application's commands.
+        ...(!hasPings(client) && {
+            timeoutHint: "if idle connections get dropped, set `pingInterval` of node-redis",
+        }),
+        send: (args, { signal }) => sendCommand(client, args, signal).catch(rethrowWithAdvice),
     };
+}
+
+function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<Reply> {
+    // The empty mapping replaces that of the application, which may turn numbers into strings.
+    const options = { abortSignal, typeMapping: {} };
+    // A cluster wants to know the first key, and both whether the command only reads.
+    if ("masters" in client) return client.sendCommand(firstKey(args), false, args, options);
+    if ("getSentinelNode" in client) return client.sendCommand(false, args, options);
+    return client.sendCommand(args, options);
+}
+
+function hasPings(client: any): boolean {
+    return Boolean((client.options ?? client._options?.defaults)?.pingInterval);
+}
+
+/** Says what to do about a connection to a former primary. */
+function rethrowWithAdvice(error: unknown, advice = "close the client and reconnect"): never {
+    if (!isReadOnly(error)) throw error;
+    const message = `READONLY the server is a replica, as after a failover; ${advice}`;
+    throw nodeError({ message, code: "READONLY" });
 }
 
 /** A client by Sentinel hides its options. */
@@ -176,6 +224,9 @@ function nodeRedisAddress(client: any): string | undefined {
     const { options } = client;
     return options && addressOf([options.socket ?? serverOf(options)], options.database);
 }
+
+/** For clients that have no option to keep a connection in use. */
+const PING_HINT = "if idle connections get dropped, send a PING every 30 s";
 
 /** What this package uses of a `RedisClient` of Bun. */
 export interface BunRedisLike {
@@ -196,7 +247,9 @@ export function bunRedis(
         address: options.url && addressOfUrl(options.url),
         prefersHashes: true,
         isOrdered: true,
-        send: ([command = "", ...args]) => client.send(command, args) as Promise<Reply>,
+        timeoutHint: PING_HINT,
+        send: ([command = "", ...args]) =>
+            client.send(command, args).catch(rethrowWithAdvice) as Promise<Reply>,
         subscribe: subscriber(client),
     };
 }
@@ -214,12 +267,17 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
         ...named(name),
         address: addressOf(addresses, databaseId),
         prefersHashes: true,
+        timeoutHint: PING_HINT,
         send: (args) => client.customCommand(args).catch(rethrowWithCode) as Promise<Reply>,
         // GLIDE connects and subscribes again by itself.
         async subscribe(channel, listener, subscription) {
             const exact = 0;
+            const channels = new Set([channel]);
+            // The versions that can subscribe later repeat a rejected subscription of their
+            // configuration without a pause, thousands of times a second.
+            const isLater = "subscribeLazy" in client && "getSubscriptions" in client;
             const pubsubSubscriptions = {
-                channelsAndPatterns: { [exact]: new Set([channel]) },
+                channelsAndPatterns: isLater ? {} : { [exact]: channels },
                 callback: ({ message }: { message: unknown }) => listener(`${message}`),
             };
             const own = await (client.constructor as any).createClient({
@@ -228,6 +286,14 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
                 pubsubSubscriptions,
             });
             onEnd(subscription, () => own.close());
+            if (!isLater) return;
+            // `subscribe`, which waits for the confirmation, repeats the command in the same way.
+            await own.subscribeLazy(channels);
+            for (let pause = 1; !subscription.signal.aborted; pause *= 2) {
+                await sleep(pause);
+                const { actualSubscriptions } = await own.getSubscriptions();
+                if (actualSubscriptions[exact]?.size > 0) return;
+            }
         },
     };
 }
@@ -239,7 +305,11 @@ function rethrowWithCode(error: Error): never {
             ["NoScriptError", "NOSCRIPT"],
             ["PermissionDenied", "NOPERM"],
         ].find(([word]) => error?.message?.includes(`${word}:`)) ?? [];
-    throw code ? nodeError({ message: `${code} ${error.message}`, code }) : error;
+    if (code) throw nodeError({ message: `${code} ${error.message}`, code });
+    // Its `requestTimeout` usually ends before the node's.
+    if (error?.name === "TimeoutError")
+        throw nodeError({ message: `${error.message}; ${PING_HINT}` });
+    return rethrowWithAdvice(error);
 }
 
 function named(name: string | undefined): { name?: string } {
