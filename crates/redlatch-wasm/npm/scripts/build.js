@@ -139,9 +139,7 @@ const entries = ["index", "redlock", "testing", "web"];
 await bundle("node", {
     stdin: { contents: entries.map((name) => `export * as ${name} from "./src/${name}.js";`).join("\n"), resolveDir: here, sourcefile: "all.ts" },
     outdir: undefined, entryNames: undefined, outfile: "dist/node/all.cjs", splitting: false, format: "cjs", platform: "node", loader: { ".wasm": "binary" },
-    // Clients of Redis have loaded it already; the global `crypto` takes 8 ms more.
-    define: { "crypto.getRandomValues": "random" },
-    banner: { js: 'let fill; const random = (bytes) => (fill ??= require("node:crypto").randomFillSync)(bytes);' },
+    external: [], alias: { events: "./src/module/builtins.ts" }, inject: ["src/module/builtins.ts"],
 });
 const all = createRequire(import.meta.url)(join(dist, "node/all.cjs"));
 for (const name of entries) {

@@ -56,6 +56,54 @@ test("Jest can require it", async () => {
     assert.equal(code, 0, log);
 });
 
+test("the test double and the drop-in work in Jest's environment jsdom", async () => {
+    mkdirSync("jsdom", { recursive: true });
+    writeFileSync("jsdom/package.json", JSON.stringify({ private: true, jest: { testEnvironment: "jsdom" } }));
+    writeFileSync("jsdom/lock.test.js", `
+        const { Redlatch, once } = require("redlatch");
+        const { default: Redlock } = require("redlatch/redlock");
+        const { FakeRedlatch } = require("redlatch/testing");
+        const options = { nodeTimeout: 20000 };
+        test("the double", async () => {
+            const redlatch = new FakeRedlatch();
+            expect(await redlatch.using("bücher", 60000, options, () => 1)).toBe(1);
+            expect(await once(redlatch, "job", 1, 60000, options, () => 2)).toBe(2);
+            await expect(redlatch.using("a", 60000, options, () => redlatch.lose("a"))).rejects.toThrow(/was lost/);
+            expect(new Redlock([{ call() {} }]).clients.size).toBe(1);
+        });
+        test("a node that answers with bytes, and whose scripts have other hashes", async () => {
+            const send = async ([command]) => (command === "SET" ? Buffer.from("OK") : [1]);
+            const node = { send, prefersHashes: true, scriptHeader: "#!lua" };
+            await (await new Redlatch([node], { plain: true }).acquire("a", 60000, options)).release();
+        });
+    `);
+    const jest = join(require.resolve("jest/package.json"), "../bin/jest.js");
+    const { code, log } = await run(process.execPath, [jest], { cwd: "jsdom" });
+    assert.equal(code, 0, log);
+});
+
+for (const [format, file] of [["esm", "bundle.mjs"], ["cjs", "bundle.cjs"]]) {
+    test(`a bundle for Node in the format ${format} locks`, async () => {
+        writeFileSync(file, await bundle(`
+            import Redlock from "redlatch/redlock";
+            import { FakeRedlatch } from "redlatch/testing";
+            new Redlock([{ call() {} }]);
+            new FakeRedlatch().using("a", 60000, { nodeTimeout: 20000 }, () => console.log("held"));
+        `, { platform: "node", format }));
+        const { code, out, log } = await run(process.execPath, [file]);
+        assert.deepEqual([code, out], [0, "held\n"], log);
+    });
+}
+
+test("it loads in a runtime without `getBuiltinModule`", async () => {
+    const { code, log } = await run(process.execPath, ["-e", `
+        delete process.getBuiltinModule;
+        new (require("redlatch/redlock").default)([{ call() {} }]);
+        new (require("redlatch/testing").FakeRedlatch)().using("a", 60000, { nodeTimeout: 20000 }, () => {});
+    `]);
+    assert.equal(code, 0, log);
+});
+
 test("it has what it needs and nothing more", () => {
     const files = JSON.parse(execFileSync("npm", ["pack", "--dry-run", "--json", "--silent", "--ignore-scripts"], { cwd: root }))[0].files;
     const odd = files.map(({ path }) => path).filter((path) => !/^(dist\/.*\.([cm]?js|map|d\.c?ts|wasm)|(redlock|testing|web)\/package\.json|package\.json|README\.md|MIGRATING\.md|LICENSE-.*)$/.test(path));
@@ -112,6 +160,7 @@ test("what is not used is not in a bundle", async () => {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");
     }
+    assert.doesNotMatch(await bundle('export { Redlatch, upstash } from "redlatch"'), /commandQueue|pingInterval|subscribeLazy/);
 });
 
 test("Nitro's conditions lead to a file whose name has the setting, unless that is on", async () => {
