@@ -16,19 +16,27 @@ def until(what: str, condition: Callable[[], object], seconds: float = 60) -> No
         time.sleep(0.02)
 
 
+def free_ports(count: int) -> list[str]:
+    with ExitStack() as stack:
+        sockets = [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
+        ]
+        return [str(it.getsockname()[1]) for it in sockets]
+
+
 class Server:
     """A server that keeps its data when it is killed."""
 
-    def __init__(self, folder: str) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = str(free.getsockname()[1])
+    def __init__(self, folder: str, *options: str, port: str = "") -> None:
+        self.port, self.options = port or free_ports(1)[0], options
         self.folder, self.url = folder, f"redis://127.0.0.1:{self.port}"
         self.start()
 
     def start(self) -> None:
         place = ["--bind", "127.0.0.1", "--port", self.port, "--dir", self.folder]
         data = ["--save", "", "--appendonly", "yes", "--appendfsync", "no"]
-        self.process = subprocess.Popen(["redis-server", *place, *data], stdout=subprocess.DEVNULL)
+        command = ["redis-server", *self.options, *place, *data]
+        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         until("the server answers", lambda: self.ask("PING") == ["PONG"])
 
     def kill(self) -> None:
