@@ -147,16 +147,17 @@ for daemons (processes that make a new session), which are named and live on. If
 lock is lost or a signal ends the command, all of them get SIGTERM, daemons too, and
 SIGKILL after --grace.
 
-Only Linux shows them all. On other systems, redlatch sees the process group of the
+Only Linux shows them all, in /proc. Without that, redlatch sees the process group of the
 command, and at a terminal only the command.
 
 Signals: if HUP, INT (Ctrl-C) or TERM ends the command, redlatch releases the lock
 and ends by the same signal, so that Ctrl-C also ends the script around it.
 
-Redlatch passes HUP, TERM, USR1 and USR2 on to the command. With a
-terminal, Ctrl-C, Ctrl-\\, Ctrl-Z and window changes reach the command directly.
-Without one (cron, services, CI), the command gets its own process group, and
-redlatch passes INT, QUIT, TSTP, CONT and WINCH on to all of it. Signals that
+Redlatch passes HUP, TERM, USR1 and USR2 on to the command. With a terminal, Ctrl-C,
+Ctrl-\\, Ctrl-Z and window changes reach the command directly. After Ctrl-Z the lock is
+not renewed, and workers in another process group (as below `timeout`) go on.
+Without a terminal (cron, services, CI), the command gets a process group, and redlatch
+passes those four and INT, QUIT, TSTP, CONT and WINCH on to all of it. Signals that
 redlatch was started to ignore, for example by nohup, stay ignored. While
 redlatch waits for the lock, HUP, INT, QUIT and TERM end it.
 

@@ -34,7 +34,7 @@ pub(crate) struct Settings {
     pub(crate) wait: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) grace: Option<Duration>,
-    node_timeout: Option<Duration>,
+    pub(crate) node_timeout: Option<Duration>,
     restart_guard: Option<Duration>,
     key_prefix: Option<String>,
     anonymous: Option<bool>,

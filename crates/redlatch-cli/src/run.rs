@@ -16,8 +16,8 @@ use crate::output::{Log, human};
 use crate::signals;
 use crate::supervisor::{Ended, Limits, Supervisor};
 
-/// How long to wait for a majority to confirm the release, so that slow nodes do not delay the
-/// result of the command.
+/// How much longer than a node timeout to wait for a majority to confirm the release, so that slow
+/// nodes do not delay the result of the command.
 const MAX_RELEASE: Duration = Duration::from_secs(1);
 
 /// Runs a command while holding a lock.
@@ -53,6 +53,7 @@ struct Runner {
     resources: Vec<String>,
     options: Options,
     keeps_nodes: bool,
+    max_release: Duration,
     supervisor: Supervisor,
     /// Whether it has had a lock.
     has_run: bool,
@@ -74,6 +75,9 @@ impl Runner {
             resources,
             // The lock has to be valid for long enough to be renewed.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
+            // Only after a node timeout is a connection that has died silently replaced.
+            max_release: MAX_RELEASE
+                + settings.node_timeout.unwrap_or(MAX_RELEASE / 2).min(5 * MAX_RELEASE),
             keeps_nodes: program.keep_nodes,
             supervisor: Supervisor::new(program, limits, log)?,
             has_run: false,
@@ -90,7 +94,7 @@ impl Runner {
             Err(signal) => return Ok(signals::exit(signal)),
         };
         let ended = self.run_command(&guard, begun).await;
-        let released = release(guard, self.log).await;
+        let released = self.release(guard).await;
         ended.and_then(|ended| released.map(|()| ended.exit))
     }
 
@@ -124,7 +128,7 @@ impl Runner {
             }
             ended => ended.map(|ended| ended.exit),
         };
-        let released = release(guard, log).await;
+        let released = self.release(guard).await;
         result.and_then(|exit| released.map(|()| exit))
     }
 
@@ -137,7 +141,7 @@ impl Runner {
                 Err(signal) => return Ok(signals::exit(signal)),
             };
             let ended = self.run_command(&guard, begun).await;
-            if let Err(failure) = release(guard, log).await {
+            if let Err(failure) = self.release(guard).await {
                 log.fail(&failure);
             }
             match ended {
@@ -176,20 +180,20 @@ impl Runner {
         self.redlatch.shutdown_within(within).await;
         result
     }
-}
 
-/// Releases the lock, without waiting long for slow nodes. Fails if it turns out to be lost.
-async fn release(guard: Guard, log: Log) -> Result<(), Failure> {
-    let resources = guard.resources().clone();
-    if guard.is_valid() {
-        match timeout(MAX_RELEASE, guard.release()).await {
-            Ok(Ok(())) => log.info(format_args!("released {resources}")),
-            Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
-            Ok(Err(error)) => log.warn(error),
-            Err(_) => {
-                log.warn("too few nodes confirmed the release; the lock is free when its ttl ends")
+    /// Releases the lock, without waiting long for slow nodes. Fails if it turns out to be lost.
+    async fn release(&self, guard: Guard) -> Result<(), Failure> {
+        let (resources, log) = (guard.resources().clone(), self.log);
+        if guard.is_valid() {
+            match timeout(self.max_release, guard.release()).await {
+                Ok(Ok(())) => log.info(format_args!("released {resources}")),
+                Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
+                Ok(Err(error)) => log.warn(error),
+                Err(_) => log.warn(
+                    "too few nodes confirmed the release; the lock is free when its ttl ends",
+                ),
             }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -157,6 +157,6 @@ fn ignored() -> u64 {
 }
 
 /// Whether the mask contains the signal. Bit 0 is signal 1.
-fn is_in(mask: u64, signal: Signal) -> bool {
+pub(crate) fn is_in(mask: u64, signal: Signal) -> bool {
     u32::try_from(signal.as_raw() - 1).is_ok_and(|bit| mask.checked_shr(bit).unwrap_or(0) & 1 == 1)
 }

@@ -30,6 +30,8 @@ pub(super) struct Family {
     /// What was below redlatch before the command, such as the `tee` of `exec redlatch > >(tee)`.
     strangers: Vec<Process>,
     watchdog: Option<Watchdog>,
+    /// The members that have had SIGTERM for themselves.
+    asked: Vec<Option<Pid>>,
 }
 
 /// A process of a family that has not ended.
@@ -38,6 +40,9 @@ pub(super) struct Member {
     pid: Option<Pid>,
     group: Option<Pid>,
     name: String,
+    ignores_interrupt: bool,
+    /// It is below another redlatch, which passes signals on to it.
+    is_nested: bool,
     /// It has made a session, or is in one that a member has made.
     pub(super) is_daemon: bool,
 }
@@ -56,7 +61,7 @@ impl Family {
         let command = command::start(command, environment, terminal)?;
         let group = (terminal == Terminal::Absent).then_some(command);
         let watchdog = Watchdog::start(command);
-        Ok(Self { command, status: None, group, terminal, strangers, watchdog })
+        Ok(Self { command, status: None, group, terminal, strangers, watchdog, asked: Vec::new() })
     }
 
     /// Lets the members that are left outlive redlatch.
@@ -104,14 +109,27 @@ impl Family {
             pid: None,
             group: Some(group),
             name: format!("process group {group}"),
+            ignores_interrupt: false,
+            is_nested: false,
             is_daemon: false,
         });
+        // Parents come before their children.
+        let (mut supervisors, mut nested) = (Vec::new(), Vec::new());
+        for process in &found {
+            if supervisors.contains(&process.parent) || nested.contains(&process.parent) {
+                nested.push(Some(process.pid));
+            } else if own.as_ref().is_some_and(|own| own.name == process.name) {
+                supervisors.push(Some(process.pid));
+            }
+        }
         // The command itself may make a session, and is no daemon for that.
         let sessions = [own.and_then(|own| own.session), Some(self.command)];
         let member = |process: Process| Member {
             pid: Some(process.pid),
             group: process.group,
             name: format!("{} ({})", process.name, process.pid),
+            ignores_interrupt: process.ignores_interrupt,
+            is_nested: nested.contains(&Some(process.pid)),
             is_daemon: !sessions.contains(&process.session),
         };
         found.into_iter().filter(|process| !process.has_ended).map(member).chain(unseen).collect()
@@ -128,16 +146,18 @@ impl Family {
         };
     }
 
-    /// Asks the command to end.
-    pub(super) fn terminate(&self) {
+    /// Asks the command and all other members to end.
+    pub(super) fn terminate(&mut self) {
         self.signal(Signal::TERM);
         // A suspended process could not react.
         self.signal(Signal::CONT);
+        self.asked.push(Some(self.command));
+        self.terminate_rest(Signal::TERM);
     }
 
     /// Asks what is left to end, after `signal` has ended the command or asked it to end. Nobody is
     /// asked twice: some programs take that for an order to drop their work.
-    pub(super) fn terminate_rest(&self, signal: Signal) {
+    pub(super) fn terminate_rest(&mut self, signal: Signal) {
         let had_it = match self.terminal {
             Terminal::Absent if STOPS.contains(&signal) => self.group,
             // The terminal sends these to its foreground, where redlatch is too.
@@ -145,8 +165,11 @@ impl Family {
             Terminal::Absent | Terminal::Present => None,
         };
         for member in self.members() {
-            if had_it.is_none() || member.group != had_it {
+            let is_deaf = signal == Signal::INT && member.ignores_interrupt;
+            let has_heard = had_it.is_some() && member.group == had_it && !is_deaf;
+            if !has_heard && !member.is_nested && !self.asked.contains(&member.pid) {
                 member.signal(Signal::TERM);
+                self.asked.push(member.pid);
             }
             member.signal(Signal::CONT);
         }

@@ -213,7 +213,7 @@ impl Run<'_> {
             stage = self.stage.next(self.guard, *limits, self.held_since) => {
                 // A command that has ended was not stopped.
                 if has_command_ended || self.family.status().is_none() {
-                    self.enter(stage, has_command_ended);
+                    self.enter(stage);
                 }
             }
             signal = signals.next() => self.relay(signal, has_command_ended),
@@ -233,6 +233,9 @@ impl Run<'_> {
         let mut rest = self.family.members();
         if self.stage == Stage::Running && !self.supervisor.program.wait_for_daemons {
             rest.retain(|member| !member.is_daemon);
+        }
+        if rest.is_empty() && self.family.status().is_some() {
+            return Ok(());
         }
         let rest = names(&rest);
         let cannot = format!("cannot stop {rest}, which may belong to another user");
@@ -277,11 +280,19 @@ impl Run<'_> {
 
     fn terminate_rest(&mut self, signal: Signal) {
         self.stopped_by = Some(signal);
+        let mut daemons = self.family.members();
+        daemons.retain(|member| member.is_daemon);
+        if !daemons.is_empty() {
+            self.warn(format_args!(
+                "the command got a signal, so its daemons are stopped: {}",
+                names(&daemons)
+            ));
+        }
         self.family.terminate_rest(signal);
         self.stage = Stage::terminated(None, self.supervisor.limits);
     }
 
-    fn enter(&mut self, stage: Stage, has_command_ended: bool) {
+    fn enter(&mut self, stage: Stage) {
         let before = std::mem::replace(&mut self.stage, stage);
         self.look_interval = LOOK_INTERVAL.0;
         match stage {
@@ -289,13 +300,15 @@ impl Run<'_> {
             Stage::Terminated { loss: Some(loss), .. } => {
                 self.warn_of(loss);
                 self.family.terminate();
-                if has_command_ended {
-                    self.family.terminate_rest(Signal::TERM);
-                }
             }
             Stage::Killed { .. } => {
-                if !matches!(before, Stage::Killed { .. }) {
-                    self.warn("the command did not stop in time; killing it");
+                match before {
+                    Stage::Running => self
+                        .warn("the lock was lost while redlatch was paused; killing the command"),
+                    Stage::Terminated { .. } => {
+                        self.warn("the command did not stop in time; killing it")
+                    }
+                    Stage::Killed { .. } => {}
                 }
                 self.explain_at = Some(Instant::now() + EXPLAIN_AFTER);
             }

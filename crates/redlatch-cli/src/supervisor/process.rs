@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, Signal, getpid};
+
+use crate::signals::is_in;
 
 pub(super) struct Process {
     pub(super) pid: Pid,
@@ -13,6 +15,8 @@ pub(super) struct Process {
     pub(super) group: Option<Pid>,
     pub(super) session: Option<Pid>,
     pub(super) name: String,
+    /// As the jobs in the background of a script do.
+    pub(super) ignores_interrupt: bool,
     /// It is a zombie, and maybe nobody will ever ask how it has ended.
     pub(super) has_ended: bool,
 }
@@ -66,6 +70,7 @@ impl Process {
             group: pid_at(2)?,
             session: pid_at(3)?,
             name: name.escape_debug().to_string(),
+            ignores_interrupt: is_in(fields.get(30)?.parse().ok()?, Signal::INT),
             // The state is that of the first thread, and others may go on.
             has_ended: matches!(*fields.first()?, "Z" | "X")
                 && matches!(*fields.get(17)?, "0" | "1"),

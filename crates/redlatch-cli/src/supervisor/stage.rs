@@ -63,7 +63,13 @@ impl Stage {
     pub(super) async fn next(self, guard: &Guard, limits: Limits, held_since: Instant) -> Self {
         let lost = async || Some(about_to_be_lost(guard, limits, held_since).await);
         match self {
-            Self::Running => Self::terminated(lost().await, limits),
+            Self::Running => match lost().await {
+                // Redlatch has slept through the grace, and the next holder may be at work.
+                loss @ Some(Loss::Expired) if !limits.lead.is_zero() && !guard.is_valid() => {
+                    Self::Killed { loss }
+                }
+                loss => Self::terminated(loss, limits),
+            },
             Self::Terminated { loss: None, kill_at } => tokio::select! {
                 loss = lost() => Self::Killed { loss },
                 () = sleep_until(kill_at) => Self::Killed { loss: None },

@@ -181,6 +181,30 @@ mod on_linux {
     }
 
     #[test]
+    fn a_daemon_is_asked_to_end_although_the_command_does_not() {
+        let cluster = Cluster::start(1);
+        let daemon = "trap \"echo asked; exit\" TERM; echo started; while :; do sleep 0.01; done";
+        let script = format!("setsid sh -c '{daemon}' & trap '' TERM; cat");
+        let mut running =
+            start_script(&cluster, &["--ttl", "3s", "--grace", "10m"], "job", &script);
+        running.wait_for("started");
+        run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
+        running.wait_for("asked");
+        drop(running.stdin());
+        running.end().with_code(76);
+    }
+
+    #[test]
+    fn a_job_that_ignores_an_interrupt_is_terminated() {
+        let cluster = Cluster::start(1);
+        let script = "(echo started; exec sleep 600) & wait";
+        let mut running = start_script(&cluster, &[], "job", script);
+        running.wait_for("started");
+        running.signal(Signal::INT);
+        assert_eq!(running.end().with_code(130).stderr, "");
+    }
+
+    #[test]
     fn few_open_files_are_enough() {
         let cluster = Cluster::start(3);
         let script = "ulimit -n 32; exec \"$0\" run job -- echo ran";

@@ -7,12 +7,12 @@ use redlatch_core::wire::is_denied;
 use redlatch_types::redact;
 
 const PASSWORD: &str =
-    "(in its address, a colon stands before the password: redis://:PASSWORD@HOST)";
+    "(in its address, a colon stands before the password, as in `:PASSWORD@HOST`)";
 const ENCODING: &str =
     "(in its address, special characters of the password are percent-encoded: % is %25)";
 
 const HUNG_UP: &str = "(it hung up at once: it may expect TLS, which is rediss://, or be a proxy that \
-    lacks INFO, such as twemproxy; list the servers behind such a proxy)";
+    lacks INFO or CLIENT, such as twemproxy; list the servers behind such a proxy)";
 const INSECURE: &str = "this build always checks certificates: leave out `#insecure`, and name the \
     file of the server's certificate or of its authority in SSL_CERT_FILE";
 const SELF_SIGNED: &str = "the server's certificate is that of an authority (CA:TRUE): make one with \

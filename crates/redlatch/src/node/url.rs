@@ -258,6 +258,10 @@ impl<'a> Hosts<'a> {
     /// Rejects parameters that would have no effect.
     fn check(&self, known: &[&str]) -> Result<(), String> {
         match self.parts.unused(known).first() {
+            // It may be the rest of that password.
+            Some(_) if self.parts.parameter("sentinel_password").is_some() => {
+                Err("a parameter has no effect here. In a password, write & as %26".to_owned())
+            }
             Some(unused) => Err(format!("{unused} has no effect here")),
             None => Ok(()),
         }
