@@ -10,9 +10,9 @@ use std::io::{self, Write};
 use redlatch_core::{Fence, Reply, Token};
 use serde::{Serialize, Serializer};
 
-use crate::check::Invariant;
-use crate::sim::clock::TrueTime;
-use crate::sim::dice::{fate, mix};
+use crate::clock::TrueTime;
+use crate::dice::{fate, mix};
+use crate::invariant::Invariant;
 
 /// Whose token: the client, the number of its acquire, and the attempt. Prints as `c1.3/2`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -16,7 +16,7 @@ pub use self::backing::{Backing, judge_backers, judge_backing};
 pub(crate) use self::backing::{describe_backers, is_backed};
 pub(crate) use self::fences::{Fences, Grant};
 pub use self::resource::{Access, Resource};
-use crate::check::Invariant;
+use crate::invariant::Invariant;
 
 /// Returns for how long a holder may still rely on its lock, at the time given; zero if it may not.
 pub type Lease = Box<dyn Fn(Duration) -> Duration + Send>;

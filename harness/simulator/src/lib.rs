@@ -16,12 +16,13 @@ pub mod bugs;
 pub mod check;
 #[cfg(feature = "client")]
 pub mod client;
+mod clock;
+mod dice;
 pub mod history;
+mod invariant;
 pub mod judge;
 pub mod model;
 pub mod plan;
 pub mod report;
-mod session;
-mod shared;
 pub mod sim;
 pub mod system;

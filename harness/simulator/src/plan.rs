@@ -21,6 +21,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub(crate) use assume::{APART_MS, FENCE_RETENTION_MS};
 pub use fault::{Direction, Effect, Fault, FaultKind, Keep, Target, Tier};
 pub use shape::{
     Clocks, MAX_CLIENTS, MAX_NODES, MAX_RESOURCES, Network, Older, ResourceMode, Retries, Shape,

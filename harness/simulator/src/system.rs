@@ -1,11 +1,14 @@
 //! The system under test: a lock on each client, and the nodes that it talks
 //! to.
 
+pub(crate) mod session;
+pub(crate) mod shared;
+
 use std::borrow::Cow;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use redlatch_core::wire::{Dialect, KeyState};
+use redlatch_core::wire::KeyState;
 use redlatch_core::{
     Agreement, Command, CommandId, Config, Event, Hints, Instant, Lease, Lock, NodeId, Op,
     Proposal, QueuePosition, Quorum, Reply, Tally, Token, Waiting,
@@ -13,10 +16,10 @@ use redlatch_core::{
 use redlatch_node::{Cell, Nonce, Notify, Readers, WallMillis, correct_proposal};
 
 use crate::history::Asked;
-use crate::plan::Plan;
+use crate::plan::{FENCE_RETENTION_MS, Plan};
 
-pub use crate::session::{SessionClient, Sessions};
-pub use crate::shared::{Shared, SharedCell};
+pub use session::{SessionClient, Sessions};
+pub use shared::{Shared, SharedCell};
 
 /// A lock under test. Implement it for a lock of your own, and [`check`](crate::sim::check) it.
 ///
@@ -271,9 +274,6 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Deletes everything: a crash without data, a flush.
     fn drop_all(&mut self);
 }
-
-/// How long nodes keep fence numbers, in milliseconds.
-pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
 
 /// Redlatch's lock and the model of its nodes. [`Sessions`] adds what drivers have around it.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,7 +3,7 @@
 use super::Planted;
 use super::registry::{PlantedBug, SYNCHRONOUS, unique};
 use crate::check::Invariant;
-use crate::session::{SessionBug, Sessions};
+use crate::system::session::{SessionBug, Sessions};
 
 /// The invariant that finds each bug.
 #[rustfmt::skip]

@@ -4,7 +4,7 @@ use super::Planted;
 use super::registry::{Place, PlantedBug, SYNCHRONOUS, bug};
 use crate::check::Invariant;
 use crate::model::{only_readers, poller_and_reader, reader_and_writer};
-use crate::shared::SharedBug;
+use crate::system::shared::SharedBug;
 
 #[rustfmt::skip]
 const BUGS: &[(&str, &str, SharedBug, Invariant, Place)] = {

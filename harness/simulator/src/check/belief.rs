@@ -5,8 +5,8 @@ use std::time::Duration;
 use redlatch_core::Lease;
 
 use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, ms, name};
+use crate::clock::TrueTime;
 use crate::judge::{Backing, describe_backers, is_backed, judge_backers, judge_exclusion};
-use crate::sim::clock::TrueTime;
 
 /// Why the backing of a belief is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,13 +6,9 @@ use redlatch_core::{Lease, Token};
 
 use crate::check::operation::Limits;
 use crate::check::{Checker, Invariant, Nodes, Situation, fence_of, name};
+use crate::clock::TrueTime;
 use crate::judge::{self, Grant};
-use crate::plan::ResourceMode;
-use crate::sim::clock::TrueTime;
-
-/// Clocks order the fences of two grants that are further apart than this and the difference
-/// between the nodes' clocks: twice what a node tolerates of a client's clock, and what is rounded.
-pub(crate) const APART_MS: u64 = 2 * 250 + 2;
+use crate::plan::{APART_MS, ResourceMode};
 
 /// A worker's access, as the resource decided it.
 #[derive(Clone, Copy, Debug)]

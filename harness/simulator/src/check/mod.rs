@@ -8,7 +8,6 @@
 mod belief;
 mod coverage;
 mod fences;
-mod invariant;
 mod operation;
 mod session;
 
@@ -16,15 +15,15 @@ use std::fmt;
 
 use redlatch_core::{Lease, Token};
 
+pub use crate::invariant::{Assumption, Invariant, Invariants};
 pub use coverage::{Coverage, Situation};
-pub use invariant::{Assumption, Invariant, Invariants};
 
+use crate::clock::TrueTime;
 use crate::history::TokenName;
 use crate::judge::{Broken, Fences, Grant};
 use crate::plan::{MAX_NODES, Plan, ResourceMode};
-use crate::sim::clock::TrueTime;
 pub(crate) use belief::first_time;
-pub(crate) use fences::{APART_MS, Accessed};
+pub(crate) use fences::Accessed;
 pub(crate) use operation::{Answer, Handled};
 use operation::{Limits, Operation};
 use session::SessionView;

@@ -3,9 +3,9 @@
 use redlatch_core::{Cause, Event, Lease, Loss, NodeSet, Retry, Token};
 
 use crate::check::{Checker, Invariant, Nodes, Situation, ms, name};
+use crate::clock::TrueTime;
 use crate::history::{Answered, Asked};
 use crate::plan::{MAX_NODES, Shape};
-use crate::sim::clock::TrueTime;
 
 /// Clocks are read in nanoseconds, but rounded somewhere.
 const SLACK: u64 = 1_000_000;

@@ -5,9 +5,9 @@ use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
 
 use crate::check::operation::Operation;
 use crate::check::{Answer, Checker, ClientView, Invariant, Situation, name};
+use crate::clock::TrueTime;
 use crate::history::{Answered, Asked, TokenName};
 use crate::plan::MAX_NODES;
-use crate::sim::clock::TrueTime;
 
 /// The checker's view of a client's sessions.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released
 use super::connection::Connections;
 use super::machine::Machine;
 use super::{Bug, Command};
-use crate::sim::Outbox;
+use crate::system::Outbox;
 
 /// The resource that every client locks. The simulator knows which resource that is.
 const RESOURCE: &str = "resource";

@@ -10,7 +10,7 @@ use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 
 use super::machine::{self, Machine};
 use super::{Bug, Command, Kind};
-use crate::sim::Outbox;
+use crate::system::Outbox;
 
 /// After so long without a command, a server closes a connection, unless the client has subscribed
 /// on it.

@@ -36,11 +36,10 @@ use tokio::runtime::Runtime;
 use self::application::Application;
 use self::connection::Connections;
 use self::machine::Machine;
+use crate::dice::mix;
 use crate::history::Asked;
 use crate::plan::Plan;
-use crate::sim::dice::mix;
-use crate::sim::{Client, Environment, Input, Node, Outbox, Request, System};
-use crate::system::{asked, is_poll};
+use crate::system::{Client, Environment, Input, Node, Outbox, Request, System, asked, is_poll};
 
 /// Something that is wrong with clients on purpose: a harness has to find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! I1 witness.
 
 use super::Broken;
-use crate::check::Invariant;
+use crate::invariant::Invariant;
 
 /// The state of a node, as far as it matters to the holder of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Broken;
-use crate::check::Invariant;
+use crate::invariant::Invariant;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {

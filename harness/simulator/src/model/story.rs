@@ -10,8 +10,8 @@ use super::client::{Act, Message, client_of};
 use super::explore::Breach;
 use super::space::{ClientEntry, How, Memo, Move, Space, State, Step};
 use crate::check::Invariant;
+use crate::clock::TrueTime;
 use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_of};
-use crate::sim::clock::TrueTime;
 use crate::system::{ModelClient, ModelNode, Request as _};
 
 /// How far one step is from the next in the history of a [`Story`].

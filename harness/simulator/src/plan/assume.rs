@@ -1,8 +1,15 @@
 //! Whether the faults of a plan break no more than its profile says.
 
-use crate::check::APART_MS;
+use redlatch_core::wire::Dialect;
+
 use crate::plan::{Fault, FaultKind, Plan, PlanError, Profile, Shape, Target};
-use crate::system::FENCE_RETENTION_MS;
+
+/// Clocks order the fences of two grants that are further apart than this and the difference
+/// between the nodes' clocks: twice what a node tolerates of a client's clock, and what is rounded.
+pub(crate) const APART_MS: u64 = 2 * 250 + 2;
+
+/// How long nodes keep fence numbers, in milliseconds.
+pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
 
 pub(super) fn check(plan: &Plan) -> Result<(), PlanError> {
     let Plan { profile, shape, faults, .. } = plan;

@@ -1,10 +1,10 @@
 //! Drawing a plan from a seed.
 
+use crate::dice::Dice;
 use crate::plan::{
     Clocks, Direction, Fault, FaultKind, Keep, Network, Older, Plan, Profile, ResourceMode,
     Retries, Shape, Sizes, Target, VERSION, Work, assume,
 };
-use crate::sim::dice::Dice;
 
 /// A day in milliseconds.
 const DAY_MS: u32 = 24 * 60 * 60 * 1_000;

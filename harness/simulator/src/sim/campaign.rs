@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::check::{Coverage, Invariants, Situation, Violation};
+use crate::dice::mix;
 use crate::plan::{Plan, Profile, Sizes};
-use crate::sim::dice::mix;
 use crate::sim::world::World;
 use crate::system::{Sessions, System};
 

@@ -9,8 +9,8 @@ use redlatch_core::{
     QueuePosition, Quorum, Reply, Retry, Ttl,
 };
 
+use crate::dice::{fate, part};
 use crate::sim::Schedule;
-use crate::sim::dice::{fate, part};
 use redlatch_node::{Cell, Nonce, Notified, correct_proposal};
 
 /// Room for a node's queue: the largest crowd, and a reservation for each.

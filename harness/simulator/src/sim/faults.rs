@@ -1,9 +1,9 @@
 //! Faults: what each does to the world when it begins and when it ends.
 
 use crate::check::Situation;
+use crate::clock::TrueTime;
 use crate::history::{Asked, Process, What};
 use crate::plan::{Direction, Fault, FaultKind, MAX_NODES, MAX_RESOURCES, Target};
-use crate::sim::clock::TrueTime;
 use crate::sim::network::Impairment;
 use crate::sim::world::{Due, World, clock_reading};
 use crate::system::{Client, Node, System};

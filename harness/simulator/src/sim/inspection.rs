@@ -3,9 +3,9 @@
 use redlatch_core::wire::{KeyState, Value};
 
 use crate::check::Sighting;
+use crate::clock::TrueTime;
+use crate::dice::{fate, part};
 use crate::plan::MAX_NODES;
-use crate::sim::clock::TrueTime;
-use crate::sim::dice::{fate, part};
 use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, World, topic};
 use crate::system::{Node, System};

@@ -17,9 +17,7 @@
 //! ```
 
 mod campaign;
-pub mod clock;
 pub mod contention;
-pub mod dice;
 mod failure;
 mod faults;
 mod inspection;
@@ -41,3 +39,13 @@ pub use failure::{Counterexample, Failure, check, check_only, replay};
 pub use schedule::Schedule;
 pub use shrink::shrink;
 pub use world::{Outcome, World};
+
+/// Clocks that drift, jump and stop.
+pub mod clock {
+    pub use crate::clock::{Clock, TrueTime};
+}
+
+/// Randomness that depends on nothing but its arguments.
+pub mod dice {
+    pub use crate::dice::{Dice, fate, happens, mix, part};
+}

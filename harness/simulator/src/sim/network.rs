@@ -4,9 +4,9 @@ use redlatch_core::{Reply, Token};
 use redlatch_node::{Nonce, Notified, is_reservation, reservation};
 
 use crate::check::{Answer, Handled, Situation};
+use crate::clock::TrueTime;
+use crate::dice::{fate, happens, mix, part};
 use crate::history::{Answered, Asked, TokenName, What, answer_of};
-use crate::sim::clock::TrueTime;
-use crate::sim::dice::{fate, happens, mix, part};
 use crate::sim::node::Script;
 use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, World, topic};

@@ -3,9 +3,9 @@
 use redlatch_core::{Reply, Token};
 
 use crate::check::{Nodes, first_time};
+use crate::clock::{Clock, TrueTime};
 use crate::history::Asked;
 use crate::plan::{Keep, MAX_NODES, MAX_RESOURCES};
-use crate::sim::clock::{Clock, TrueTime};
 use crate::system::{Node, Request};
 use redlatch_node::{Guard, Notify, WallMillis};
 

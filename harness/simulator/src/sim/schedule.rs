@@ -1,6 +1,6 @@
 //! Virtual time, and what is going to happen in it.
 
-use crate::sim::clock::TrueTime;
+use crate::clock::TrueTime;
 
 /// The event loop of everything that runs in virtual time.
 ///

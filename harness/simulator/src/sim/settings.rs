@@ -3,8 +3,8 @@
 use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
+use crate::dice::mix;
 use crate::plan::{self, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
-use crate::sim::dice::mix;
 use crate::sim::faults::setback;
 use crate::system::{Environment, System};
 

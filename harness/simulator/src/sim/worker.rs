@@ -3,11 +3,11 @@
 use redlatch_core::{Event, Fence, Instant, Lease, Proposal, QueuePosition, Released, Token};
 
 use crate::check::{Accessed, Handled, Situation};
+use crate::clock::{Clock, TrueTime};
+use crate::dice::{fate, happens, mix, part};
 use crate::history::{Asked, Process, TokenName, What};
 use crate::judge;
 use crate::plan::MAX_NODES;
-use crate::sim::clock::{Clock, TrueTime};
-use crate::sim::dice::{fate, happens, mix, part};
 use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, EPOCH, World, topic};
 use crate::system::{Client, Input, Outbox, Request, System};

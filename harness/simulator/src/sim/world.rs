@@ -1,11 +1,11 @@
 //! One deterministic world: clients, nodes, links and resources under one plan, in virtual time.
 
 use crate::check::{Checker, Coverage, Invariants, Nodes, Violation};
+use crate::clock::{Clock, TrueTime};
+use crate::dice::fate;
 use crate::history::{History, Process, What};
 use crate::judge::Resource;
 use crate::plan::{Fault, MAX_CLIENTS, MAX_NODES, Plan, PlanError, Shape};
-use crate::sim::clock::{Clock, TrueTime};
-use crate::sim::dice::fate;
 use crate::sim::faults::end_of;
 use crate::sim::inspection::{Inspect, Inspection};
 use crate::sim::network::{Link, Message, Notification};

@@ -7,11 +7,11 @@ use std::hash::Hash;
 use redlatch_core::{Command, Fence, Instant, Lock, NodeId, Proposal, Reply};
 
 use super::{CLIENT_EPOCH, Dissector, Frame};
+use crate::dice::fate;
 use crate::model::Bounds;
 use crate::model::bounds::TICK_NANOS;
 use crate::model::client::nonce;
 use crate::model::node::PLACE;
-use crate::sim::dice::fate;
 
 const NODES: usize = 3;
 

@@ -53,9 +53,9 @@ macro_rules! invariants {
     };
 }
 
-// To add one, add it at the end, check it in this module or in `sim/recovery.rs`, and plant a bug
-// that only it finds in `bugs/lock.rs`, `bugs/node.rs` or `bugs/session.rs`. The order is that of
-// the numbers I1, I2 and so on.
+// To add one, add it at the end, check it in `check` or in `sim/recovery.rs`, and plant a bug that
+// only it finds in `bugs/lock.rs`, `bugs/node.rs` or `bugs/session.rs`. The order is that of the
+// numbers I1, I2 and so on.
 invariants! {
     /// I1: each client that believes that it holds the lock is backed, now, by a majority of nodes
     /// that no other client can lock: they have its token in the key, or may not vote.
