@@ -341,3 +341,62 @@ fn every_rule_is_cited_where_it_is_kept_and_where_it_is_tested() {
     let canary = format!("R{}1 xR{} R{}", 1, 1, 12);
     assert!(!cites(&canary, 1) && cites(&canary, 12) && cites(&canary, 11));
 }
+
+// Modules.
+
+/// The modules of the simulator, from the lowest. Each may use those before it.
+const LAYERS: [&str; 13] = [
+    "clock",
+    "dice",
+    "plan",
+    "invariant",
+    "history",
+    "judge",
+    "check",
+    "system",
+    "client",
+    "sim",
+    "model",
+    "report",
+    "bugs",
+];
+
+/// The first line of code in `file`, a path from `src`, that uses a module above its own. Imports
+/// that are grouped at the root count too, because this does not look into them.
+fn upward_import<'a>(file: &Path, text: &'a str) -> Option<&'a str> {
+    let layer = |module: &str| LAYERS.iter().position(|layer| *layer == module);
+    let module = file.with_extension("");
+    let own = module.iter().next().and_then(|name| layer(name.to_str()?));
+    let own = own.unwrap_or_else(|| panic!("{} has no place in LAYERS", file.display()));
+    let depth = module.iter().filter(|part| *part != "mod").count();
+    let roots = ["crate::".to_owned(), "super::".repeat(depth)];
+    let is_upward = |path: &str| {
+        let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+        path.starts_with('{') || name.and_then(layer).is_some_and(|used| used > own)
+    };
+    // Documentation may link to any module.
+    let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.find(|line| roots.iter().any(|root| line.split(root).skip(1).any(is_upward)))
+}
+
+#[test]
+fn the_modules_of_the_simulator_import_each_other_in_no_circle() {
+    let files = files();
+    let sources = files.iter().filter_map(|(path, text)| {
+        let file = path.strip_prefix("harness/simulator/src").ok()?;
+        (file.extension()? == "rs" && file != Path::new("lib.rs")).then_some((file, text))
+    });
+    assert!(sources.clone().count() > LAYERS.len(), "there are files to look at");
+    for (file, text) in sources {
+        assert_eq!(upward_import(file, text), None, "{}", file.display());
+    }
+    for (file, canary) in [
+        ("plan/assume.rs", "use crate::check::APART_MS;"),
+        ("history.rs", "let fate = crate::sim::dice::fate(1, 2, 3);"),
+        ("judge.rs", "use crate::{check::Invariant, plan::Plan};"),
+        ("check/mod.rs", "use super::sim::World;"),
+        ("judge/fences.rs", "use super::super::check::Invariant;"),
+    ] {
+        assert!(upward_import(Path::new(file), canary).is_some(), "{canary}");
+    }
+}
