@@ -138,7 +138,10 @@ fn standing(events: &[Event]) -> Vec<usize> {
             What::Extended { .. } => ("extension", 0),
             What::Key { resource, .. } => ("key", resource.into()),
             What::Quarantined { .. } => ("quarantine", 0),
-            What::Crashed | What::Restarted | What::Hung => ("process", 0),
+            // A crash ends a lease, so a restart must not take its place.
+            What::Crashed => ("crash", 0),
+            What::Restarted => ("restart", 0),
+            What::Hung => ("hang", 0),
             What::Reader => ("reader", 0),
             What::Clock { .. } => ("clock", 0),
             What::FaultBegan { fault } | What::FaultEnded { fault } => ("fault", fault),

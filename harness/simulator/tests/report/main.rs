@@ -2,6 +2,7 @@
 
 mod browser;
 mod files;
+mod holders;
 mod page;
 mod stories;
 
