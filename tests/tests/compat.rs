@@ -265,10 +265,12 @@ async fn the_user_of_the_guide_can_lock_on_every_server() {
         let several = ["{order:8}:stock", "{order:8}:invoice"];
         redlatch.using(several, options(), async |_| {}).await.expect("two resources");
         // Some denials only cost a place in a queue or a notification. The guide says why `EVAL` is
-        // denied, and redis-rs tells its name when it connects.
+        // denied; redis-rs tells its name when it connects, and clients try an old channel, too.
         let denials = server.query::<Vec<HashMap<String, redis::Value>>>(&["ACL", "LOG"]);
         let objects = denials.iter().map(|denial| format!("{:?}", denial["object"]));
-        let is_expected = |it: &String| ["eval", "client"].iter().any(|name| it.contains(name));
+        let is_expected = |it: &String| {
+            ["eval", "\"client", "redlatch:call:"].iter().any(|name| it.contains(name))
+        };
         assert_eq!(
             objects.filter(|it| !is_expected(it)).collect::<Vec<_>>(),
             [""; 0],

@@ -195,15 +195,17 @@ pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), Stri
 }
 
 async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
-    for script in all_scripts() {
-        let mut command = redis::cmd("SCRIPT");
-        command.arg("LOAD").arg(script.text);
-        node.send(&connection, command).await?;
+    // All at once, or a distant node would not be done in time.
+    let load = |text| node.send(&connection, redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
+    let loads: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
+    for result in join_all(loads).await {
+        result?;
     }
     Ok(())
 }
 
-/// Sends a release once more, after its session has given up. Returns whether a majority confirms it.
+/// Sends a release once more, after its session has given up. Returns whether a majority confirms
+/// it.
 pub(crate) async fn release_again(context: Arc<LockContext>, token: Token) -> bool {
     let (context, op) = (&*context, &Op::Release { token, position: None });
     let mut answers = FuturesUnordered::new();

@@ -12,7 +12,7 @@ function enums() {
     return [...found].map(([, name, body]) => `export enum ${name} {\n${body.match(/^ {4}\w+,\n/gm).join("")}}\n`);
 }
 
-/** A duration becomes milliseconds, and a script its hash. Bundles have only those that they use. */
+/** A duration becomes milliseconds, and a script its hash. Bundles drop those that are unused. */
 function constants() {
     const literal = /^(\d[\d_]*|"[^"]*"|\[[^]*\])$/;
     return [...text.matchAll(/^pub const (\w+): [^=]+=\s+((?:"[^"]*"|[^;"])+);$/gm)].flatMap(([, name, code]) => {

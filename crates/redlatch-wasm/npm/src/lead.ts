@@ -14,8 +14,8 @@ import { CAMPAIGN, Failure } from "./shared.js";
  * ended: the signal that `work` gets aborts before another client leads. The signal of the options
  * makes the next candidate lead at once.
  *
- * Rejects if the options can never work, or the nodes keep rejecting the client's password or rights
- * for 5 s. Everything else, such as an outage, ends the leadership but not the candidacy.
+ * Rejects if the options can never work, or the nodes keep rejecting the client's password or
+ * rights for 5 s. Everything else, such as an outage, ends the leadership but not the candidacy.
  */
 export async function lead<T>(
     redlatch: Client,

@@ -31,8 +31,8 @@ import {
 } from "./shared.js";
 
 /**
- * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`), or
- * another one is `running` it and may still fail.
+ * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),
+ * or another one is `running` it and may still fail.
  */
 export type Outcome<T> =
     { readonly state: "ran"; readonly output: T } | { readonly state: "done" | "running" };
@@ -43,9 +43,9 @@ export type Outcome<T> =
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember it for
  * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or the
- * `signal` aborts before it has ended, another replica that waits or asks later runs the job. If the
- * process crashes, or most nodes crash just as `work` starts, no replica runs the job until `keep`
- * is over.
+ * `signal` aborts before it has ended, another replica that waits or asks later runs the job. If
+ * the process crashes, or most nodes crash just as `work` starts, no replica runs the job until
+ * `keep` is over.
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
  * something is in the way but no majority shows that another client has won the run.
@@ -231,8 +231,8 @@ async function prolong(
 }
 
 /**
- * Leaves the lock on the nodes for its full ttl, as a note that its job is done. Rejects if the lock
- * turns out to be lost.
+ * Leaves the lock on the nodes for its full ttl, as a note that its job is done. Rejects if the
+ * lock turns out to be lost.
  */
 async function markDone(context: Context, name: string, lock: Lock): Promise<void> {
     // If too few nodes answer, they remember the run for less time.

@@ -344,10 +344,10 @@ impl Core {
         }
     }
 
-    /// Returns a node that has the key on which a majority agrees, for as long as the majority: -1 if
-    /// the lock is free, -2 if the nodes do not agree. Each node has two numbers: one that stands for
-    /// the token in its key, which is 0 without a key and negative without an answer; and for how
-    /// long the key lives.
+    /// Returns a node that has the key on which a majority agrees, for as long as the majority: -1
+    /// if the lock is free, -2 if the nodes do not agree. Each node has two numbers: one that
+    /// stands for the token in its key, which is 0 without a key and negative without an answer;
+    /// and for how long the key lives.
     pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {

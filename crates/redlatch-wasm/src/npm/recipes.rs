@@ -67,7 +67,8 @@ impl Core {
     }
 
     /// Reports [`Contest::next`] as an event with a [`StepKind`] and the pause before it. Returns
-    /// the requests that were spent before an attempt, the nodes of a look as bits, or the obstacle.
+    /// the requests that were spent before an attempt, the nodes of a look as bits, or the
+    /// obstacle.
     pub fn contest_step(&self, this: &Loop, random: u8) -> u32 {
         let Some(contest) = &mut *self.0.contest.borrow_mut() else { return 0 };
         let (kind, after, detail) = match contest.next(self.0.now(), random) {

@@ -1,8 +1,9 @@
 //! Runs one operation of the conformance table with a client for Rust: as a program with the native
-//! one, and as a wasm module with that for the edge. Both have the same API, so they share the code.
+//! one, and as a wasm module with that for the edge. Both have the same API, so they share the
+//! code.
 //!
-//! The arguments are `NAME=VALUE`, as in the table. The result is the outcome, and a message after a
-//! space.
+//! The arguments are `NAME=VALUE`, as in the table. The result is the outcome, and a message after
+//! a space.
 
 mod operation;
 

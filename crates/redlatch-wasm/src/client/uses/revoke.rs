@@ -146,7 +146,8 @@ impl Inner {
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
             is_replaced |= match self.ask(node, replacement.encode(&key, owned)).await {
-                // The user may not send it, and the node has only the scripts of an earlier release.
+                // The user may not send it, and the node has only the scripts of an earlier
+                // release.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
                     replacement.applies_to(&self.look(node, &self.key(name)?).await?)
