@@ -15,6 +15,7 @@ const write = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
  * `start(nodes, options)` is a client with acquire(resource, ttl_ms, wait_ms, lost) that resolves
  * to { lock, valid_ms, fence }, release(lock), and, where `caps` has them, extend(lock, ttl_ms) and
  * check(lock) that resolve to { lock, valid_ms }. `lost` is to be called when the lock is lost.
+ * A library that renews locks also has acquire_renewed, with the arguments of acquire.
  */
 function serve({ name, caps, start, key = "{resource}" }) {
     const locks = new Map();
@@ -30,10 +31,10 @@ function serve({ name, caps, start, key = "{resource}" }) {
             client = await start(request.nodes, request.options);
             return { name, caps, key };
         }
-        if (op === "acquire") {
+        if (op === "acquire" || (op === "acquire_renewed" && client[op])) {
             const handle = `h${++count}`;
             const lost = () => write({ event: "lost", handle });
-            const { lock, valid_ms, fence } = await client.acquire(request.resource, request.ttl_ms, request.wait_ms, lost);
+            const { lock, valid_ms, fence } = await client[op](request.resource, request.ttl_ms, request.wait_ms, lost);
             locks.set(handle, lock);
             return { handle, valid_ms: Math.max(0, valid_ms), fence };
         }

@@ -37,6 +37,19 @@ function start(nodes) {
             const retryCount = Math.floor(wait_ms / RETRY_DELAY_MS);
             return good(await orFailure(redlock.acquire([resource], ttl_ms, { retryCount })));
         },
+        acquire_renewed(resource, ttl_ms, wait_ms, lost) {
+            const retryCount = Math.floor(wait_ms / RETRY_DELAY_MS);
+            const granted = new Promise((resolve, reject) => {
+                const work = (signal) =>
+                    new Promise((end) => {
+                        signal.addEventListener("abort", lost);
+                        resolve({ lock: { release: () => Promise.all([end(), done]) }, valid_ms: ttl_ms });
+                    });
+                const done = redlock.using([resource], ttl_ms, { retryCount }, work);
+                done.catch(reject);
+            });
+            return orFailure(granted);
+        },
         extend: async (lock, ttl_ms) => good(await orFailure(lock.extend(ttl_ms))),
         release: async (lock) => {
             await orFailure(lock.release());

@@ -5,78 +5,25 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use redis::{Client, Cmd, Connection, FromRedisValue, RedisResult};
-use serde::Deserialize;
+
+use crate::traits::{Bug, Style, Traits};
 
 /// The longest pause between two attempts.
 const RETRY_MS: u64 = 30;
-const ACQUIRE: &str = "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) and 1 or 0";
-/// The second copy of this command deletes what the first one has set.
-const TOGGLE: &str =
-    "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) return 0 end
-                      return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) and 1 or 0";
-const EXTEND: &str =
-    "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('PEXPIRE', KEYS[1], ARGV[2]) or 0";
-const RELEASE: &str =
-    "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
+const SLOW_RETRY_MS: u64 = 200;
 
-/// No script, but the command.
-const DELETE: &str = "DEL";
-
-/// What can be wrong. Each is a mistake that somebody made, or could have made.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Bug {
-    /// One vote is a majority.
-    OneNode,
-    /// Half of the nodes are a majority.
-    Half,
-    /// Only the nodes that answer count.
-    MajorityOfAnswers,
-    /// A majority and one more is needed.
-    OneVoteTooMany,
-    /// Every node has to grant the lock.
-    AllNodes,
-    /// Acquiring overwrites the key of another client.
-    Overwrite,
-    /// Releasing deletes the key of another client.
-    DeleteAny,
-    /// A new connection deletes the keys that the client knows, because it may have left them.
-    DeleteOnConnect,
-    /// Acquiring a lock twice with the same token releases it.
-    Toggle,
-    /// The key never expires.
-    NoTtl,
-    /// The validity is not reduced by the drift of clocks.
-    NoDriftMargin,
-    /// The validity is counted from the last reply, not from the first request.
-    ValidityFromReply,
-    /// The validity of a lock that took longer than its ttl becomes negative, and so very long.
-    EndlessValidity,
-    /// An extension counts however few nodes confirm it.
-    BlindExtension,
-    /// A node may take as long as it likes.
-    NoTimeout,
-    /// A connection that broke is not replaced.
-    NoReconnect,
-    /// Scripts are loaded once, and NOSCRIPT is an error.
-    NoRetryOnNoscript,
-    /// Claims `cleanup`, but does not remove the keys of a failed attempt.
-    NoCleanup,
-    /// Claims `cleanup`, but removes the keys of a failed attempt only once, however late its
-    /// commands arrive.
-    DropLateReplies,
-    /// Claims `guard`, but counts the votes of nodes that have lost their data.
-    NoGuard,
-    /// Claims `fence`, but each client counts on its own.
-    OwnFences,
-    /// Claims `fence`, but takes the time of any node for one.
-    FenceFromNodeClock,
+/// What a client asks of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Acquire,
+    Extend,
+    Release,
 }
 
 /// A client of some nodes.
 pub(crate) struct Redlock {
     nodes: Vec<Node>,
-    bugs: HashSet<Bug>,
+    traits: Traits,
     /// How many locks were asked for: part of their tokens.
     count: u64,
 }
@@ -87,7 +34,7 @@ struct Node {
     was_connected: bool,
     /// The longest time for one command.
     timeout: Option<Duration>,
-    bugs: HashSet<Bug>,
+    traits: Traits,
     /// Scripts that were loaded, with their hashes.
     hashes: HashMap<String, String>,
     /// The keys that it has used.
@@ -95,6 +42,7 @@ struct Node {
 }
 
 /// A lock that was granted.
+#[derive(Clone)]
 pub(crate) struct Lock {
     resource: String,
     token: String,
@@ -109,30 +57,43 @@ pub(crate) enum Failure {
 }
 
 impl Redlock {
-    pub(crate) fn new(
-        urls: Vec<String>,
-        timeout: Duration,
-        bugs: &HashSet<Bug>,
-    ) -> RedisResult<Self> {
+    pub(crate) fn new(urls: Vec<String>, timeout: Duration, traits: &Traits) -> RedisResult<Self> {
         let node = |url| {
-            let timeout = (!bugs.contains(&Bug::NoTimeout)).then_some(timeout);
-            let (client, bugs) = (Client::open(url)?, bugs.clone());
+            let timeout = (!traits.has(Bug::NoTimeout)).then_some(timeout);
+            let (client, traits) = (Client::open(url)?, traits.clone());
             Ok(Node {
                 client,
                 connection: None,
                 was_connected: false,
                 timeout,
-                bugs,
+                traits,
                 hashes: HashMap::new(),
                 keys: HashSet::new(),
             })
         };
-        let nodes = urls.into_iter().map(node).collect::<RedisResult<_>>()?;
-        Ok(Self { nodes, bugs: bugs.clone(), count: 0 })
+        let mut nodes: Vec<_> = urls.into_iter().map(node).collect::<RedisResult<_>>()?;
+        if traits.has(Bug::MajorityAtStart) {
+            nodes.retain_mut(|node| node.ask::<()>(&redis::cmd("PING")).is_ok());
+        }
+        Ok(Self { nodes, traits: traits.clone(), count: 0 })
+    }
+
+    /// Another client of the same nodes, for another thread.
+    pub(crate) fn twin(&self) -> Self {
+        let twin = |node: &Node| Node {
+            client: node.client.clone(),
+            connection: None,
+            was_connected: false,
+            timeout: node.timeout,
+            traits: node.traits.clone(),
+            hashes: HashMap::new(),
+            keys: HashSet::new(),
+        };
+        Self { nodes: self.nodes.iter().map(twin).collect(), traits: self.traits.clone(), count: 0 }
     }
 
     fn has(&self, bug: Bug) -> bool {
-        self.bugs.contains(&bug)
+        self.traits.has(bug)
     }
 
     pub(crate) fn acquire(
@@ -142,19 +103,26 @@ impl Redlock {
         wait: Duration,
     ) -> Result<(Lock, Duration, Option<u64>), Failure> {
         let until = Instant::now() + wait;
+        let mut stale_votes = 0;
         loop {
             self.count += 1;
-            let token = format!("toy-{}-{}", std::process::id(), self.count);
+            let token = match self.has(Bug::SameToken) {
+                true => "toy-locked".to_owned(),
+                false => format!("toy-{}-{}", std::process::id(), self.count),
+            };
             let lock = Lock { resource: resource.to_owned(), token };
             let begin = Instant::now();
-            let replies =
-                self.run(if self.has(Bug::Toggle) { TOGGLE } else { ACQUIRE }, &lock, ttl);
+            let replies = self.run(Step::Acquire, &lock, ttl);
             let validity = self.validity(begin, ttl);
-            if self.is_granted(&replies) && !validity.is_zero() {
+            if self.has(Bug::StaleVotes) {
+                stale_votes += replies.iter().filter(|reply| **reply == Some(1)).count();
+            }
+            let is_granted = self.is_granted(&replies) || stale_votes > self.nodes.len() / 2;
+            if is_granted && (!validity.is_zero() || self.has(Bug::GrantExpired)) {
                 return Ok((lock, validity, self.fence()));
             }
             if !self.has(Bug::NoCleanup) {
-                self.run(RELEASE, &lock, ttl);
+                self.run(Step::Release, &lock, ttl);
             }
             if Instant::now() >= until {
                 let answers = replies.iter().flatten().count();
@@ -163,22 +131,22 @@ impl Redlock {
             }
             // Different for each client, so that they do not split the votes again and again.
             // A timed wait of the standard library, which a faked clock would keep from ending.
-            thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % RETRY_MS));
+            let most = if self.traits.is(Style::SlowRetries) { SLOW_RETRY_MS } else { RETRY_MS };
+            thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % most));
         }
     }
 
     /// Returns the new validity, unless the lock was lost.
     pub(crate) fn extend(&mut self, lock: &Lock, ttl: Duration) -> Option<Duration> {
         let begin = Instant::now();
-        let replies = self.run(EXTEND, lock, ttl);
+        let replies = self.run(Step::Extend, lock, ttl);
         let is_extended = self.is_granted(&replies) || self.has(Bug::BlindExtension);
         is_extended.then(|| self.validity(begin, ttl)).filter(|validity| !validity.is_zero())
     }
 
     /// Returns whether a majority of nodes still had the lock.
     pub(crate) fn release(&mut self, lock: &Lock) -> bool {
-        let script = if self.has(Bug::DeleteAny) { DELETE } else { RELEASE };
-        let replies = self.run(script, lock, Duration::ZERO);
+        let replies = self.run(Step::Release, lock, Duration::ZERO);
         self.is_granted(&replies)
     }
 
@@ -188,8 +156,12 @@ impl Redlock {
         }
         let elapsed = begin.elapsed();
         let elapsed = if self.has(Bug::ValidityFromReply) { Duration::ZERO } else { elapsed };
+        let elapsed = if self.has(Bug::ElapsedInSeconds) { elapsed / 1_000 } else { elapsed };
         let drift = ttl / 100 + Duration::from_millis(2);
         let drift = if self.has(Bug::NoDriftMargin) { Duration::ZERO } else { drift };
+        if self.has(Bug::DriftAdded) {
+            return (ttl + drift).saturating_sub(elapsed);
+        }
         ttl.saturating_sub(elapsed + drift)
     }
 
@@ -203,7 +175,10 @@ impl Redlock {
             () if self.has(Bug::AllNodes) => nodes,
             () => nodes / 2 + 1,
         };
-        replies.iter().filter(|reply| **reply == Some(1)).count() >= needed
+        let is_vote = |reply: &&Option<u64>| {
+            reply.is_some_and(|it| it == 1 || self.has(Bug::RefusalsAsVotes))
+        };
+        replies.iter().filter(is_vote).count() >= needed
     }
 
     fn fence(&mut self) -> Option<u64> {
@@ -216,46 +191,108 @@ impl Redlock {
         Some(seconds * 1_000_000 + micros)
     }
 
-    /// Runs a script on all nodes at the same time. Returns the reply of each that answers.
-    fn run(&mut self, script: &str, lock: &Lock, ttl: Duration) -> Vec<Option<u64>> {
-        thread::scope(|scope| {
-            let run = |node| scope.spawn(move || Node::run(node, script, lock, ttl).ok());
-            let replies: Vec<_> = self.nodes.iter_mut().map(run).collect();
-            replies.into_iter().map(|reply| reply.join().ok().flatten()).collect()
-        })
+    /// Asks the nodes. Returns the reply of each that answers.
+    fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> Vec<Option<u64>> {
+        let spared = usize::from(step == Step::Release && self.traits.is(Style::LeavesKey));
+        let asked = self.nodes.len().saturating_sub(spared);
+        let nodes = self.nodes.iter_mut().take(asked);
+        let run = move |node: &mut Node| node.run(step, lock, ttl).ok();
+        let mut replies: Vec<_> = match self.traits.is(Style::OneByOne) {
+            true => nodes.map(run).collect(),
+            false => thread::scope(|scope| {
+                let replies: Vec<_> = nodes.map(|node| scope.spawn(move || run(node))).collect();
+                replies.into_iter().map(|reply| reply.join().ok().flatten()).collect()
+            }),
+        };
+        replies.resize(self.nodes.len(), None);
+        replies
     }
 }
 
 impl Node {
     fn has(&self, bug: Bug) -> bool {
-        self.bugs.contains(&bug)
+        self.traits.has(bug)
     }
 
-    fn run(&mut self, script: &str, lock: &Lock, ttl: Duration) -> RedisResult<u64> {
-        let (key, token, ttl) = (&lock.resource, &lock.token, ttl.as_millis().to_string());
-        if script == DELETE {
-            return self.ask(redis::cmd(DELETE).arg(key));
-        }
-        let mut cmd = redis::cmd("EVAL");
-        if script == ACQUIRE && self.has(Bug::Overwrite) {
-            cmd.arg("redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) return 1");
-        } else if script == ACQUIRE && self.has(Bug::NoTtl) {
-            cmd.arg("return redis.call('SETNX', KEYS[1], ARGV[1])");
-        } else if self.has(Bug::NoRetryOnNoscript) {
-            if !self.hashes.contains_key(script) {
-                let hash = self.ask(redis::cmd("SCRIPT").arg("LOAD").arg(script))?;
-                self.hashes.insert(script.to_owned(), hash);
-            }
-            cmd = redis::cmd("EVALSHA");
-            cmd.arg(&self.hashes[script]);
+    fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> RedisResult<u64> {
+        let (key, token) = (&lock.resource, &lock.token);
+        let ttl = if self.has(Bug::TtlInMilliseconds) {
+            Duration::from_millis(ttl.as_secs().max(1))
         } else {
-            cmd.arg(script);
+            ttl
         }
+        .as_millis()
+        .to_string();
         if self.has(Bug::DeleteOnConnect) && self.connection.is_none() {
             self.ask::<u64>(redis::cmd("DEL").arg(key).arg(&self.keys))?;
         }
         self.keys.insert(key.clone());
-        self.ask(cmd.arg(1).arg(key).arg(token).arg(ttl))
+        let (delete, expire) = (Cmd::del(key), redis::cmd("PEXPIRE").arg(key).arg(&ttl).clone());
+        let is_ours = |node: &mut Self| {
+            node.ask::<Option<String>>(&Cmd::get(key)).map(|held| held.as_ref() == Some(token))
+        };
+        let (is_allowed, second) = match step {
+            Step::Release if self.has(Bug::DeleteAny) => (true, delete),
+            Step::Release if self.has(Bug::GetThenDelete) => (is_ours(self)?, delete),
+            Step::Extend if self.has(Bug::ExtendAny) => (true, expire),
+            Step::Extend if self.has(Bug::GetThenExpire) => (is_ours(self)?, expire),
+            Step::Acquire if self.has(Bug::SetThenExpire) => {
+                (self.ask(&Cmd::set_nx(key, token))?, expire)
+            }
+            Step::Acquire | Step::Extend | Step::Release => {
+                (true, self.call(step)?.arg(1).arg(key).arg(token).arg(ttl).clone())
+            }
+        };
+        if is_allowed { self.ask(&second) } else { Ok(0) }
+    }
+
+    /// The beginning of the command that runs the script of a step.
+    fn call(&mut self, step: Step) -> RedisResult<Cmd> {
+        let script = self.script(step);
+        if !self.has(Bug::NoRetryOnNoscript) {
+            return Ok(redis::cmd("EVAL").arg(script).clone());
+        }
+        if !self.hashes.contains_key(&script) {
+            let hash = self.ask(redis::cmd("SCRIPT").arg("LOAD").arg(&script))?;
+            self.hashes.insert(script.clone(), hash);
+        }
+        Ok(redis::cmd("EVALSHA").arg(&self.hashes[&script]).clone())
+    }
+
+    fn script(&self, step: Step) -> String {
+        let (is_ours, value) = match () {
+            () if self.traits.is(Style::Hash) => {
+                ("redis.pcall('HGET', KEYS[1], ARGV[1]) == '1'", "")
+            }
+            () if self.traits.is(Style::Stamped) => (
+                "string.match(redis.call('GET', KEYS[1]) or '', '^[^:]*') == ARGV[1]",
+                "ARGV[1] .. ':' .. redis.call('TIME')[1]",
+            ),
+            () => ("redis.call('GET', KEYS[1]) == ARGV[1]", "ARGV[1]"),
+        };
+        let (set, expire) = match self.has(Bug::TtlInSeconds) {
+            true => ("'NX', 'EX', ARGV[2]", "redis.call('EXPIRE', KEYS[1], ARGV[2])"),
+            false => ("'NX', 'PX', ARGV[2]", "redis.call('PEXPIRE', KEYS[1], ARGV[2])"),
+        };
+        let set_with =
+            |options| format!("return redis.call('SET', KEYS[1], {value}, {options}) and 1 or 0");
+        match step {
+            Step::Extend => format!("return {is_ours} and {expire} or 0"),
+            Step::Release => format!("return {is_ours} and redis.call('DEL', KEYS[1]) or 0"),
+            Step::Acquire if self.traits.is(Style::Hash) => format!(
+                "return redis.call('EXISTS', KEYS[1]) == 0 and redis.call('HSET', KEYS[1], ARGV[1], 1) and {expire} or 0"
+            ),
+            Step::Acquire if self.has(Bug::Overwrite) => set_with("'PX', ARGV[2]"),
+            Step::Acquire if self.has(Bug::NoTtl) => set_with("'NX'"),
+            // The second copy of this command deletes what the first one has set.
+            Step::Acquire if self.has(Bug::Toggle) => {
+                format!(
+                    "if {is_ours} then redis.call('DEL', KEYS[1]) return 0 end {}",
+                    set_with(set)
+                )
+            }
+            Step::Acquire => set_with(set),
+        }
     }
 
     fn ask<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {

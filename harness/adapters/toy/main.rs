@@ -1,20 +1,29 @@
 //! A lock that is broken on purpose: each argument plants a [`Bug`]. The harness has to find them
-//! all.
+//! all. Without bugs it is correct, in any [`Style`], and must not be accused.
 
-use std::collections::HashSet;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
 use std::time::Duration;
 
 use redlatch_adapters::{Client, Events, Failure, Granted, Options, serve};
 
 mod lock;
+mod traits;
 
-use lock::{Bug, Lock, Redlock};
+use lock::{Lock, Redlock};
+use traits::{Bug, Style, Traits};
 
 /// How long one node may take, unless the harness says it.
 const NODE_TIMEOUT_MS: u64 = 50;
 
+pub(crate) struct Held {
+    lock: Lock,
+    /// Dropping it ends the thread that renews or deletes the lock.
+    timer: Option<Sender<()>>,
+}
+
 impl Client for Redlock {
-    type Lock = Lock;
+    type Lock = Held;
     const NAME: &'static str = "toy";
     const CAPS: &'static [&'static str] = &["extend"];
 
@@ -26,14 +35,15 @@ impl Client for Redlock {
             (Bug::OwnFences, "fence"),
             (Bug::FenceFromNodeClock, "fence"),
         ];
-        let bugs = bugs();
-        let claimed = claims.iter().filter(|(bug, _)| bugs.contains(bug)).map(|(_, cap)| *cap);
+        let traits = Traits::of_arguments();
+        let claimed = claims.iter().filter(|(bug, _)| traits.has(*bug)).map(|(_, cap)| *cap);
         Self::CAPS.iter().copied().chain(claimed).collect()
     }
 
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure> {
         let timeout = Duration::from_millis(options.node_timeout_ms.unwrap_or(NODE_TIMEOUT_MS));
-        Self::new(nodes, timeout, &bugs()).map_err(|error| Failure::new("other", error))
+        Self::new(nodes, timeout, &Traits::of_arguments())
+            .map_err(|error| Failure::new("other", error))
     }
 
     async fn acquire(
@@ -42,39 +52,66 @@ impl Client for Redlock {
         ttl: Duration,
         wait: Duration,
         _events: Events,
-    ) -> Result<Granted<Lock>, Failure> {
-        match Self::acquire(self, resource, ttl, wait) {
-            Ok((lock, valid, fence)) => Ok(Granted { lock, valid, fence }),
-            Err(lock::Failure::Contended) => {
-                Err(Failure::new("contended", "another client has the lock"))
-            }
-            Err(lock::Failure::Unavailable) => {
-                Err(Failure::new("unavailable", "too few nodes answer"))
-            }
-        }
+    ) -> Result<Granted<Held>, Failure> {
+        let (lock, valid, fence) =
+            Self::acquire(self, resource, ttl, wait).map_err(|why| match why {
+                lock::Failure::Contended => {
+                    Failure::new("contended", "another client has the lock")
+                }
+                lock::Failure::Unavailable => Failure::new("unavailable", "too few nodes answer"),
+            })?;
+        let timer = self.delete_at_end(&lock, valid);
+        Ok(Granted { lock: Held { lock, timer }, valid, fence })
     }
 
-    async fn extend(&mut self, lock: &mut Lock, ttl: Duration) -> Result<Duration, Failure> {
+    async fn acquire_renewed(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+        events: Events,
+    ) -> Result<Granted<Held>, Failure> {
+        let no_lock = |_| Failure::new("contended", "no majority has accepted");
+        let (lock, valid, fence) = Self::acquire(self, resource, ttl, wait).map_err(no_lock)?;
+        let (mut twin, renewed, (timer, released)) = (self.twin(), lock.clone(), mpsc::channel());
+        let is_silent = Traits::of_arguments().has(Bug::SilentRenewal);
+        thread::spawn(move || {
+            while released.recv_timeout(ttl / 3) == Err(RecvTimeoutError::Timeout) {
+                if twin.extend(&renewed, ttl).is_none() && !is_silent {
+                    return events.lost();
+                }
+            }
+        });
+        Ok(Granted { lock: Held { lock, timer: Some(timer) }, valid, fence })
+    }
+
+    async fn extend(&mut self, held: &mut Held, ttl: Duration) -> Result<Duration, Failure> {
         let lost = || Failure::new("lost", "too few nodes have extended the lock");
-        Self::extend(self, lock, ttl).ok_or_else(lost)
+        // It must not delete what has just been extended.
+        held.timer = None;
+        let valid = Self::extend(self, &held.lock, ttl).ok_or_else(lost)?;
+        held.timer = self.delete_at_end(&held.lock, valid);
+        Ok(valid)
     }
 
-    async fn release(&mut self, lock: Lock) -> Result<(), Failure> {
+    async fn release(&mut self, held: Held) -> Result<(), Failure> {
         let lost = || Failure::new("lost", "too few nodes still had the lock");
-        Self::release(self, &lock).then_some(()).ok_or_else(lost)
+        drop(held.timer);
+        Self::release(self, &held.lock).then_some(()).ok_or_else(lost)
     }
 }
 
-/// The arguments of this program.
-fn bugs() -> HashSet<Bug> {
-    let bug = |name: String| match serde_json::from_value(name.into()) {
-        Ok(bug) => bug,
-        Err(error) => {
-            eprintln!("{error}");
-            std::process::exit(2);
-        }
-    };
-    std::env::args().skip(1).map(bug).collect()
+impl Redlock {
+    fn delete_at_end(&self, lock: &Lock, valid: Duration) -> Option<Sender<()>> {
+        Traits::of_arguments().is(Style::DeletesAtEnd).then(|| {
+            let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+            thread::spawn(move || {
+                cancelled.recv_timeout(valid) == Err(RecvTimeoutError::Timeout)
+                    && twin.release(&lock)
+            });
+            timer
+        })
+    }
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -34,12 +34,14 @@ const good = (lock) => ({ lock, valid_ms: lock.remaining(), fence: lock.fence ??
 function start(nodes, { ttl_max_ms, restart_guard, node_timeout_ms }) {
     const client = new redlatch.Redlatch(nodes.map(node), restart_guard ? { restartGuard: ttl_max_ms } : {});
     const usual = node_timeout_ms ? { nodeTimeout: node_timeout_ms } : {};
+    const acquireWith = (options) => async (resource, ttl_ms, wait_ms, lost) => {
+        const lock = await orFailure(client.acquire(resource, ttl_ms, { ...options, wait: wait_ms }));
+        lock.lost.then(lost);
+        return good(lock);
+    };
     return {
-        async acquire(resource, ttl_ms, wait_ms, lost) {
-            const lock = await orFailure(client.acquire(resource, ttl_ms, { ...usual, wait: wait_ms }));
-            lock.lost.then(lost);
-            return good(lock);
-        },
+        acquire: acquireWith(usual),
+        acquire_renewed: acquireWith({ ...usual, renewUpTo: 3_600_000 }),
         // For the ttl that the lock was acquired with: the package knows no other.
         async extend(lock) {
             await orFailure(lock.extend());

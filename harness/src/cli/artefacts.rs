@@ -1,6 +1,6 @@
 //! Where artefacts go.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redlatch_harness::check::Violation;
@@ -26,6 +26,23 @@ impl Place {
         self.out.join(name)
     }
 
+    /// Fails if artefacts cannot be written. Better now than after minutes of runs.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        // A run that passes leaves no folder.
+        let is_folder = |it: &&Path| it.as_os_str().is_empty() || it.exists();
+        let existing = self.out.ancestors().find(is_folder).unwrap_or(&self.out);
+        tempfile::tempfile_in(Path::new(".").join(existing)).map(drop).map_err(|error| {
+            format!("cannot write {}: {error}; name another folder with --out", self.out.display())
+                .into()
+        })
+    }
+
+    /// Writes the JUnit report, if one is asked for.
+    pub(crate) fn write_report(&self, name: &str, outcomes: Vec<Outcome>) -> Result<(), Error> {
+        let Some(path) = &self.junit else { return Ok(()) };
+        write(path, &report::junit(&Suite { name: name.to_owned(), outcomes }))
+    }
+
     /// Writes the artefacts of `case` into the folder `name`, and says where they are.
     pub(crate) fn write(&self, name: &str, case: &Case) -> Result<Files, Error> {
         let case = Case { commit: case.commit.clone().or_else(commit), ..case.clone() };
@@ -44,19 +61,21 @@ impl Place {
         outcomes: Vec<Outcome>,
         replay: Option<String>,
     ) -> Result<Verdict, Error> {
-        let suite = Suite { name: name.to_owned(), outcomes };
-        if let Some(path) = &self.junit {
-            write(path, &report::junit(&suite))?;
-        }
-        let results = || suite.outcomes.iter().map(|outcome| &outcome.told);
-        let failed = results().find_map(|result| {
-            if let CaseResult::Violated { replay, .. } = result { Some(replay) } else { None }
-        });
-        if let Some(command) = failed.or(replay.as_ref()) {
-            say!("{command}");
-        }
-        Ok(results().map(Verdict::of).max().unwrap_or(Verdict::Unknown))
+        self.write_report(name, outcomes.clone())?;
+        Ok(conclusion(&outcomes, replay))
     }
+}
+
+/// Prints the command that repeats the first failure, or else `replay`, and returns the verdict.
+pub(crate) fn conclusion(outcomes: &[Outcome], replay: Option<String>) -> Verdict {
+    let results = || outcomes.iter().map(|outcome| &outcome.told);
+    let failed = results().find_map(|result| {
+        if let CaseResult::Violated { replay, .. } = result { Some(replay) } else { None }
+    });
+    if let Some(command) = failed.or(replay.as_ref()) {
+        say!("{command}");
+    }
+    results().map(Verdict::of).max().unwrap_or(Verdict::Unknown)
 }
 
 /// An entry of a report, without files.

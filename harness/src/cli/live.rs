@@ -15,7 +15,7 @@ use redlatch_harness::live::{count, node};
 use redlatch_harness::plan::{FaultKind, parse_seed};
 use redlatch_harness::report::{Case, CaseResult, Outcome};
 
-use super::artefacts::{Place, folder as as_folder, outcome};
+use super::artefacts::{Place, conclusion, folder as as_folder, outcome};
 use super::client::Client;
 use super::nodes::Nodes;
 use super::{Error, Verdict, heading, quote, read, stress};
@@ -106,8 +106,11 @@ fn names(scenarios: &[Scenario]) -> String {
     scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ")
 }
 
+/// The scenarios that are not possible here, with the reason.
+type LeftOut = Vec<(String, String)>;
+
 /// Which runs are to be made, and which scenarios are not possible here.
-fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<String>), Error> {
+fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
     if let Some(path) = &args.plan {
         return Ok((vec![read(path, Plan::from_json)?], Vec::new()));
     }
@@ -124,13 +127,15 @@ fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<String>), Error> {
         if args.simulated { node::Ability::ALL.into() } else { args.nodes.abilities()? };
     let (mut possible, mut left_out) = (Vec::new(), Vec::new());
     for scenario in SCENARIOS.iter().filter(is_wanted) {
-        let name = scenario.name;
+        let mut leave_out = |why| left_out.push((scenario.name.to_owned(), why));
         if let Some(ability) = scenario.needs.iter().find(|ability| !abilities.contains(ability)) {
-            left_out.push(format!("{name}: these nodes cannot {ability}"));
+            leave_out(format!("these nodes cannot {ability}"));
         } else if !scenario.fits(sizes.nodes) {
-            left_out.push(format!("{name}: needs more nodes"));
+            leave_out("needs more nodes".to_owned());
         } else if args.simulated && scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
-            left_out.push(format!("{name}: simulated nodes have no scripts"));
+            leave_out("simulated nodes have no scripts".to_owned());
+        } else if args.simulated && !scenario.is_all_in_plan() {
+            leave_out("simulated clients need no start".to_owned());
         } else {
             possible.push(scenario);
         }
@@ -148,6 +153,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         list();
         return Ok(Verdict::Valid);
     }
+    args.place.check()?;
     // Short enough to be typed again.
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
     let setup = Arc::new(Setup {
@@ -165,11 +171,13 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         setup.adapter.name,
         if args.simulated { "simulated nodes" } else { setup.backend.name() }
     );
-    for reason in &left_out {
-        say!("{:<21} {reason}", "left out");
+    for (scenario, why) in &left_out {
+        say!("{:<21} {scenario}: {why}", "left out");
     }
     let until = args.budget.map(|budget| Instant::now() + budget);
-    let (mut runs, total) = (Runs::default(), plans.len());
+    let pending = plans.iter().map(|plan| plan.scenario.clone()).collect();
+    let (mut runs, total) = (Runs { pending, left_out, ..Runs::default() }, plans.len());
+    runs.write_interim_report(&args.place)?;
     if args.simulated {
         for plan in plans.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until)) {
             runs.add(args, plan, simulate(&Native::default(), &NATIVE, plan));
@@ -190,6 +198,9 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 #[derive(Default)]
 struct Runs {
     outcomes: Vec<Outcome>,
+    /// The scenarios of the runs that have not ended.
+    pending: Vec<String>,
+    left_out: LeftOut,
     /// The scenarios in which a key was left behind without failing them.
     keys_left: Vec<String>,
     /// The command that repeats the first run which failed or proved nothing.
@@ -211,6 +222,30 @@ impl Runs {
             self.replay.get_or_insert_with(|| replay(args, plan));
         }
         self.outcomes.push(outcome);
+        if let Some(place) = self.pending.iter().position(|it| *it == plan.scenario) {
+            self.pending.remove(place);
+        }
+        if let Err(error) = self.write_interim_report(&args.place) {
+            self.trouble = Some(error);
+        }
+    }
+
+    /// The report is always up to date, because a job may be cancelled at any time.
+    fn write_interim_report(&self, place: &Place) -> Result<(), Error> {
+        let why = "the harness was stopped before this run had ended".to_owned();
+        self.write_report(place, &CaseResult::Unknown { why })
+    }
+
+    fn write_report(&self, place: &Place, of_pending: &CaseResult) -> Result<(), Error> {
+        let case = |name: &str, told| outcome("live", name, Duration::ZERO, told);
+        let left_out = self.left_out.iter();
+        let left_out =
+            left_out.map(|(name, why)| case(name, CaseResult::Skipped { why: why.clone() }));
+        let pending = self.pending.iter().map(|name| case(name, of_pending.clone()));
+        place.write_report(
+            "live",
+            self.outcomes.iter().cloned().chain(left_out).chain(pending).collect(),
+        )
     }
 
     fn report(&mut self, args: &Args, run: &Run) -> Outcome {
@@ -261,8 +296,15 @@ impl Runs {
             format!("{} {}", runs.count(), verdict.to_lowercase())
         });
         say!("{}: {}", count(self.outcomes.len(), "run"), counts.join(", "));
-        let verdict = place.conclude("live", self.outcomes, self.replay)?;
-        self.trouble.map_or(Ok(verdict), Err)
+        let why = "left out: the time of --budget was over".to_owned();
+        let trouble = self.write_report(place, &CaseResult::Skipped { why }).err().or(self.trouble);
+        match (conclusion(&self.outcomes, self.replay), trouble) {
+            (Verdict::Violation, Some(trouble)) => {
+                eprintln!("redlatch-harness: {trouble}");
+                Ok(Verdict::Violation)
+            }
+            (verdict, trouble) => trouble.map_or(Ok(verdict), Err),
+        }
     }
 }
 

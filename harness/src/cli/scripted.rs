@@ -1,7 +1,8 @@
 //! `scripted`: scenarios with fixed steps.
 
 use redlatch_harness::live::scripted::{
-    different_lists, idle_connection_dropped, mixed_answers, orphans, readers,
+    different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_silent,
+    renewal_taken,
 };
 
 use super::adapter::runtime;
@@ -16,6 +17,10 @@ pub(crate) enum Scenario {
     DifferentLists(Client),
     /// A load balancer forgets the idle connections of a client, and tells neither end
     IdleConnectionDropped(Client),
+    /// The links of a holder that renews its lock go silent
+    RenewalSilent(Client),
+    /// The keys of a holder that renews its lock go to another one
+    RenewalTaken(Client),
     /// Readers share a lock and a writer waits, while a node fails
     Readers {
         /// The program that wraps a reader, after --, such as `redlatch run --shared job --`
@@ -42,6 +47,12 @@ pub(crate) fn run(scenario: &Scenario) -> Result<Verdict, Error> {
             "idle-connection-dropped",
             runtime()?.block_on(idle_connection_dropped(&client.command()?))?,
         ),
+        Scenario::RenewalSilent(client) => {
+            ("renewal-silent", runtime()?.block_on(renewal_silent(&client.command()?))?)
+        }
+        Scenario::RenewalTaken(client) => {
+            ("renewal-taken", runtime()?.block_on(renewal_taken(&client.command()?))?)
+        }
         Scenario::Readers { wrapper } => ("readers", readers(wrapper)?),
         Scenario::Orphans { wrapper } => ("orphans", orphans(wrapper)?),
     };

@@ -23,7 +23,7 @@ const AGAIN: Duration = Duration::from_millis(2);
 /// How long a key is tried to be occupied, and a command is waited for that a fault is to meet.
 const MAX_MEET: Duration = Duration::from_secs(2);
 /// The value that the other program writes into a key, and for how long at most.
-const FOREIGN: (&str, &str) = ("the-key-of-another-program", "10000");
+pub(super) const FOREIGN: (&str, &str) = ("the-key-of-another-program", "10000");
 /// Removes that key, and no other.
 const LEAVE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) \
                      else return 0 end";
@@ -373,7 +373,8 @@ impl<'a> Injection<'a> {
             let key = self.field.first_key();
             let held = key.clone();
             let kill = move |node: &(dyn Node + 'static)| {
-                let had = node.query(&["GET", &held])?;
+                // A lock need not be a string.
+                let had = node.query(&["DUMP", &held])?;
                 node.kill()?;
                 Ok(had)
             };
@@ -383,7 +384,7 @@ impl<'a> Injection<'a> {
                 self.field.network.link(client, *node).lead_to(address);
             }
             let has: Option<Vec<u8>> =
-                self.on_node(replica, move |node| node.query(&["GET", &key])).await?;
+                self.on_node(replica, move |node| node.query(&["DUMP", &key])).await?;
             if had.is_some() && had != has {
                 struck.push(format!("the replica of n{node} had not the key that n{node} had"));
             }

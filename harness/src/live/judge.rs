@@ -47,13 +47,16 @@ impl Finding {
     /// Names it in a few words. Not each [`Problem::Violated`] has come to two holders.
     #[must_use]
     pub const fn headline(&self) -> &'static str {
-        use Invariant::{Api, FenceOrder, FenceUnique, HoldOrder, NoFalseLoss, Resource, Witness};
+        use Invariant::{
+            Api, FenceOrder, FenceUnique, HoldOrder, LeaseSound, NoFalseLoss, Resource, Witness,
+        };
         match (self.problem, self.invariant) {
             (Problem::Violated, Witness) => "holder without a majority",
             (Problem::Violated, FenceUnique | FenceOrder | HoldOrder) => "fences out of order",
             (Problem::Violated, Resource) => "update lost",
             (Problem::Violated, NoFalseLoss) => "false loss report",
-            (Problem::Violated, Api) => "expired lock extended",
+            (Problem::Violated, Api) => "expired lock granted or extended",
+            (Problem::Violated, LeaseSound) => "unsafe command",
             (problem, _) => problem.words().0,
         }
     }
@@ -106,7 +109,10 @@ impl Problem {
                 "late write accepted",
                 "the client has no fencing tokens, so a client that had lost its lock could overwrite newer data",
             ),
-            Self::Hung => ("hangs", "an operation took 2 s longer than the ttl and its wait"),
+            Self::Hung => (
+                "hangs",
+                "an operation took 2 s longer than the ttl and its wait, or lasted a whole outage",
+            ),
             Self::Stuck => {
                 ("no lock", "no client could acquire the lock, although a majority of nodes worked")
             }

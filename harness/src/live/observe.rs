@@ -34,7 +34,11 @@ const LOOK: &str = "
     local seen = {}
     for i = 3, #KEYS do
         local value = redis.pcall('GET', KEYS[i])
-        if type(value) == 'table' then value = 'no text' end
+        if type(value) == 'table' then
+            local kind = redis.call('TYPE', KEYS[i]).ok
+            local read = ({hash = 'HGETALL', set = 'SMEMBERS'})[kind]
+            value = read and table.concat(redis.call(read, KEYS[i]), ' ') or kind
+        end
         seen[#seen + 1] = {value, redis.call('PTTL', KEYS[i])}
     end
     local marker = redis.call('GET', KEYS[1])

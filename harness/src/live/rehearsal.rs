@@ -26,12 +26,12 @@ use tokio::sync::oneshot;
 use super::inject::{self, Field};
 use super::network::Network;
 use super::node::{Backend, Node, Processes};
-use super::plan::Plan;
+use super::plan::{Fault, Plan};
 use super::proxy::{Link, Log};
 use super::record::FaultRecord;
 use super::run::{self, RunError, nodes::keep_on_disk};
-use super::scenario::{Pace, Sizes};
-use crate::plan::FaultKind;
+use super::scenario::{Focus, Pace, Sizes};
+use crate::plan::{FaultKind, Target};
 
 /// Real servers, each behind a proxy, and a client's way to them. Everything ends when it is
 /// dropped.
@@ -96,16 +96,19 @@ impl Rehearsal {
     }
 
     /// Carries the faults of a scenario out, from now on and in the background. They wait for
-    /// nobody: what a scenario does to a client's process is left out, and what would wait for a
-    /// grant begins at once.
+    /// nobody: what would wait for a grant begins at once. The clock of the client stays right.
     ///
     /// # Errors
-    /// If there is no such scenario, or it takes more nodes.
+    /// If there is no such scenario, it takes more nodes, or it starts or stops a client's process.
     pub fn play(&self, scenario: &str, seed: u64) -> Result<Faults, RunError> {
         let scenario = run::scenario(scenario)?;
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         if !scenario.fits(nodes) {
             return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));
+        }
+        if scenario.focus == Focus::Start {
+            let why = "a rehearsal does not start your client: use `link(…).connections(…)` before you do";
+            return Err(RunError::Plan(why.to_owned()));
         }
         self.carry_out(scenario.plan(seed, Sizes { nodes, clients: 1, pace: Pace::Quick }))
     }
@@ -118,6 +121,16 @@ impl Rehearsal {
         if plan.has(FaultKind::Failover) {
             let why =
                 "a failover takes a server that follows another: `redlatch-harness live` has one";
+            return Err(RunError::Plan(why.to_owned()));
+        }
+        let stops_client = |it: &Fault| {
+            matches!(
+                (it.target, it.kind),
+                (Target::Client(_), FaultKind::Pause | FaultKind::Crash { .. })
+            )
+        };
+        if plan.faults.iter().any(stops_client) {
+            let why = "a rehearsal cannot pause or kill the process that it runs in: `redlatch-harness live` can";
             return Err(RunError::Plan(why.to_owned()));
         }
         if self.keys.is_empty() && plan.has(FaultKind::Evict) {

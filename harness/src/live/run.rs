@@ -83,7 +83,7 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`] if it could not be carried out.
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    let scenario = scenario(&plan.scenario)?;
+    let scenario = &scenario(&plan.scenario)?.under(plan);
     let origin = Instant::now();
     let stage = Stage::new(setup, scenario, plan, origin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -101,7 +101,7 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
 /// # Errors
 /// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
 pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
-    let (scenario, origin) = (scenario(&plan.scenario)?, Instant::now());
+    let (scenario, origin) = (&scenario(&plan.scenario)?.under(plan), Instant::now());
     let record = simulation::play(system, abilities, scenario, plan)
         .map_err(|error| RunError::Plan(error.to_string()))?;
     let hello =

@@ -2,12 +2,15 @@
 //! commands went to them.
 
 mod explain;
+mod mistakes;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use super::inject::FOREIGN;
+use super::judge::PIPE;
 use super::observe::{Seen, Sighting};
 use super::plan::{Cue, Fault, Plan};
 use super::proxy::{Command, LoggedCommand};
@@ -206,11 +209,59 @@ impl<'a> Wire<'a> {
             let mut tokens = self.tokens.iter();
             tokens.find_map(|(value, token)| token.filter(|_| value.starts_with(nonce)))
         });
-        Some(match (waiter, self.tokens.get(value).copied().flatten()) {
-            (Some(Token { client, .. }), _) => Content::Reserved { client },
-            (None, Some(Token { client, acquire, last })) => Content::Key { client, acquire, last },
-            (None, None) => Content::Foreign,
-        })
+        match (waiter, self.token_in(value)) {
+            (Some(Token { client, .. }), _) => Some(Content::Reserved { client }),
+            (None, Some(Token { client, acquire, last })) => {
+                Some(Content::Key { client, acquire, last })
+            }
+            // Any other key may be that of any client, so it counts against none.
+            (None, None) => (value == FOREIGN.0.as_bytes()).then_some(Content::Foreign),
+        }
+    }
+
+    /// Returns the token that a key has, also among other text, or as the field of a hash.
+    fn token_in(&self, value: &[u8]) -> Option<Token> {
+        let is_part = |token: &[u8]| {
+            token.len() >= MIN_TOKEN_BYTES && value.windows(token.len()).any(|part| part == token)
+        };
+        let longest_part = || {
+            let parts = self.tokens.iter().filter(|(token, _)| is_part(token));
+            Some(parts.max_by_key(|(token, _)| token.len())?.1)
+        };
+        *self.tokens.get(value).or_else(longest_part)?
+    }
+
+    /// Whether most keys had no token that a client has sent. Then the harness cannot tell whose
+    /// they were.
+    pub(super) fn has_strange_keys(&self) -> bool {
+        let keys = self.sightings.iter().filter(|it| matches!(it.seen, Seen::Value { .. }));
+        2 * keys.clone().filter(|it| self.content(&it.seen).is_none()).count() > keys.count()
+    }
+
+    /// The harness cannot slow the clock of most clients, so it stretches their leases instead.
+    /// Takes that back if the client ends the lease on time, by a timer that was not slowed.
+    pub(super) fn note_timer(&self, acquire: &mut Acquire) {
+        let (client, resource) = (acquire.client, acquire.resource);
+        let (End::Granted(hold), ppm @ ..0) = (&mut acquire.end, self.plan.client_rate(client))
+        else {
+            return;
+        };
+        let on_time = |at: Duration, until: Duration| {
+            at + until.saturating_sub(at).mul_f64(1.0 + f64::from(ppm.max(-900_000)) / 1e6)
+        };
+        let extended = hold.extensions.iter().filter_map(|it| Some(on_time(it.at, it.until?)));
+        let end = extended.fold(on_time(hold.at, hold.until), Duration::max);
+        let around_end = end.saturating_sub(PIPE)..hold.max_until() + PIPE;
+        let is_own = |it: &&LoggedCommand| {
+            it.client == client && self.resource_of(&it.command) == Some(resource)
+        };
+        let mut acts = self.log.iter().filter(is_own).map(|it| it.seen).chain(hold.lost);
+        if acts.any(|at| around_end.contains(&at)) {
+            hold.until = on_time(hold.at, hold.until);
+            for extension in &mut hold.extensions {
+                extension.until = extension.until.map(|until| on_time(extension.at, until));
+            }
+        }
     }
 
     /// Returns what the nodes surely kept, from when to when.
@@ -227,6 +278,9 @@ impl<'a> Wire<'a> {
                     kept.push(Kept { node, resource, during, content });
                 }
             };
+            // Nothing is known of the time after the last look.
+            let last_look = self.looks.get(sighting.node).and_then(|looks| looks.last());
+            let during = during.start..during.end.min(last_look.copied().unwrap_or_default());
             let mut from = during.start;
             // They come in the order of their beginnings.
             for gap in gaps.get(&(node, resource)).into_iter().flatten() {

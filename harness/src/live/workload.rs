@@ -41,8 +41,6 @@ pub(super) struct Shared {
     pub(super) cues: Arc<Cues>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) can_extend: bool,
-    /// Whether a slow clock makes the leases of a client longer.
-    pub(super) stretches_leases: bool,
     /// The resources that the locks protect, with their names.
     pub(super) resources: Vec<(String, Mutex<Resource>)>,
 }
@@ -149,7 +147,6 @@ impl Worker {
     /// Returns how long this time on the client's clock takes.
     fn true_time(&self, time: Duration) -> Duration {
         match self.shared.plan.client_rate(self.client) {
-            _ if !self.shared.stretches_leases => time,
             0 => time,
             ppm => time.mul_f64(1e6 / (1e6 + f64::from(ppm.max(-900_000)))),
         }

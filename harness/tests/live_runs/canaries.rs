@@ -11,7 +11,8 @@ use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::run::{Setup, run};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scripted::{
-    different_lists, idle_connection_dropped, mixed_answers, orphans, readers,
+    different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_silent,
+    renewal_taken,
 };
 
 use crate::alone;
@@ -116,12 +117,33 @@ fn different_lists_convict_a_client_that_does_not_compare_them() {
     }
 }
 
-#[tokio::test]
-async fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
+#[test]
+fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
+    let (_alone, runtime) = (alone(), tokio::runtime::Runtime::new().expect("a runtime"));
     for (name, is_guilty) in [("toy", true), ("native", false)] {
-        let violation = idle_connection_dropped(&adapter(name)).await.expect(name);
+        let violation = runtime.block_on(idle_connection_dropped(&adapter(name))).expect(name);
         assert_eq!(violation.is_some(), is_guilty, "{name}: {violation:?}");
     }
+}
+
+#[test]
+fn renewal_convicts_a_holder_that_goes_on_believing() {
+    let (_alone, toy, native) = (alone(), adapter("toy"), adapter("native"));
+    let with = |bug: &str| {
+        let mut toy = toy.clone();
+        toy.argv.splice(1.., [bug.to_owned()]);
+        toy
+    };
+    let (hanging, silent) = (with("no-timeout"), with("silent-renewal"));
+    let found = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        tokio::try_join!(
+            renewal_silent(&hanging),
+            renewal_taken(&silent),
+            renewal_silent(&native),
+            renewal_taken(&native)
+        )
+    });
+    assert!(matches!(found, Ok((Some(_), Some(_), None, None))), "{found:?}");
 }
 
 fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> redlatch_harness::live::run::Run {

@@ -102,7 +102,7 @@ impl Outcome {
                 status
             }
         };
-        let mut case = TestCase::new(self.name.as_str(), status);
+        let mut case = TestCase::new(one_line(&self.name), status);
         case.set_classname(format!("redlatch.{}", self.tier)).set_time(self.elapsed);
         if !self.attachments.is_empty() {
             let line = |path: &PathBuf| format!("[[ATTACHMENT|{}]]\n", path.display());
@@ -128,5 +128,7 @@ pub fn junit(suite: &Suite) -> String {
 }
 
 fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    // XML has no way to write these.
+    let is_illegal = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
+    text.split_whitespace().collect::<Vec<_>>().join(" ").replace(is_illegal, "\u{fffd}")
 }

@@ -219,6 +219,18 @@ impl Adapter {
         self.ask("acquire", op, Fields::grant, patience).await
     }
 
+    /// Asks for a lock that the client renews by itself until it is released.
+    pub(crate) async fn acquire_renewed(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+        patience: Duration,
+    ) -> Result<Answer<Grant>, AdapterError> {
+        let op = Op::AcquireRenewed { resource, ttl_ms: to_ms(ttl), wait_ms: to_ms(wait) };
+        self.ask("acquire_renewed", op, Fields::grant, patience).await
+    }
+
     /// Asks for a lock to be held for `ttl` from now. Answers how long it is good for.
     pub async fn extend(
         &mut self,

@@ -176,6 +176,11 @@ pub(super) enum Op<'a> {
         ttl_ms: u64,
         wait_ms: u64,
     },
+    AcquireRenewed {
+        resource: &'a str,
+        ttl_ms: u64,
+        wait_ms: u64,
+    },
     Extend {
         handle: &'a Handle,
         ttl_ms: u64,

@@ -45,6 +45,17 @@ pub trait Client: Sized {
         events: Events,
     ) -> impl Future<Output = Result<Granted<Self::Lock>, Failure>>;
 
+    /// Asks for a lock that the library renews by itself until it is released.
+    fn acquire_renewed(
+        &mut self,
+        _resource: &str,
+        _ttl: Duration,
+        _wait: Duration,
+        _events: Events,
+    ) -> impl Future<Output = Result<Granted<Self::Lock>, Failure>> {
+        async { Err(Failure::unknown()) }
+    }
+
     /// Holds a lock for `ttl` from now. Says for how long it is good.
     fn extend(
         &mut self,
@@ -139,6 +150,11 @@ enum Op {
         ttl_ms: u64,
         wait_ms: u64,
     },
+    AcquireRenewed {
+        resource: String,
+        ttl_ms: u64,
+        wait_ms: u64,
+    },
     Extend {
         handle: String,
         ttl_ms: u64,
@@ -168,6 +184,7 @@ pub async fn serve<C: Client>() {
                 process::exit(2);
             }
         };
+        let is_renewed = matches!(request.op, Op::AcquireRenewed { .. });
         let outcome = match (request.op, &mut client) {
             (Op::Init { nodes, options }, _) => C::start(nodes, &options).map(|started| {
                 client = Some(started);
@@ -180,11 +197,21 @@ pub async fn serve<C: Client>() {
                 write(&json!({ "id": request.id, "ok": true }));
                 return;
             }
-            (Op::Acquire { resource, ttl_ms, wait_ms }, Some(client)) => {
+            (
+                Op::Acquire { resource, ttl_ms, wait_ms }
+                | Op::AcquireRenewed { resource, ttl_ms, wait_ms },
+                Some(client),
+            ) => {
                 count += 1;
                 let handle = format!("h{count}");
                 let events = Events(handle.clone());
-                client.acquire(&resource, ms(ttl_ms), ms(wait_ms), events).await.map(|granted| {
+                let granted = match is_renewed {
+                    true => {
+                        client.acquire_renewed(&resource, ms(ttl_ms), ms(wait_ms), events).await
+                    }
+                    false => client.acquire(&resource, ms(ttl_ms), ms(wait_ms), events).await,
+                };
+                granted.map(|granted| {
                     let Granted { lock, valid, fence } = granted;
                     locks.insert(handle.clone(), lock);
                     match fence {

@@ -16,9 +16,30 @@ pub(super) fn judge(record: &Record) -> Vec<Finding> {
     let claims = claims(record);
     let mut findings: Vec<Finding> =
         claims.iter().filter_map(|claim| find_unbacked(record, claim)).collect();
+    findings.extend(record.acquires.iter().filter_map(|acquire| find_expired(record, acquire)));
     let resources = record.acquires.iter().map(|acquire| acquire.resource + 1).max().unwrap_or(1);
     (0..resources).for_each(|resource| judge_lock(record, resource, &claims, &mut findings));
     findings
+}
+
+/// I13: a grant without any validity, whose majority had answered only when the ttl had passed.
+fn find_expired(record: &Record, acquire: &Acquire) -> Option<Finding> {
+    let End::Granted(hold) = &acquire.end else { return None };
+    let (Acquire { client, resource, asked, .. }, knew) = (acquire, hold.knew?);
+    let is_expired = hold.until <= hold.at
+        && knew >= *asked + record.ttl
+        && standstill(record, *client, knew, hold.at) < record.ttl / 10;
+    is_expired.then(|| Finding {
+        invariant: Invariant::Api,
+        problem: Problem::Violated,
+        at: hold.at,
+        client: Some(*client),
+        story: format!(
+            "c{client} was granted r{resource} at {}, when its validity had ended. Fail an attempt \
+             that has taken longer than the ttl",
+            ms(hold.at)
+        ),
+    })
 }
 
 /// A time during which a client surely relied on a lock.

@@ -7,6 +7,7 @@ use super::{Finding, LOSS_LATE, PIPE, Problem, ms, stalled};
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold, Record};
+use crate::live::workload::PATIENCE;
 
 /// If the harness stood still for more than this part of a time, little is known of it: a
 /// twentieth.
@@ -20,6 +21,7 @@ pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
     findings.extend(record.demands.iter().filter_map(judge_demand));
     findings.extend(judge_progress(record));
     findings.extend(judge_errors(record));
+    findings.extend(judge_outage(record));
 }
 
 /// I11: whatever is asked for ends.
@@ -184,6 +186,50 @@ fn free_since(record: &Record, resource: usize, time: Duration) -> Duration {
         (acquire.resource == resource && hold.at < time).then_some(end)
     };
     record.acquires.iter().filter_map(end).max().unwrap_or_default()
+}
+
+/// I11: in an outage that is long enough, calls end, and do not wait until the nodes are back.
+fn judge_outage(record: &Record) -> Option<Finding> {
+    let window = record.outage.as_ref()?;
+    // What was under way ends at the beginning.
+    let judged = window.start + record.ttl / 4..window.end;
+    if judged.end < judged.start + PATIENCE + stalled(record, window.start, window.end) {
+        return None;
+    }
+    let mut blocked = None;
+    for acquire in &record.acquires {
+        let calls = match &acquire.end {
+            End::Rejected { at, .. } => vec![("acquire", acquire.asked..*at)],
+            End::Granted(hold) => {
+                let release = hold.given_up.zip(hold.released).map(|(from, (to, _))| from..to);
+                let extensions = hold.extensions.iter().map(|it| ("extension", it.asked..it.at));
+                let others = extensions.chain(release.map(|span| ("release", span)));
+                others.chain([("acquire", acquire.asked..hold.at)]).collect()
+            }
+            End::Hung(_) | End::Killed(_) => continue,
+        };
+        for (name, span) in calls {
+            // A client that ends any call has timeouts, however long.
+            if judged.contains(&span.end) && span.end + PIPE < judged.end {
+                return None;
+            }
+            if span.start <= judged.start && span.end >= judged.start {
+                blocked.get_or_insert((acquire.client, name));
+            }
+        }
+    }
+    blocked.map(|(client, name)| Finding {
+        invariant: Invariant::Termination,
+        problem: Problem::Hung,
+        at: window.end,
+        client: Some(client),
+        story: format!(
+            "no call ended during the outage from {} to {}: the {name} of c{client} waited until \
+             the nodes were back. Give each node a timeout",
+            ms(window.start),
+            ms(window.end)
+        ),
+    })
 }
 
 /// Whether errors told an outage from a lock that is taken, while there was one.

@@ -1,13 +1,14 @@
 //! Carries out a plan on real servers, and records what happens.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::pulse::Pulse;
 use super::verdict::Context;
@@ -22,8 +23,9 @@ use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::observe::{Guard, Watch};
 use crate::live::plan::Plan;
+use crate::live::proxy::Connections;
 use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
-use crate::live::scenario::Scenario;
+use crate::live::scenario::{Focus, Scenario};
 use crate::live::wire::Wire;
 use crate::live::workload::{Output, Shared, Worker};
 
@@ -33,6 +35,9 @@ const MAX_START: Duration = Duration::from_secs(30);
 /// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
 /// connections.
 const MAX_WARM: Duration = Duration::from_secs(10);
+
+/// How long the partition lasts for clients that do not start in it.
+const MAX_APART: Duration = Duration::from_secs(3);
 
 /// Everything that a run takes.
 pub(super) struct Stage<'a> {
@@ -61,7 +66,10 @@ impl<'a> Stage<'a> {
     pub(super) async fn play(self) -> Result<(Record, Hello, Context), RunError> {
         let Self { plan, network, recorder, .. } = &self;
         let clients = usize::from(plan.shape.clients);
-        let (adapters, hello) = self.start_clients(clients).await?;
+        let (adapters, hello) = match self.scenario.focus {
+            Focus::Start => self.start_apart(clients).await?,
+            Focus::Faults | Focus::Commands => self.start_clients(clients).await?,
+        };
         let names =
             (0..plan.shape.resources).map(|place| format!("{}-r{place}", self.setup.prefix));
         let names: Vec<String> = names.collect();
@@ -77,9 +85,6 @@ impl<'a> Stage<'a> {
             cues: Arc::clone(&cues),
             recorder: Arc::clone(recorder),
             can_extend: hello.can(Ability::Extend),
-            // A client with a timer of its own may delete its keys when that fires. Only ours sets
-            // its clock by `CLIENT_RATE`.
-            stretches_leases: !hello.can(Ability::LostEvent) || self.setup.adapter.name == "native",
             resources: resources.collect(),
         });
         let (mut orders, mut tasks) = (Vec::new(), Vec::new());
@@ -123,7 +128,19 @@ impl<'a> Stage<'a> {
         let (foreign_writes, is_log_cut) = (wire.foreign_writes(), log.missed > 0);
         let outputs: Vec<Output> = workers.into_iter().map(Worker::into_output).collect();
         add_errors(&mut record, &outputs);
-        Ok((record, hello, Context { outputs, messages, foreign_writes, cold, is_log_cut }))
+        let mistakes =
+            if self.scenario.focus == Focus::Commands { wire.mistakes() } else { Vec::new() };
+        let has_strange_keys = wire.has_strange_keys();
+        let context = Context {
+            outputs,
+            messages,
+            foreign_writes,
+            mistakes,
+            cold,
+            is_log_cut,
+            has_strange_keys,
+        };
+        Ok((record, hello, context))
     }
 
     /// Waits until each client has had a lock. Returns why not, if one has not.
@@ -164,11 +181,40 @@ impl<'a> Stage<'a> {
     /// Adds what was seen on the nodes and in the proxies.
     fn add_evidence(&self, record: &mut Record, wire: &Wire<'_>) {
         (record.nodes, record.kept) = (wire.nodes(), wire.kept());
-        record.acquires.iter_mut().for_each(|acquire| wire.note_knowledge(acquire));
+        for acquire in &mut record.acquires {
+            wire.note_knowledge(acquire);
+            wire.note_timer(acquire);
+        }
         for (fault, record) in self.plan.faults.iter().zip(&mut record.faults) {
             if record.evidence.is_none() && record.trouble.is_none() {
                 record.evidence = wire.evidence(fault, record);
             }
+        }
+    }
+
+    /// Starts the clients while each can reach another minority of the nodes. A client may also
+    /// wait for the other nodes, or refuse to start without them.
+    async fn start_apart(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let nodes = usize::from(self.plan.shape.nodes);
+        let minority = (nodes - 1) / 2;
+        for client in 0..clients {
+            for place in minority..nodes {
+                let node = (client * minority + place) % nodes;
+                self.network.link(client, node).connections(Connections::Refuse)?;
+            }
+        }
+        let mut starting = pin!(self.start_clients(clients));
+        let started = timeout(MAX_APART, &mut starting).await;
+        // Some connect after their reply.
+        sleep(self.plan.ttl()).await;
+        self.network.heal()?;
+        let started = match started {
+            Ok(started) => started,
+            Err(_) => starting.await,
+        };
+        match started {
+            Ok(started) => Ok(started),
+            Err(_) => self.start_clients(clients).await,
         }
     }
 

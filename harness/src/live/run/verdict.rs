@@ -29,6 +29,10 @@ pub(super) struct Context {
     pub(super) messages: Vec<Event>,
     /// When a client changed the key of another, and how.
     pub(super) foreign_writes: Vec<(Duration, String)>,
+    /// Findings in the commands themselves.
+    pub(super) mistakes: Vec<Finding>,
+    /// Whether the keys do not tell whose they are.
+    pub(super) has_strange_keys: bool,
     /// Why the faults were left out, if they were.
     pub(super) cold: Option<String>,
     pub(super) is_log_cut: bool,
@@ -42,19 +46,26 @@ pub(super) fn of(
     context: Context,
     elapsed: Duration,
 ) -> Run {
-    let judgement = judge(record);
+    let mut judgement = judge(record);
+    // They are the cause of what else is found.
+    judgement.findings.splice(..0, context.mistakes.iter().cloned());
     let findings =
         judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
     let findings = findings.map(|finding| with_circumstances(finding, plan, record, &context));
     let (violations, mut warnings): (Vec<Finding>, Vec<Finding>) =
         findings.partition(|finding| scenario.is_broken_promise(finding, &record.caps));
     warnings.iter_mut().for_each(|finding| finding.story += remedy(scenario, finding));
-    let Context { outputs, messages: mut events, cold, is_log_cut, .. } = context;
+    let Context { outputs, messages: mut events, cold, is_log_cut, has_strange_keys, .. } = context;
     let unknown = match cold {
         Some(cold) => Some(match last_words(&outputs) {
             Some(words) => format!("{cold}: {words}"),
             None => cold,
         }),
+        None if has_strange_keys => Some(
+            "the harness cannot tell whose the keys are: they have no token of 8 bytes or more that \
+             a command has sent"
+                .to_owned(),
+        ),
         None => unknown(plan, record, &judgement, &outputs, is_log_cut),
     };
     // Where two clients held a lock, the picture shows them, and not the keys that were lost

@@ -2,6 +2,7 @@
 //!
 //! The table below is what `live --list`, the scorecard and `docs/live.md` are made of.
 
+mod demands;
 mod table;
 
 use std::fmt::{self, Write as _};
@@ -46,6 +47,7 @@ pub struct Scenario {
     /// Whether no lock can be granted while it lasts, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
+    pub(super) focus: Focus,
     timing: Timing,
     first: First,
     draw: fn(&Stage, &mut Rng) -> Vec<Fault>,
@@ -105,6 +107,16 @@ pub enum Breaks {
     /// Nodes keep a key for as long as they said: their clocks are wrong, or they drop it before.
     /// Nobody can promise exclusion; fences must hold.
     Keys,
+}
+
+/// What a scenario tests on real servers, besides the faults of its plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Focus {
+    Faults,
+    /// Whether each command would be safe if it were late.
+    Commands,
+    /// The clients start while most nodes are out of their reach.
+    Start,
 }
 
 /// How long locks live, and how long nodes may take.
@@ -234,6 +246,13 @@ impl Scenario {
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {
         self.nodes_of(nodes) >= self.min_nodes
+    }
+
+    /// Whether its plan has all that happens in it, so that the simulator can play it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_all_in_plan(&self) -> bool {
+        self.focus != Focus::Start
     }
 
     const fn nodes_of(&self, nodes: u8) -> u8 {

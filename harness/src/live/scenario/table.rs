@@ -2,7 +2,7 @@
 //!
 //! Each fault strikes node 0, if it strikes any: a client that uses one node only uses that.
 
-use super::{Breaks, Group, Scenario, Timing};
+use super::{Breaks, Focus, Group, Scenario, Timing};
 use crate::live::judge::Problem;
 use crate::live::node::Ability;
 use crate::live::plan::{Cue, Fault, First, Shape};
@@ -22,6 +22,7 @@ const CALM: Scenario = Scenario {
     even: false,
     goes_on: true,
     is_outage: false,
+    focus: Focus::Faults,
     timing: Timing::Usual,
     first: First::Alike,
     draw: |_, _| Vec::new(),
@@ -33,7 +34,11 @@ const DRIFT_PPM: i32 = 4_500;
 
 /// Every scenario.
 pub const SCENARIOS: &[Scenario] = &[
-    CALM,
+    Scenario {
+        holds: "everything, and no command would do harm if it were late",
+        focus: Focus::Commands,
+        ..CALM
+    },
     Scenario {
         name: "node-down",
         canary: ("all-nodes", Problem::Stuck),
@@ -121,8 +126,23 @@ pub const SCENARIOS: &[Scenario] = &[
         draw: |stage, rng| {
             let all = [Direction::Both, Direction::Requests, Direction::Replies];
             let kind = FaultKind::Cut { direction: all[rng.usize(..3)] };
-            stage.majority(|node| stage.fault(Cue::Start, Target::Node(node), kind))
+            // Long enough to tell a timeout from none, and too short for any call to count as hung.
+            let for_ms = stage.shape.ttl_ms * 3 / 4 + PATIENCE.as_millis() as u32;
+            stage.majority(|node| Fault {
+                for_ms,
+                ..stage.fault(Cue::Start, Target::Node(node), kind)
+            })
         },
+        ..CALM
+    },
+    Scenario {
+        name: "partition-at-start",
+        canary: ("majority-at-start", Problem::Violated),
+        group: Group::Network,
+        fault: "each client starts while it can reach only a minority of nodes; then all are back",
+        notice: "two clients hold the lock at once, because each counts only the nodes that it found",
+        min_nodes: 3,
+        focus: Focus::Start,
         ..CALM
     },
     Scenario {

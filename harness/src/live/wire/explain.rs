@@ -19,7 +19,20 @@ impl Wire<'_> {
             let (at, resource) = (logged.answered?, self.resource_of(command)?);
             let before = seen.iter().filter(|(on, during, _)| on == node && during.start < at);
             let keys = before.filter(|(.., it)| it.key == resource && it.seen != Seen::Nobody);
-            let content = keys.rev().find_map(|(.., it)| self.content(&it.seen))?;
+            let (since, content) = keys
+                .rev()
+                .find_map(|(_, during, it)| Some((during.start, self.content(&it.seen)?)))?;
+            // The client may have set a key since, which no look has seen.
+            let sets_own = |it: &LoggedCommand| {
+                (it.client, it.node) == (*client, *node)
+                    && it.answered.is_some_and(|answered| (since..at).contains(&answered))
+                    && answered(it.answer.as_ref()) == Answered::Accepted
+                    && self.resource_of(&it.command) == Some(resource)
+                    && self.token_of(&it.command).is_some()
+            };
+            if self.log.iter().any(sets_own) {
+                return None;
+            }
             let Content::Key { client: owner, .. } = content else { return None };
             let (name, millis) = (command.name(), at.as_millis());
             let story = format!(
@@ -128,7 +141,7 @@ const fn name(client: usize, acquire: u32) -> TokenName {
 }
 
 /// Classifies a command that changes a key without checking its token.
-fn unchecked(command: &Command) -> Option<Asked> {
+pub(super) fn unchecked(command: &Command) -> Option<Asked> {
     match &*command.name() {
         "DEL" | "UNLINK" => Some(Asked::Release),
         "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => Some(Asked::Extend),

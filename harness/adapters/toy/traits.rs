@@ -1,0 +1,133 @@
+//! The arguments of the toy client: bugs, and styles that are correct.
+
+use std::collections::HashSet;
+
+use serde::Deserialize;
+
+/// What can be wrong. Each is a mistake that somebody made, or could have made.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Bug {
+    /// One vote is a majority.
+    OneNode,
+    /// Half of the nodes are a majority.
+    Half,
+    /// Only the nodes that answer count.
+    MajorityOfAnswers,
+    /// A majority and one more is needed.
+    OneVoteTooMany,
+    /// Every node has to grant the lock.
+    AllNodes,
+    /// Acquiring overwrites the key of another client.
+    Overwrite,
+    /// Releasing deletes the key of another client.
+    DeleteAny,
+    /// A new connection deletes the keys that the client knows, because it may have left them.
+    DeleteOnConnect,
+    /// Acquiring a lock twice with the same token releases it.
+    Toggle,
+    /// The key never expires.
+    NoTtl,
+    /// The validity is not reduced by the drift of clocks.
+    NoDriftMargin,
+    /// The validity is counted from the last reply, not from the first request.
+    ValidityFromReply,
+    /// The validity of a lock that took longer than its ttl becomes negative, and so very long.
+    EndlessValidity,
+    /// An extension counts however few nodes confirm it.
+    BlindExtension,
+    /// A node may take as long as it likes.
+    NoTimeout,
+    /// A connection that broke is not replaced.
+    NoReconnect,
+    /// Scripts are loaded once, and NOSCRIPT is an error.
+    NoRetryOnNoscript,
+    /// Claims `cleanup`, but does not remove the keys of a failed attempt.
+    NoCleanup,
+    /// Claims `cleanup`, but removes the keys of a failed attempt only once, however late its
+    /// commands arrive.
+    DropLateReplies,
+    /// Claims `guard`, but counts the votes of nodes that have lost their data.
+    NoGuard,
+    /// Claims `fence`, but each client counts on its own.
+    OwnFences,
+    /// Claims `fence`, but takes the time of any node for one.
+    FenceFromNodeClock,
+    /// Releasing reads the token, and deletes the key with a second command.
+    GetThenDelete,
+    /// Extending reads the token, and sets the ttl with a second command.
+    GetThenExpire,
+    /// Acquiring sets the key, and its ttl with a second command.
+    SetThenExpire,
+    /// Extending does not compare the token.
+    ExtendAny,
+    /// The ttl in milliseconds is sent as seconds.
+    TtlInSeconds,
+    /// The ttl in seconds is sent as milliseconds.
+    TtlInMilliseconds,
+    /// The allowance for drift is added to the validity.
+    DriftAdded,
+    /// Only the nodes that answer at the start are used.
+    MajorityAtStart,
+    /// A lock is granted however long that has taken.
+    GrantExpired,
+    /// A node that refuses counts as one that has accepted.
+    RefusalsAsVotes,
+    /// The votes of attempts that have failed still count.
+    StaleVotes,
+    /// The time of the attempt is taken off the validity in seconds, as if they were milliseconds.
+    ElapsedInSeconds,
+    /// All locks have the same token.
+    SameToken,
+    /// Renewal goes on without a word when it fails.
+    SilentRenewal,
+}
+
+/// Ways in which a correct client may differ from Redlatch. Without any, it has no timer.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Style {
+    /// Nodes are asked one after the other.
+    OneByOne,
+    /// The key on the last node is never released, and left to expire.
+    LeavesKey,
+    /// A timer deletes the keys when the validity ends.
+    DeletesAtEnd,
+    /// It waits for up to 200 ms between two attempts.
+    SlowRetries,
+    /// The key is a hash, and the token its field.
+    Hash,
+    /// The key has the time of the node after the token.
+    Stamped,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
+#[serde(untagged)]
+enum Trait {
+    Bug(Bug),
+    Style(Style),
+}
+
+#[derive(Clone)]
+pub(crate) struct Traits(HashSet<Trait>);
+
+impl Traits {
+    /// Reads the arguments of this program, and ends it if one is unknown.
+    pub(crate) fn of_arguments() -> Self {
+        let parse = |name: String| {
+            serde_json::from_value(name.as_str().into()).unwrap_or_else(|_| {
+                eprintln!("{name} is neither a bug nor a style of the toy client");
+                std::process::exit(2);
+            })
+        };
+        Self(std::env::args().skip(1).map(parse).collect())
+    }
+
+    pub(crate) fn has(&self, bug: Bug) -> bool {
+        self.0.contains(&Trait::Bug(bug))
+    }
+
+    pub(crate) fn is(&self, style: Style) -> bool {
+        self.0.contains(&Trait::Style(style))
+    }
+}

@@ -1,0 +1,69 @@
+//! Mistakes that the commands of a client show, also if no delay has made them do harm.
+
+use std::collections::{HashMap, HashSet};
+
+use super::Wire;
+use super::explain::unchecked;
+use crate::check::Invariant;
+use crate::history::Asked;
+use crate::live::judge::{Finding, Problem};
+use crate::live::proxy::LoggedCommand;
+
+impl Wire<'_> {
+    /// Returns the first case of each mistake.
+    pub(in crate::live) fn mistakes(&self) -> Vec<Finding> {
+        let mut findings = self.commands_without_token();
+        findings.extend(self.shared_token());
+        findings
+    }
+
+    /// A network may delay any command until the key has expired and belongs to the next holder.
+    fn commands_without_token(&self) -> Vec<Finding> {
+        let (mut in_transaction, mut found) = (HashSet::new(), Vec::<(Asked, Finding)>::new());
+        for logged in self.log {
+            let LoggedCommand { client, node, connection, command, .. } = logged;
+            let (name, place) = (command.name(), (client, node, connection));
+            match &*name {
+                "MULTI" => drop(in_transaction.insert(place)),
+                "EXEC" | "DISCARD" => drop(in_transaction.remove(&place)),
+                _ => {}
+            }
+            let Some((asked, resource)) = unchecked(command).zip(self.resource_of(command)) else {
+                continue;
+            };
+            if in_transaction.contains(&place) || found.iter().any(|(seen, _)| *seen == asked) {
+                continue;
+            }
+            let harm = if asked == Asked::Release {
+                "If it is late, it deletes the key of the next holder. Compare and delete in one script"
+            } else {
+                "If it is late, it changes the key of the next holder; if it is lost after SETNX, the \
+                 key stays for ever. Use SET with NX and PX, and compare and extend in one script"
+            };
+            let story =
+                format!("c{client} sent {name} for r{resource}, which compares no token. {harm}");
+            found.push((asked, finding(logged, story)));
+        }
+        found.into_iter().map(|(_, finding)| finding).collect()
+    }
+
+    fn shared_token(&self) -> Option<Finding> {
+        let mut first_senders = HashMap::new();
+        self.log.iter().find_map(|logged| {
+            self.resource_of(&logged.command)?;
+            let token = self.token_of(&logged.command).filter(|it| self.values.contains(it))?;
+            let (first, client) =
+                (*first_senders.entry(token).or_insert(logged.client), logged.client);
+            let story = format!(
+                "c{first} and c{client} use the same token, so each can release or extend the lock \
+                 of the other. Draw a random token for each attempt"
+            );
+            (first != client).then(|| finding(logged, story))
+        })
+    }
+}
+
+fn finding(logged: &LoggedCommand, story: String) -> Finding {
+    let (at, client) = (logged.seen, Some(logged.client));
+    Finding { invariant: Invariant::LeaseSound, problem: Problem::Violated, at, client, story }
+}
