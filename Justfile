@@ -60,7 +60,15 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "scripted different-lists --adapter wasm") \
     (run "scripted idle-connection-dropped --adapter wasm") \
     (run "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
-    (run "scripted orphans -- target/debug/redlatch run --quiet job --")
+    (run "scripted orphans -- target/debug/redlatch run --quiet job --") \
+    (run "scripted renewal-silent --adapter wasm") \
+    (accuracy "--sample")
+
+# Does the live harness find the bugs of other libraries, and spare correct clients? 15 minutes
+[group('test')]
+accuracy *ARGS:
+    scripts/commands.sh
+    python3 harness/accuracy.py {{ ARGS }}
 
 # 200 clients, 50 resources, ten minutes of random faults on real servers, and nothing left behind, e.g. `just stress --seed 7`
 [group('test')]

@@ -1,0 +1,123 @@
+"""Measures the verdicts of the live harness, with the toy client.
+
+It has to find the bugs that lock libraries have had, and must accuse no client that is correct.
+"""
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+HARNESS = ROOT / "target/debug/redlatch-harness"
+TOY = ROOT / "target/adapters/toy/redlatch-adapter-toy"
+JOBS = 4
+UNSAFE = ("holder without a majority", "two holders")
+NO_LOCK = ("no lock",)
+OUTLIVES = ("key outlives ttl",)
+
+# The arguments of the toy, the scenarios that have to find the bug, words of which a failure must
+# have one, and a project on GitHub that has had it: an issue, or the commit that has or fixes it.
+BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
+    ("overwrite", "calm", UNSAFE, "daytonaio/daytona#1895"),
+    ("delete-any", "calm", ("sent DEL",), "lukas-krecan/ShedLock#2583"),
+    ("get-then-delete", "calm", ("sent DEL",), "BerriAI/litellm#21226"),
+    ("set-then-expire", "calm", ("after SETNX",), "redis/redis-py#554"),
+    ("extend-any", "calm", ("sent PEXPIRE",), "redisson/redisson#597"),
+    ("same-token", "calm", ("the same token",), "php-lock/lock#9"),
+    ("refusals-as-votes", "calm", UNSAFE, "go-redsync/redsync@5e3c32b"),
+    ("ttl-in-milliseconds", "calm", UNSAFE, "sbertrang/redis-distlock@6455b68"),
+    ("ttl-in-seconds", "client-killed", OUTLIVES, "mike-marcacci/node-redlock@e09c9ff"),
+    ("no-ttl", "client-killed", OUTLIVES, "redisson/redisson#100"),
+    ("one-vote-too-many", "two-hung", NO_LOCK, "ronnylt/redlock-php#6"),
+    ("all-nodes", "node-hung,node-read-only", NO_LOCK, "leandromoreira/redlock-rb#129"),
+    ("majority-at-start", "partition-at-start", UNSAFE, "sbertrang/redis-distlock@464c847"),
+    ("stale-votes", "even-split", UNSAFE, "multiversx/mx-sdk-nestjs@0cdf257"),
+    ("blind-extension", "partition-minority", UNSAFE, "multiversx/mx-sdk-nestjs@0cdf257"),
+    ("validity-from-reply", "slow-link", UNSAFE, "brainix/pottery@2e0f01e"),
+    ("elapsed-in-seconds", "slow-link", UNSAFE, "amyangfei/redlock-go@9ced80a"),
+    ("endless-validity", "slow-link", UNSAFE, "badboy/redlock-rs@3b62edc"),
+    ("no-drift-margin", "clock-drift", UNSAFE, "joanvila/aioredlock@f6f6301"),
+    ("drift-added", "clock-drift", UNSAFE, "SPSCommerce/redlock-py#3"),
+    ("no-timeout", "node-hung", ("hangs",), "go-redsync/redsync@62c8209"),
+    (
+        "grant-expired no-timeout",
+        "partition-majority",
+        ("validity had ended",),
+        "mike-marcacci/node-redlock@afe5cf9",
+    ),
+    ("no-reconnect", "reset-after-request", NO_LOCK, "jacket-code/redlock-cpp@f9f5618"),
+    ("no-retry-on-noscript", "scripts-flushed", NO_LOCK, "leandromoreira/redlock-rb#27"),
+    ("no-cleanup", "reply-lost", ("key left behind",), "mike-marcacci/node-redlock@6741cce"),
+]
+# Without a style, the toy has no timer.
+STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
+
+
+def live(traits: str, seed: int, *flags: str) -> tuple[list[str], list[str]]:
+    """Returns the verdict of each run, and the lines of those that have failed."""
+    with tempfile.TemporaryDirectory() as out:
+        command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
+        command += ["--", str(TOY), *traits.split()]
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
+    verdicts, failures, verdict = [], [], ""
+    for line in ended.stdout.splitlines():
+        if not line.startswith(" "):
+            verdict = line.split(" ")[0]
+            if verdict in ("passed", "skipped", "FAILED", "unknown"):
+                verdicts.append(verdict)
+        if verdict == "FAILED" and "does not claim" not in line:
+            failures.append(line)
+    if not verdicts:
+        sys.exit(f"{' '.join(command)} made no run: {ended.stderr}")
+    return verdicts, failures
+
+
+def find_bugs(seeds: range, is_sample: bool) -> bool:
+    def is_found(run: tuple[int, int]) -> bool:
+        traits, scenarios, words, _ = BUGS[run[0]]
+        _, failures = live(traits, run[1], "--scenario", scenarios, "--jobs", "1")
+        found = any(word in line for word in words for line in failures)
+        if not found:
+            print(f"missed: {traits}, in {scenarios} with seed {run[1]}", flush=True)
+        return found
+
+    # In a sample, the commands themselves show the bug, however busy the machine is.
+    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or bug[2][0].startswith("sent")]
+    with ThreadPoolExecutor(JOBS) as pool:
+        found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
+    print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")
+    return all(found)
+
+
+def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
+    flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(JOBS)]
+    verdicts = []
+    for style in STYLES:
+        for seed in seeds:
+            more, failures = live(style, seed, *flags)
+            verdicts += more
+            for line in failures:
+                print(f"accused: {style or 'plain'}: {line}", flush=True)
+    failed, unknown = verdicts.count("FAILED"), verdicts.count("unknown")
+    print(
+        f"{len(STYLES)} correct clients: {len(verdicts)} runs, {failed} failed, {unknown} unknown"
+    )
+    return failed == 0
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--sample", action="store_true", help="only what takes seconds")
+    parser.add_argument("--seeds", type=int, default=3, help="how many seeds to try")
+    args = parser.parse_args()
+    subprocess.run([HARNESS, "adapter", "install", "toy"], cwd=ROOT, check=True)
+    seeds = range(1, 2 if args.sample else args.seeds + 1)
+    results = [find_bugs(seeds, args.sample), spare_correct_clients(seeds, args.sample)]
+    sys.exit(0 if all(results) else 1)
+
+
+if __name__ == "__main__":
+    main()
