@@ -107,7 +107,7 @@ properties FACTOR="100":
 
 # What is too slow for every commit: larger models, a million seeds, each crate by itself, unused dependencies, a release
 [group('test')]
-nightly: properties alone unused fuzz release-test (doubt "sim --seeds 1000000") (doubt "model --nightly") (doubt "bugs") \
+nightly: properties alone unused fuzz release-test accuracy (doubt "sim --seeds 1000000") (doubt "model --nightly") (doubt "bugs") \
     (run "live --smoke --backend containers") (run "live --smoke --backend containers --adapter wasm")
 
 # Build each crate as crates.io gets it, and a release for this machine; install it, and run it in an empty container

@@ -18,6 +18,8 @@ enum Step {
     Acquire,
     Extend,
     Release,
+    /// Removes what an attempt that has failed has left.
+    Undo,
 }
 
 /// A client of some nodes.
@@ -122,7 +124,7 @@ impl Redlock {
                 return Ok((lock, validity, self.fence()));
             }
             if !self.has(Bug::NoCleanup) {
-                self.run(Step::Release, &lock, ttl);
+                self.run(Step::Undo, &lock, ttl);
             }
             if Instant::now() >= until {
                 let answers = replies.iter().flatten().count();
@@ -193,7 +195,9 @@ impl Redlock {
 
     /// Asks the nodes. Returns the reply of each that answers.
     fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> Vec<Option<u64>> {
-        let spared = usize::from(step == Step::Release && self.traits.is(Style::LeavesKey));
+        let spared = usize::from(
+            matches!(step, Step::Release | Step::Undo) && self.traits.is(Style::LeavesKey),
+        );
         let asked = self.nodes.len().saturating_sub(spared);
         let nodes = self.nodes.iter_mut().take(asked);
         let run = move |node: &mut Node| node.run(step, lock, ttl).ok();
@@ -239,7 +243,7 @@ impl Node {
             Step::Acquire if self.has(Bug::SetThenExpire) => {
                 (self.ask(&Cmd::set_nx(key, token))?, expire)
             }
-            Step::Acquire | Step::Extend | Step::Release => {
+            Step::Acquire | Step::Extend | Step::Release | Step::Undo => {
                 (true, self.call(step)?.arg(1).arg(key).arg(token).arg(ttl).clone())
             }
         };
@@ -278,7 +282,9 @@ impl Node {
             |options| format!("return redis.call('SET', KEYS[1], {value}, {options}) and 1 or 0");
         match step {
             Step::Extend => format!("return {is_ours} and {expire} or 0"),
-            Step::Release => format!("return {is_ours} and redis.call('DEL', KEYS[1]) or 0"),
+            Step::Release | Step::Undo => {
+                format!("return {is_ours} and redis.call('DEL', KEYS[1]) or 0")
+            }
             Step::Acquire if self.traits.is(Style::Hash) => format!(
                 "return redis.call('EXISTS', KEYS[1]) == 0 and redis.call('HSET', KEYS[1], ARGV[1], 1) and {expire} or 0"
             ),

@@ -123,6 +123,18 @@ impl Traits {
         Self(std::env::args().skip(1).map(parse).collect())
     }
 
+    /// The capabilities that its bugs claim.
+    pub(crate) fn false_claims(self) -> impl Iterator<Item = &'static str> {
+        let claims = [
+            (Bug::NoCleanup, "cleanup"),
+            (Bug::DropLateReplies, "cleanup"),
+            (Bug::NoGuard, "guard"),
+            (Bug::OwnFences, "fence"),
+            (Bug::FenceFromNodeClock, "fence"),
+        ];
+        claims.into_iter().filter(move |(bug, _)| self.has(*bug)).map(|(_, claim)| claim)
+    }
+
     pub(crate) fn has(&self, bug: Bug) -> bool {
         self.0.contains(&Trait::Bug(bug))
     }

@@ -21,40 +21,12 @@ struct Native {
     node_timeout: Option<Duration>,
 }
 
-impl Native {
-    async fn take(
-        &self,
-        resource: &str,
-        options: redlatch::Options,
-        events: Events,
-    ) -> Result<Granted<Guard>, Failure> {
-        let options = self.node_timeout.iter().fold(options, |it, limit| it.node_timeout(*limit));
-        let guard =
-            self.redlatch.acquire(resource, options).await.map_err(|error| match &error {
-                Error::Contended { .. } => Failure::new("contended", &error),
-                Error::NoQuorum { .. } | Error::Quarantined { .. } => {
-                    Failure::new("unavailable", &error)
-                }
-                Error::TooLate { .. } | Error::DeadlineExceeded { .. } => {
-                    Failure::new("timeout", &error)
-                }
-                Error::Invalid(_) => Failure::new("other", &error),
-                Error::Closed | _ => Failure::new("other", &error),
-            })?;
-        let lost = guard.lost();
-        tokio::spawn(async move {
-            lost.await;
-            events.lost();
-        });
-        Ok(Granted { valid: guard.remaining(), fence: guard.fence(), lock: guard })
-    }
-}
-
 impl Client for Native {
     type Lock = Guard;
     const NAME: &'static str = concat!("redlatch ", env!("CARGO_PKG_VERSION"));
     const CAPS: &'static [&'static str] =
         &["extend", "check", "fence", "lost_event", "guard", "cleanup"];
+    const CAN_RENEW: bool = true;
 
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure> {
         let builder = nodes.into_iter().fold(Redlatch::builder(), redlatch::Builder::node);
@@ -63,8 +35,7 @@ impl Client for Native {
             false => builder,
         };
         let redlatch = builder.build().map_err(|error| Failure::new("other", error))?;
-        let node_timeout = options.node_timeout_ms.map(Duration::from_millis);
-        Ok(Self { redlatch, node_timeout })
+        Ok(Self { redlatch, node_timeout: options.node_timeout_ms.map(Duration::from_millis) })
     }
 
     async fn acquire(
@@ -74,18 +45,26 @@ impl Client for Native {
         wait: Duration,
         events: Events,
     ) -> Result<Granted<Guard>, Failure> {
-        self.take(resource, redlatch::Options::new(ttl).wait(wait), events).await
-    }
-
-    async fn acquire_renewed(
-        &mut self,
-        resource: &str,
-        ttl: Duration,
-        wait: Duration,
-        events: Events,
-    ) -> Result<Granted<Guard>, Failure> {
-        let options = redlatch::Options::new(ttl).wait(wait).renew_up_to(Duration::MAX);
-        self.take(resource, options, events).await
+        let options = redlatch::Options::new(ttl).wait(wait);
+        let options = self.node_timeout.iter().fold(options, |it, limit| it.node_timeout(*limit));
+        let options = if events.wants_renewal() { options.renew_up_to(ttl * 100) } else { options };
+        let guard =
+            self.redlatch.acquire(resource, options).await.map_err(|error| match &error {
+                Error::Contended { .. } => Failure::new("contended", &error),
+                Error::NoQuorum { .. } | Error::Quarantined { .. } => {
+                    Failure::new("unavailable", &error)
+                }
+                Error::TooLate { .. } | Error::DeadlineExceeded { .. } => {
+                    Failure::new("timeout", &error)
+                }
+                Error::Closed | _ => Failure::new("other", &error),
+            })?;
+        let lost = guard.lost();
+        tokio::spawn(async move {
+            lost.await;
+            events.lost();
+        });
+        Ok(Granted { valid: guard.remaining(), fence: guard.fence(), lock: guard })
     }
 
     /// For the ttl that the lock was acquired with: the driver knows no other.

@@ -25,6 +25,9 @@ pub trait Client: Sized {
     /// Where the lock is on each node.
     const KEY: &'static str = "{resource}";
 
+    /// Whether `acquire` renews a lock by itself if [`Events::wants_renewal`].
+    const CAN_RENEW: bool = false;
+
     /// Returns its abilities, if they are not always the same.
     fn caps() -> Vec<&'static str> {
         Self::CAPS.to_vec()
@@ -44,17 +47,6 @@ pub trait Client: Sized {
         wait: Duration,
         events: Events,
     ) -> impl Future<Output = Result<Granted<Self::Lock>, Failure>>;
-
-    /// Asks for a lock that the library renews by itself until it is released.
-    fn acquire_renewed(
-        &mut self,
-        _resource: &str,
-        _ttl: Duration,
-        _wait: Duration,
-        _events: Events,
-    ) -> impl Future<Output = Result<Granted<Self::Lock>, Failure>> {
-        async { Err(Failure::unknown()) }
-    }
 
     /// Holds a lock for `ttl` from now. Says for how long it is good.
     fn extend(
@@ -121,12 +113,21 @@ pub struct Options {
 
 /// Tells the harness of one lock's loss.
 #[derive(Debug)]
-pub struct Events(String);
+pub struct Events {
+    handle: String,
+    wants_renewal: bool,
+}
 
 impl Events {
+    /// Whether the library is to renew this lock until it is released or lost.
+    #[must_use]
+    pub const fn wants_renewal(&self) -> bool {
+        self.wants_renewal
+    }
+
     /// The lock is lost.
     pub fn lost(self) {
-        write(&json!({ "event": "lost", "handle": self.0 }));
+        write(&json!({ "event": "lost", "handle": self.handle }));
     }
 }
 
@@ -184,7 +185,7 @@ pub async fn serve<C: Client>() {
                 process::exit(2);
             }
         };
-        let is_renewed = matches!(request.op, Op::AcquireRenewed { .. });
+        let wants_renewal = matches!(request.op, Op::AcquireRenewed { .. });
         let outcome = match (request.op, &mut client) {
             (Op::Init { nodes, options }, _) => C::start(nodes, &options).map(|started| {
                 client = Some(started);
@@ -197,6 +198,7 @@ pub async fn serve<C: Client>() {
                 write(&json!({ "id": request.id, "ok": true }));
                 return;
             }
+            (Op::AcquireRenewed { .. }, _) if !C::CAN_RENEW => Err(Failure::unknown()),
             (
                 Op::Acquire { resource, ttl_ms, wait_ms }
                 | Op::AcquireRenewed { resource, ttl_ms, wait_ms },
@@ -204,14 +206,8 @@ pub async fn serve<C: Client>() {
             ) => {
                 count += 1;
                 let handle = format!("h{count}");
-                let events = Events(handle.clone());
-                let granted = match is_renewed {
-                    true => {
-                        client.acquire_renewed(&resource, ms(ttl_ms), ms(wait_ms), events).await
-                    }
-                    false => client.acquire(&resource, ms(ttl_ms), ms(wait_ms), events).await,
-                };
-                granted.map(|granted| {
+                let events = Events { handle: handle.clone(), wants_renewal };
+                client.acquire(&resource, ms(ttl_ms), ms(wait_ms), events).await.map(|granted| {
                     let Granted { lock, valid, fence } = granted;
                     locks.insert(handle.clone(), lock);
                     match fence {

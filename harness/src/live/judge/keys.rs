@@ -88,7 +88,9 @@ fn judge_key(
     let seen = kept.during.start.max(undisturbed);
     let cleaned = seen + CLEAN_UP + standstill(record, client, seen, seen + CLEAN_UP);
     let is_restored = record.restored.contains(&kept.node);
-    if could_remove && !is_restored && kept.during.end > cleaned + PIPE {
+    // No client waits for ever for a command that may still arrive.
+    let is_forgotten = kept.during.start > over + record.ttl;
+    if could_remove && !is_forgotten && !is_restored && kept.during.end > cleaned + PIPE {
         return found(Problem::KeyLeft, cleaned, "");
     }
     None

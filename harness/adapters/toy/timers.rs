@@ -1,0 +1,39 @@
+//! What the toy client does in the background.
+
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::Duration;
+
+use redlatch_adapters::Events;
+
+use crate::lock::{Lock, Redlock};
+use crate::traits::{Bug, Style, Traits};
+
+/// Dropping it ends its thread.
+pub(crate) type Timer = Sender<()>;
+
+impl Redlock {
+    pub(crate) fn renew(&self, lock: &Lock, ttl: Duration, events: Events) -> Timer {
+        let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+        let is_silent = Traits::of_arguments().has(Bug::SilentRenewal);
+        thread::spawn(move || {
+            while cancelled.recv_timeout(ttl / 3) == Err(RecvTimeoutError::Timeout) {
+                if twin.extend(&lock, ttl).is_none() && !is_silent {
+                    return events.lost();
+                }
+            }
+        });
+        timer
+    }
+
+    pub(crate) fn delete_at_end(&self, lock: &Lock, valid: Duration) -> Option<Timer> {
+        Traits::of_arguments().is(Style::DeletesAtEnd).then(|| {
+            let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+            thread::spawn(move || {
+                cancelled.recv_timeout(valid) == Err(RecvTimeoutError::Timeout)
+                    && twin.release(&lock)
+            });
+            timer
+        })
+    }
+}
