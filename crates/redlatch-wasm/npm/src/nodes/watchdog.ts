@@ -144,10 +144,12 @@ class Watchdog {
             // A server that has hung answers both connections at once, in any order.
             await sleep(SETTLE_MS);
             // Without a delay from its strategy, the client would end for good.
-            if (isWritable && isDue() && typeof client.options.retryStrategy?.(1) === "number")
-                stream.destroy();
-            // The connection was only slow, and may really die next time.
-            else if (isWritable && !isNeeded()) this.#probeAt = performance.now() + IDLE_MS;
+            const replaces =
+                isWritable && isDue() && typeof client.options.retryStrategy?.(1) === "number";
+            if (replaces) stream.destroy();
+            // The next connection may die too, as may one that was only slow.
+            if (replaces || (isWritable && !isNeeded()))
+                this.#probeAt = performance.now() + IDLE_MS;
         } catch {
             // Other versions and wrappers of ioredis may differ. They keep their connection.
         }
