@@ -1,10 +1,7 @@
 //! The state of a lock as seen from outside, and which keys may be replaced.
 
-use core::time::Duration;
-
 use crate::lease::Token;
 use crate::names::{ANY_TEXT, ANY_TOKEN};
-use crate::quorum::{NodeId, Quorum};
 use crate::wire::{self, KeyState, REPLACE, Value};
 
 /// The code of the error for a key that is no text.
@@ -150,57 +147,4 @@ impl Replacement {
                 Old::AnyText => true,
             }
     }
-}
-
-/// The state of a lock on which a majority of the nodes agrees.
-///
-/// This is for people and monitoring: the answer may be outdated when it arrives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Agreement {
-    /// It has no key.
-    Free,
-    /// It has the key of one client.
-    Held {
-        /// How long a majority still has it, if it is not extended. `None` if it never expires.
-        remaining: Option<Duration>,
-        /// One of these nodes.
-        node: NodeId,
-    },
-    /// Nothing: a client is acquiring or releasing the lock, or too few nodes answered.
-    Undecided,
-}
-
-impl Agreement {
-    /// Counts the answers, in the order of the nodes. `None` stands for a node without an answer.
-    #[must_use]
-    pub fn of(quorum: Quorum, answers: &[Option<KeyState>]) -> Self {
-        let mut longest = None;
-        for (index, answer) in answers.iter().enumerate() {
-            let (Some(key), Some(node)) = (answer, NodeId::new(index)) else { continue };
-            // A majority keeps the key for as long as this node does, if so many have it for as
-            // long.
-            let others = answers.iter().flatten();
-            let others = others
-                .filter(|other| other.holder == key.holder && lifetime(other) >= lifetime(key));
-            if others.count() < quorum.majority() {
-                continue;
-            }
-            if key.holder.is_none() {
-                return Self::Free;
-            }
-            if longest.is_none_or(|(longest, _)| lifetime(key) > longest) {
-                longest = Some((lifetime(key), node));
-            }
-        }
-        match longest {
-            Some((Duration::MAX, node)) => Self::Held { remaining: None, node },
-            Some((remaining, node)) => Self::Held { remaining: Some(remaining), node },
-            None => Self::Undecided,
-        }
-    }
-}
-
-/// How long the key still lives.
-fn lifetime(key: &KeyState) -> Duration {
-    key.remaining.unwrap_or(Duration::MAX)
 }

@@ -150,6 +150,7 @@
 //! - Promised fairness: waiters in the nodes' queues get the lock in the order in which they came,
 //!   but one that misses its turn is passed; and a client that does not queue comes last.
 
+mod agreement;
 mod attempt;
 mod backoff;
 mod budget;
@@ -182,12 +183,12 @@ mod time;
 mod waiter;
 pub mod wire;
 
+pub use agreement::Agreement;
 pub use backoff::Retry;
 pub use clock::NodeClock;
 pub use command::{Command, CommandId, Hints, Op, Question, Reply};
 pub use config::{Config, ConfigError};
 pub use event::{Cause, Event, Loss, Released, WrongPhase};
-pub use inspection::Agreement;
 pub use lease::{Drift, Fence, Lease, Proposal, ProposalError, Token, TokenError, Ttl, TtlError};
 pub use lock::Lock;
 pub use node_list::{NodeList, OtherList};

@@ -25,7 +25,10 @@ impl Client for Redlock {
     type Lock = Held;
     const NAME: &'static str = "toy";
     const CAPS: &'static [&'static str] = &["extend"];
-    const CAN_RENEW: bool = true;
+
+    fn can_renew() -> bool {
+        true
+    }
 
     fn caps() -> Vec<&'static str> {
         Self::CAPS.iter().copied().chain(Traits::of_arguments().false_claims()).collect()

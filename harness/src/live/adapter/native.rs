@@ -26,7 +26,10 @@ impl Client for Native {
     const NAME: &'static str = concat!("redlatch ", env!("CARGO_PKG_VERSION"));
     const CAPS: &'static [&'static str] =
         &["extend", "check", "fence", "lost_event", "guard", "cleanup"];
-    const CAN_RENEW: bool = true;
+
+    fn can_renew() -> bool {
+        true
+    }
 
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure> {
         let builder = nodes.into_iter().fold(Redlatch::builder(), redlatch::Builder::node);
@@ -48,17 +51,15 @@ impl Client for Native {
         let options = redlatch::Options::new(ttl).wait(wait);
         let options = self.node_timeout.iter().fold(options, |it, limit| it.node_timeout(*limit));
         let options = if events.wants_renewal() { options.renew_up_to(ttl * 100) } else { options };
-        let guard =
-            self.redlatch.acquire(resource, options).await.map_err(|error| match &error {
-                Error::Contended { .. } => Failure::new("contended", &error),
-                Error::NoQuorum { .. } | Error::Quarantined { .. } => {
-                    Failure::new("unavailable", &error)
-                }
-                Error::TooLate { .. } | Error::DeadlineExceeded { .. } => {
-                    Failure::new("timeout", &error)
-                }
-                Error::Closed | _ => Failure::new("other", &error),
-            })?;
+        let guard = self.redlatch.acquire(resource, options).await.map_err(|error| {
+            let kind = match &error {
+                Error::Contended { .. } => "contended",
+                Error::NoQuorum { .. } | Error::Quarantined { .. } => "unavailable",
+                Error::TooLate { .. } | Error::DeadlineExceeded { .. } => "timeout",
+                Error::Closed | _ => "other",
+            };
+            Failure::new(kind, error)
+        })?;
         let lost = guard.lost();
         tokio::spawn(async move {
             lost.await;

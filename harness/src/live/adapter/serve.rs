@@ -26,7 +26,9 @@ pub trait Client: Sized {
     const KEY: &'static str = "{resource}";
 
     /// Whether `acquire` renews a lock by itself if [`Events::wants_renewal`].
-    const CAN_RENEW: bool = false;
+    fn can_renew() -> bool {
+        false
+    }
 
     /// Returns its abilities, if they are not always the same.
     fn caps() -> Vec<&'static str> {
@@ -198,7 +200,7 @@ pub async fn serve<C: Client>() {
                 write(&json!({ "id": request.id, "ok": true }));
                 return;
             }
-            (Op::AcquireRenewed { .. }, _) if !C::CAN_RENEW => Err(Failure::unknown()),
+            (Op::AcquireRenewed { .. }, _) if !C::can_renew() => Err(Failure::unknown()),
             (
                 Op::Acquire { resource, ttl_ms, wait_ms }
                 | Op::AcquireRenewed { resource, ttl_ms, wait_ms },
