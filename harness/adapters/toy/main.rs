@@ -1,5 +1,5 @@
-//! A lock that is broken on purpose: each argument plants a [bug](traits::Bug). The harness has to find them
-//! all. Without bugs it is correct, in any [style](traits::Style), and must pass.
+//! A lock that is broken on purpose: each argument plants a [bug](traits::Bug). The harness has to
+//! find them all. Without bugs it is correct, in any [style](traits::Style), and must pass.
 
 use std::time::Duration;
 
