@@ -59,7 +59,7 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// Reads an answer. Returns `None` if it is none to a look.
+    /// Reads an answer. Returns `None` if it is not the answer to a look.
     #[must_use]
     pub fn of(value: &Value<'_>) -> Option<Self> {
         let token = if let Value::Array([Value::Bytes(held), ..]) = value {

@@ -202,7 +202,7 @@ pub(super) fn names(members: &[Member]) -> String {
     if names.is_empty() { "the command".to_owned() } else { names.join(", ") }
 }
 
-/// Reaps the children that have ended, whoever has started them.
+/// Reaps the children that have ended, including orphans.
 pub(super) fn ended_children() -> impl Iterator<Item = (Pid, ExitStatus)> {
     let ended = iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
     ended.map(|(pid, status)| (pid, ExitStatus::from_raw(status.as_raw())))

@@ -85,7 +85,7 @@ export function look(
 
 /**
  * Returns a node that has the key on which a majority agrees, for as long as the majority. Negative
- * if there is none: {@link FREE}, or the nodes do not agree. @internal
+ * without such a node: {@link FREE}, or the nodes do not agree. @internal
  */
 export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
     const holders = answers.map((answer) => answer?.holder);
@@ -125,7 +125,7 @@ function sightingOf(reply: unknown): Sighting {
 }
 
 /**
- * Asks all nodes for a text that no lock depends on: empty if there is none, `undefined` without an
+ * Asks all nodes for a text that no lock depends on: empty if it is absent, `undefined` without an
  * answer. @internal
  */
 export function askAll(

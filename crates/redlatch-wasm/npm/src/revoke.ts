@@ -23,7 +23,7 @@ import {
 const RELEASE_MS = 10_000;
 
 /**
- * Takes a lock away from its holder. Resolves to `false` if there is none. The holder cannot renew
+ * Takes a lock away from its holder. Resolves to `false` if it is free. The holder cannot renew
  * the lock any more, and others get it when the current lease ends; with `now`, at once: then two
  * clients can believe that they hold it until that time, and only the fence protects your data.
  * Rejects if there is something else, such as a record of an application; `foreign` also takes away

@@ -134,8 +134,8 @@ impl Inner {
         Ok(worst)
     }
 
-    /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if that
-    /// is none.
+    /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if it
+    /// applies to no key.
     async fn replace(
         &self,
         node: usize,

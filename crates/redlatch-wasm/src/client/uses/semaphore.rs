@@ -172,7 +172,7 @@ impl Semaphore {
             let previous = inner.ask_all(&command).await.into_iter().flatten().flatten();
             if let Some(theirs) = previous.filter_map(|it| it.parse::<usize>().ok()).find(|it| *it != ours) {
                 inner.runtime.warn(&format!(
-                    "redlatch: another client has {theirs} permits for {}, and this one has {ours}; give all the same number",
+                    "redlatch: another client has {theirs} permits for {}, and this one has {ours}; set the same number in every client",
                     Resources::from(name)
                 ));
             }
