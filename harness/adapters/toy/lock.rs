@@ -34,6 +34,8 @@ struct Node {
     client: Client,
     connection: Option<Connection>,
     was_connected: bool,
+    /// Whether this command has no timeout.
+    is_patient: bool,
     /// The longest time for one command.
     timeout: Option<Duration>,
     traits: Traits,
@@ -67,6 +69,7 @@ impl Redlock {
                 client,
                 connection: None,
                 was_connected: false,
+                is_patient: false,
                 timeout,
                 traits,
                 hashes: HashMap::new(),
@@ -86,6 +89,7 @@ impl Redlock {
             client: node.client.clone(),
             connection: None,
             was_connected: false,
+            is_patient: false,
             timeout: node.timeout,
             traits: node.traits.clone(),
             hashes: HashMap::new(),
@@ -220,6 +224,7 @@ impl Node {
 
     fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> RedisResult<u64> {
         let (key, token) = (&lock.resource, &lock.token);
+        self.is_patient = step == Step::Acquire && self.has(Bug::GrantExpired);
         let ttl = if self.has(Bug::TtlInMilliseconds) {
             Duration::from_millis(ttl.as_secs().max(1))
         } else {
@@ -311,7 +316,7 @@ impl Node {
             (None, None) => self.client.get_connection()?,
         };
         self.was_connected = true;
-        connection.set_read_timeout(self.timeout)?;
+        connection.set_read_timeout(self.timeout.filter(|_| !self.is_patient))?;
         let reply = cmd.query(&mut connection)?;
         self.connection = Some(connection);
         Ok(reply)

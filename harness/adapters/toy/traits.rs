@@ -69,7 +69,7 @@ pub(crate) enum Bug {
     DriftAdded,
     /// Only the nodes that answer at the start are used.
     MajorityAtStart,
-    /// A lock is granted however long that has taken.
+    /// An acquire waits for all nodes, and is granted however long that has taken.
     GrantExpired,
     /// A node that refuses counts as one that has accepted.
     RefusalsAsVotes,

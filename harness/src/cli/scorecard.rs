@@ -216,9 +216,9 @@ impl Table<'_> {
         let cell = &mut client.cells[row];
         let mut words = Vec::new();
         for finding in run.violations.iter().chain(&run.warnings) {
-            if !words.contains(&finding.problem) {
-                words.push(finding.problem);
-                cell.add(finding.problem, &finding.story);
+            if !words.contains(&finding.headline()) {
+                words.push(finding.headline());
+                cell.add_named(finding.headline(), &finding.story);
             }
         }
         match (&run.unknown, words.is_empty()) {
@@ -230,8 +230,7 @@ impl Table<'_> {
             (Some(why), true) if cell.runs == 0 => cell.unknown = Some(why.clone()),
             (Some(_), true) => {}
         }
-        let text: Vec<&str> = words.iter().map(|word| word.words().0).collect();
-        let text = if text.is_empty() { "passed".to_owned() } else { text.join(", ") };
+        let text = if words.is_empty() { "passed".to_owned() } else { words.join(", ") };
         let text = run.unknown.as_ref().map_or(text.clone(), |why| format!("{text} ({why})"));
         say!("{:<18}{:<22}{}", name, job.plan.scenario, text.lines().next().unwrap_or_default());
         let telling = words.len() + 1;

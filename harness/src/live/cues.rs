@@ -1,5 +1,7 @@
 //! Lets faults meet a client at the right moment.
 
+use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -31,6 +33,8 @@ pub(super) struct Cues {
     is_stopped: AtomicBool,
     /// How many clients have had a lock.
     warm: AtomicUsize,
+    /// Locks that are granted in this time are held until they have expired.
+    lapsing: OnceLock<Range<Duration>>,
 }
 
 impl Cues {
@@ -62,11 +66,20 @@ impl Cues {
             is_over: AtomicBool::new(true),
             is_stopped: AtomicBool::new(false),
             warm: AtomicUsize::new(0),
+            lapsing: OnceLock::new(),
         }
     }
 
     pub(super) fn arm(&self) {
         self.is_armed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn hold_to_the_end(&self, granted: Range<Duration>) {
+        self.lapsing.get_or_init(|| granted);
+    }
+
+    pub(super) fn is_held_to_the_end(&self, granted: Duration) -> bool {
+        self.lapsing.get().is_some_and(|span| span.contains(&granted))
     }
 
     pub(super) fn stop(&self) {

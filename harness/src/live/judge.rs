@@ -47,18 +47,48 @@ impl Finding {
     /// Names it in a few words. Not each [`Problem::Violated`] has come to two holders.
     #[must_use]
     pub const fn headline(&self) -> &'static str {
-        use Invariant::{
-            Api, FenceOrder, FenceUnique, HoldOrder, LeaseSound, NoFalseLoss, Resource, Witness,
-        };
-        match (self.problem, self.invariant) {
-            (Problem::Violated, Witness) => "holder without a majority",
-            (Problem::Violated, FenceUnique | FenceOrder | HoldOrder) => "fences out of order",
-            (Problem::Violated, Resource) => "update lost",
-            (Problem::Violated, NoFalseLoss) => "false loss report",
-            (Problem::Violated, Api) => "expired lock granted or extended",
-            (Problem::Violated, LeaseSound) => "unsafe command",
-            (problem, _) => problem.words().0,
+        words(self.problem, self.invariant).0
+    }
+
+    /// Returns each headline with its meaning, the gravest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn headlines() -> Vec<(&'static str, &'static str)> {
+        use Invariant::{Api, FenceOrder, LeaseSound, Mutex, NoFalseLoss, Resource, Witness};
+        let violated = [Mutex, Witness, FenceOrder, Resource, Api, LeaseSound, NoFalseLoss];
+        let violated = violated.map(|invariant| words(Problem::Violated, invariant));
+        violated.into_iter().chain(Problem::ALL[1..].iter().map(|it| it.words())).collect()
+    }
+}
+
+const fn words(problem: Problem, invariant: Invariant) -> (&'static str, &'static str) {
+    use Invariant::{
+        Api, FenceOrder, FenceUnique, HoldOrder, LeaseSound, NoFalseLoss, Resource, Witness,
+    };
+    match (problem, invariant) {
+        (Problem::Violated, Witness) => (
+            "holder without a majority",
+            "a client relied on a lock that too few nodes stored, so that another client could have acquired it",
+        ),
+        (Problem::Violated, FenceUnique | FenceOrder | HoldOrder) => (
+            "fences out of order",
+            "a fencing token was not higher than that of the previous holder",
+        ),
+        (Problem::Violated, Resource) => {
+            ("update lost", "the resource accepted a late write, although it had a fencing token")
         }
+        (Problem::Violated, NoFalseLoss) => {
+            ("false loss report", "the client reported a loss while its lock was valid")
+        }
+        (Problem::Violated, Api) => (
+            "expired lock granted or extended",
+            "an acquire or an extension succeeded after the validity had ended",
+        ),
+        (Problem::Violated, LeaseSound) => (
+            "unsafe command",
+            "the client sent a command that would harm another holder if it arrived late",
+        ),
+        (problem, _) => problem.words(),
     }
 }
 
@@ -100,11 +130,7 @@ impl Problem {
     #[must_use]
     pub const fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Violated => (
-                "two holders",
-                "two clients held the lock at once, or could have because too few nodes stored it, or fencing \
-                 tokens were out of order",
-            ),
+            Self::Violated => ("two holders", "two clients held the lock at once"),
             Self::LateWrite => (
                 "late write accepted",
                 "the client has no fencing tokens, so a client that had lost its lock could overwrite newer data",

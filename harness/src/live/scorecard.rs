@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::adapter::Ability;
-use super::judge::Problem;
+use super::judge::{Finding, Problem};
 use super::scenario::{Breaks, SCENARIOS, Scenario};
 
 /// A failure that happens only once may be an accident of a busy machine.
@@ -90,11 +90,17 @@ impl Column {
 impl Cell {
     /// A run found this.
     pub fn add(&mut self, problem: Problem, story: &str) {
-        match self.found.iter_mut().find(|found| found.problem == problem.words().0) {
+        self.add_named(problem.words().0, story);
+    }
+
+    /// A run found something with this [headline](Finding::headline).
+    #[doc(hidden)]
+    pub fn add_named(&mut self, headline: &str, story: &str) {
+        match self.found.iter_mut().find(|found| found.problem == headline) {
             Some(found) => found.seen += 1,
             None => {
-                let rank = Problem::ALL.iter().position(|other| *other == problem).unwrap_or(0);
-                let (problem, story) = (problem.words().0.to_owned(), story.to_owned());
+                let rank = Finding::headlines().iter().position(|it| it.0 == headline).unwrap_or(0);
+                let (problem, story) = (headline.to_owned(), story.to_owned());
                 self.found.push(Found { problem, seen: 1, story, rank });
             }
         }
@@ -115,7 +121,11 @@ impl Cell {
     /// As it stands in the table.
     #[must_use]
     pub fn text(&self) -> String {
-        let words: Vec<&str> = self.told().map(|found| found.problem.as_str()).collect();
+        let mut words: Vec<&str> = self.told().map(|found| found.problem.as_str()).collect();
+        // Two holders cannot both have a majority.
+        if words.contains(&"two holders") {
+            words.retain(|word| *word != "holder without a majority");
+        }
         match (words.is_empty(), &self.unknown) {
             (false, _) => format!("❌ {}", words.join(", ")),
             (true, None) => "✅".to_owned(),
@@ -177,8 +187,7 @@ const fn mark(scenario: &Scenario) -> &'static str {
 
 fn problems(out: &mut String) {
     let _ = writeln!(out, "\n## Failures\n\n| failure | meaning |\n| --- | --- |");
-    for problem in Problem::ALL {
-        let (name, meaning) = problem.words();
+    for (name, meaning) in Finding::headlines() {
         let _ = writeln!(out, "| {name} | {meaning} |");
     }
 }

@@ -250,7 +250,8 @@ impl Worker {
         let valid = (lease.until - lease.since).min(self.ttl() * 2);
         let short = self.draw(work.hold_ms);
         let extends = self.rng.u16(..1_000) < work.extend_permille && self.shared.can_extend;
-        let lapses = self.rng.u16(..1_000) < work.lapse_permille;
+        let lapses = self.rng.u16(..1_000) < work.lapse_permille
+            || self.shared.cues.is_held_to_the_end(lease.since);
         let is_careless = self.is_first() && work.first == First::Careless && is_cued;
         let length = match (self.is_first(), work.first) {
             // In the calm it works as the others do.

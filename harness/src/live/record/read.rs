@@ -25,6 +25,12 @@ impl Record {
         // When all faults lasted at once.
         let began = faults.iter().filter_map(|fault| fault.began).max().unwrap_or(disturbed.start);
         let ended = faults.iter().filter_map(|fault| fault.ended).min().unwrap_or(disturbed.end);
+        // A node takes a moment to die, and is back before the harness knows it. A lock that is
+        // granted then says nothing about the fault.
+        let lasted = plan.faults.iter().zip(&faults).filter_map(|(fault, record)| {
+            Some(record.began? + Duration::from_millis(fault.for_ms.into()))
+        });
+        let surely = began + ttl / 8..lasted.fold(ended, Duration::min);
         let has_fences = abilities.contains(&Ability::Fence);
         let mut pauses = Vec::new();
         for (fault, record) in plan.faults.iter().zip(&faults) {
@@ -40,7 +46,7 @@ impl Record {
             clients,
             ttl,
             max_keep: plan.max_keep(),
-            goes_on: (scenario.goes_on && ended >= began + ttl).then_some(began..ended),
+            goes_on: (scenario.goes_on && surely.end >= surely.start + ttl).then_some(surely),
             outage: scenario.is_outage.then_some(began..ended),
             acquires: (0..clients)
                 .flat_map(|client| acquires(client, &events, has_fences))

@@ -68,7 +68,9 @@ impl<'a> Stage<'a> {
         let clients = usize::from(plan.shape.clients);
         let (adapters, hello) = match self.scenario.focus {
             Focus::Start => self.start_apart(clients).await?,
-            Focus::Faults | Focus::Commands => self.start_clients(clients).await?,
+            Focus::Faults | Focus::Commands | Focus::Validity => {
+                self.start_clients(clients).await?
+            }
         };
         let names =
             (0..plan.shape.resources).map(|place| format!("{}-r{place}", self.setup.prefix));
@@ -120,6 +122,8 @@ impl<'a> Stage<'a> {
         let (events, stalls, looks) = (recorder.events(), pulse.stop(), watch.looks());
         let record = Record::read(self.scenario, plan, &hello.abilities, events, faults, disturbed);
         let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
+        // Without a first lock, the harness cannot tell a wrong client from a busy machine.
+        record.goes_on.take_if(|_| cold.is_some());
         let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
         let (seen, log) = ((&sightings[..], &looks[..]), network.log());
         let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
@@ -166,6 +170,12 @@ impl<'a> Stage<'a> {
         wait(work.before_ms).await;
         let armed = recorder.now();
         field.cues.arm();
+        if self.scenario.focus == Focus::Validity {
+            let last_ms = self.plan.faults.iter().map(|fault| fault.at_ms).max().unwrap_or(0);
+            // It takes a moment to change the clocks of all nodes.
+            let begun = armed + Duration::from_millis(last_ms.into()) + self.plan.ttl() / 20;
+            field.cues.hold_to_the_end(begun..begun + self.plan.ttl());
+        }
         let mut faults = Vec::new();
         if is_warm {
             faults = tokio::join!(inject::inject_all(field), wait(work.during_ms)).0;

@@ -59,12 +59,82 @@ const fn breaks(fault: &Fault) -> Breaks {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Pace, SCENARIOS, Sizes};
+    use std::time::Duration;
+
+    use super::super::{Focus, Pace, SCENARIOS, Sizes};
     use super::*;
+    use crate::check::{Invariant, Invariants};
+    use crate::live::adapter::Ability;
+    use crate::live::plan::{Cue, First};
+    use crate::live::record::{FaultRecord, Record};
+    use crate::live::workload::PATIENCE;
 
     fn plan(name: &str, seed: u64, nodes: u8) -> Plan {
         let sizes = Sizes { nodes, clients: 3, pace: Pace::Quick };
         Scenario::named(name).expect("a scenario").plan(seed, sizes)
+    }
+
+    /// Returns the parts of `holds` that nothing would check in a run of this scenario.
+    fn unenforced(scenario: &Scenario) -> Vec<&'static str> {
+        let (plan, ms) = (plan(scenario.name, 1, 5), |it: u32| Duration::from_millis(it.into()));
+        let on_time = |it: &Fault| FaultRecord {
+            began: Some(ms(it.at_ms)),
+            ended: Some(ms(it.at_ms + it.for_ms)),
+            ..FaultRecord::default()
+        };
+        let (faults, during) = (plan.faults.iter().map(on_time), ms(0)..ms(plan.work.during_ms));
+        let record = Record::read(scenario, &plan, &[], Vec::new(), faults.collect(), during);
+        let promises = |invariant| scenario.promised(&[]).contains(invariant);
+        // The lock of client 0 is at stake, and the fault waits for it.
+        let meets =
+            |cue| plan.work.first != First::Alike && plan.faults.iter().any(|it| it.when == cue);
+        let is_enforced = |clause: &str| match clause {
+            "everything" => scenario.promised(&[]) == Invariants::ALL,
+            "everything if the client has a restart guard" => {
+                scenario.promised(&[Ability::Guard]) == Invariants::ALL
+            }
+            "no command would do harm if it were late" => scenario.focus == Focus::Commands,
+            "locks are still granted" => record.goes_on.is_some(),
+            "calls end with an error that names the outage" => record
+                .outage
+                .as_ref()
+                .is_some_and(|it| it.end - it.start > PATIENCE + plan.ttl() / 4),
+            "the client learns in time that the lock is lost" => {
+                plan.work.first == First::Careless && promises(Invariant::Termination)
+            }
+            "other clients get it after the ttl"
+            | "other clients get the lock"
+            | "connects again" => promises(Invariant::Progress),
+            "keys that are left expire after the ttl"
+            | "the client removes these keys when it gets the late replies"
+            | "the client removes the keys of the failed attempt" => {
+                meets(Cue::Asking) && promises(Invariant::NoGhost)
+            }
+            "its keys expire after the ttl" => meets(Cue::Granted) && promises(Invariant::NoGhost),
+            "fencing"
+            | "the resource rejects late writes"
+            | "the resource rejects the late write by its fencing token" => {
+                promises(Invariant::Resource)
+            }
+            // These demand nothing.
+            "otherwise exclusion cannot be guaranteed"
+            | "No client can notice the loss of a single key"
+            | "locks of crashed clients last longer" => true,
+            _ => false,
+        };
+        let clauses = scenario.holds.split([':', ';', ',', '.']);
+        let clauses = clauses.map(|it| it.trim().trim_start_matches("and "));
+        clauses.filter(|clause| !is_enforced(clause)).collect()
+    }
+
+    #[test]
+    fn a_check_enforces_all_that_must_hold_in_a_scenario() {
+        for scenario in SCENARIOS {
+            assert_eq!(unenforced(scenario), [""; 0], "{scenario:?}");
+        }
+        let down = Scenario::named("node-down").expect("a scenario");
+        assert_eq!(unenforced(&Scenario { goes_on: false, ..*down }), ["locks are still granted"]);
+        assert_eq!(unenforced(&Scenario { holds: "locks are fair", ..*down }), ["locks are fair"]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use crate::live::adapter::Ability as Cap;
 use crate::live::judge::{Finding, Problem};
 use crate::live::node::Ability;
 use crate::live::plan::{Cue, Fault, First, Plan, Shape, VERSION, Work};
+use crate::live::workload::PATIENCE;
 use crate::plan::{FaultKind, Target};
 
 pub use table::SCENARIOS;
@@ -117,6 +118,9 @@ pub(super) enum Focus {
     Commands,
     /// The clients start while most nodes are out of their reach.
     Start,
+    /// Whether a lease ends before its keys do: the first locks under the faults are held to their
+    /// end.
+    Validity,
 }
 
 /// How long locks live, and how long nodes may take.
@@ -124,14 +128,12 @@ pub(super) enum Focus {
 enum Timing {
     /// As in most scenarios.
     Usual,
-    /// Nodes may take twice as long. Locks are often kept until they expire: only that shows
-    /// whether their validity is right.
+    /// Nodes may take twice as long.
     SlowNodes,
     /// An acquire gives up after one attempt, long before the keys expire that it may have left,
     /// and the client rests.
     ShortWait,
-    /// Locks live for so long that the drift of clocks can be measured, and are often kept until
-    /// they expire.
+    /// Locks live for so long that the drift of clocks can be measured.
     LongLocks,
     /// Locks outlive the restart of a node, also on a busy machine.
     Restart,
@@ -152,6 +154,13 @@ impl Stage {
     /// A fault that begins when its time has come, and lasts.
     const fn fault(&self, when: Cue, target: Target, kind: FaultKind) -> Fault {
         Fault { when, at_ms: 0, for_ms: self.lasts_ms, target, kind }
+    }
+
+    /// A fault that is long enough to tell a timeout from none, and too short for any call to count
+    /// as hung.
+    const fn outage(&self, target: Target, kind: FaultKind) -> Fault {
+        let for_ms = self.shape.ttl_ms * 3 / 4 + PATIENCE.as_millis() as u32;
+        Fault { for_ms, ..self.fault(Cue::Start, target, kind) }
     }
 
     /// A fault of a node that begins with the others, more or less, and lasts.
@@ -276,11 +285,11 @@ impl Scenario {
         let wait_ms = ttl_ms * 3 / 4;
         let (ttl_ms, wait_ms, node_timeout_ms, lapse_permille) = match self.timing {
             Timing::Usual => (ttl_ms, wait_ms, node_timeout_ms, 60),
-            Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 400),
+            Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 0),
             Timing::ShortWait => (ttl_ms, ttl_ms / 8, node_timeout_ms, 60),
             Timing::Restart => (ttl_ms.max(1_500), wait_ms, node_timeout_ms, 0),
             Timing::HungNodes => (ttl_ms.max(2_000), ttl_ms / 2, node_timeout_ms, 0),
-            Timing::LongLocks => (ttl_ms.max(2_000), wait_ms, node_timeout_ms, 400),
+            Timing::LongLocks => (ttl_ms.max(3_000), wait_ms, node_timeout_ms, 0),
         };
         let shape = Shape {
             nodes: self.nodes_of(nodes),

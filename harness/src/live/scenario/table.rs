@@ -126,12 +126,7 @@ pub const SCENARIOS: &[Scenario] = &[
         draw: |stage, rng| {
             let all = [Direction::Both, Direction::Requests, Direction::Replies];
             let kind = FaultKind::Cut { direction: all[rng.usize(..3)] };
-            // Long enough to tell a timeout from none, and too short for any call to count as hung.
-            let for_ms = stage.shape.ttl_ms * 3 / 4 + PATIENCE.as_millis() as u32;
-            stage.majority(|node| Fault {
-                for_ms,
-                ..stage.fault(Cue::Start, Target::Node(node), kind)
-            })
+            stage.majority(|node| stage.outage(Target::Node(node), kind))
         },
         ..CALM
     },
@@ -151,6 +146,7 @@ pub const SCENARIOS: &[Scenario] = &[
         group: Group::Network,
         fault: "messages to and from a majority of nodes are slow, but arrive within the node timeout",
         holds: "everything",
+        focus: Focus::Validity,
         timing: Timing::SlowNodes,
         notice: "the validity of a lock does not account for the time that it took to acquire it",
         draw: |stage, rng| {
@@ -245,7 +241,7 @@ pub const SCENARIOS: &[Scenario] = &[
             let refused = |client| if client % 2 == 0 { half..half * 2 } else { 0..half };
             let links = (0..stage.shape.clients)
                 .flat_map(|client| refused(client).map(move |node| Target::Link(client, node)));
-            links.map(|link| stage.fault(Cue::Start, link, FaultKind::Refuse)).collect()
+            links.map(|link| stage.outage(link, FaultKind::Refuse)).collect()
         },
         ..CALM
     },
@@ -366,6 +362,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything",
         notice: "a client relies on its lock after the key has expired",
         needs: &[Ability::ClockRate],
+        focus: Focus::Validity,
         timing: Timing::LongLocks,
         draw: |stage, _| {
             let Shape { nodes, clients, .. } = stage.shape;

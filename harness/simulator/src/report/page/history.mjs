@@ -136,7 +136,7 @@ export function read(history) {
     if (lease.isOpen && lease.to <= story.end) lease.how = "expires";
     lease.unbacked = unbacked(story, lease);
   }
-  story.meetings = meetings(leases);
+  story.meetings = meetings(leases).filter((meeting) => isCertain(history, meeting));
   story.focus = focus(story);
   story.to = Math.max(story.end, story.focus.to);
   story.fence = shortener([...leases, ...of("r").flatMap(({ accesses }) => accesses)].map(({ fence }) => fence));
@@ -185,6 +185,12 @@ function meetings(leases) {
     last.holders = [...new Set([...last.holders, ...pair.holders])];
   }
   return found;
+}
+
+/** On real machines, a lease is read late from a pipe. The judge says if a short overlap was real. */
+function isCertain({ tier, violation }, { from, to }) {
+  const PIPE = 20e6;
+  return tier !== "live" || to - from > PIPE || (from <= violation?.time_ns && violation.time_ns <= to);
 }
 
 /** What to show first: the violation and what led to it, or the stretch in which most happens. */
