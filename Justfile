@@ -56,6 +56,8 @@ prove:
 live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1") \
     (run "live --smoke --seed 1 --adapter wasm") \
+    (run "live --random 10 --seed 1") \
+    (run "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (run "scripted mixed-answers --adapter wasm") \
     (run "scripted different-lists --adapter wasm") \
     (run "scripted idle-connection-dropped --adapter wasm") \
@@ -84,9 +86,9 @@ run ARGS:
     @scripts/commands.sh
     target/debug/redlatch-harness {{ ARGS }}
 
-# docs/scorecard.md, from runs of every client that comes with the harness: 45 minutes on a machine that does nothing else
+# docs/scorecard.md, from runs of every client that comes with the harness: 20 minutes on a machine that does nothing else
 [group('measure')]
-scorecard: (run "scorecard --runs 5 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
+scorecard: (run "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
     --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json")
 
 # The native driver on every server that the registries have, as a table
@@ -108,6 +110,7 @@ properties FACTOR="100":
 # What is too slow for every commit: larger models, a million seeds, each crate by itself, unused dependencies, a release
 [group('test')]
 nightly: properties alone unused fuzz release-test accuracy (doubt "sim --seeds 1000000") (doubt "model --nightly") (doubt "bugs") \
+    (run "live --random 200") (run "live --random 200 --adapter wasm") (run "live --random 10 --backend containers") \
     (run "live --smoke --backend containers") (run "live --smoke --backend containers --adapter wasm")
 
 # Build each crate as crates.io gets it, and a release for this machine; install it, and run it in an empty container

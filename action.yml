@@ -1,12 +1,14 @@
-name: Test a Redis lock client
-description: Runs your lock client against real Redis servers that crash, hang and lose data
+name: Test Redis locks under faults
+description: Runs your lock client, or your own tests, against real Redis servers that crash, hang and lose data
 inputs:
   command:
     description: Starts your adapter, for example `python3 my_lock.py`. See docs/adapters.md
-    required: true
+  rehearse:
+    description: Instead of an adapter, your own command, for example `npm test`. See docs/rehearse.md
+  baseline:
+    description: A file with the failures that your project accepts. See docs/ci.md
   args:
-    description: Arguments of `redlatch-harness live`. See docs/live.md
-    default: --smoke --budget 5m
+    description: Arguments of `redlatch-harness live`, by default `--smoke --budget 5m`, or of `redlatch-harness rehearse`
 runs:
   using: composite
   steps:
@@ -14,6 +16,8 @@ runs:
       shell: bash
       env:
         COMMAND: ${{ inputs.command }}
+        REHEARSE: ${{ inputs.rehearse }}
+        BASELINE: ${{ inputs.baseline }}
         ARGS: ${{ inputs.args }}
     - if: always()
       uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

@@ -16,6 +16,7 @@ TOY = ROOT / "target/adapters/toy/redlatch-adapter-toy"
 JOBS = 4
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
+EXPIRED = ("validity had ended",)
 OUTLIVES = ("key outlives ttl",)
 
 # The arguments of the toy, the scenarios that have to find the bug, words of which a failure must
@@ -42,12 +43,7 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("no-drift-margin", "clock-drift", UNSAFE, "joanvila/aioredlock@f6f6301"),
     ("drift-added", "clock-drift", UNSAFE, "SPSCommerce/redlock-py#3"),
     ("no-timeout", "node-hung", ("hangs",), "go-redsync/redsync@62c8209"),
-    (
-        "grant-expired",
-        "two-hung,partition-majority",
-        ("validity had ended",),
-        "mike-marcacci/node-redlock@afe5cf9",
-    ),
+    ("grant-expired", "partition-majority", EXPIRED, "mike-marcacci/node-redlock@afe5cf9"),
     ("no-reconnect", "reset-after-request", NO_LOCK, "jacket-code/redlock-cpp@f9f5618"),
     ("no-retry-on-noscript", "scripts-flushed", NO_LOCK, "leandromoreira/redlock-rb#27"),
     ("no-cleanup", "reply-lost", ("key left behind",), "mike-marcacci/node-redlock@6741cce"),

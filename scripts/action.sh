@@ -1,8 +1,22 @@
 #!/usr/bin/env bash
-# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and puts
-# the adapter COMMAND to the test. Reports are in the folder redlatch-harness.
+# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and tests
+# the adapter COMMAND, or runs the command REHEARSE. Reports are in the folder redlatch-harness.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+
+if [ -n "${COMMAND:-}" ] && [ -z "${REHEARSE:-}" ]; then
+    mode=live ARGS=${ARGS:---smoke --budget 5m}
+    eval "command=($COMMAND)"
+elif [ -n "${REHEARSE:-}" ] && [ -z "${COMMAND:-}" ]; then
+    # As a step of a workflow would run it.
+    mode=rehearse command=(bash -eo pipefail -c "$REHEARSE")
+else
+    echo "::error::set either the input 'command' (an adapter) or 'rehearse' (your tests)"
+    exit 2
+fi
+flags=(--out redlatch-harness --junit redlatch-harness/junit.xml)
+[ -z "${BASELINE:-}" ] || flags+=(--baseline "$BASELINE")
+[ -z "${GITHUB_STEP_SUMMARY:-}" ] || flags+=(--summary "$GITHUB_STEP_SUMMARY")
 
 if ! command -v redis-server >/dev/null; then
     sudo apt-get -qq update
@@ -12,6 +26,5 @@ manifest() { sed -n "s/^$1 = \"\(.*\)\"$/\1/p" "$here/Cargo.toml"; }
 release=$(manifest repository)/releases/download/v$(manifest version)
 REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release} REDLATCH_INSTALL_DIR=$RUNNER_TEMP sh "$here/install.sh" redlatch-harness
 
-eval "command=($COMMAND)"
-# shellcheck disable=SC2086,SC2154 # ARGS is a list of words, and eval sets the command
-exec "$RUNNER_TEMP/redlatch-harness" live $ARGS --out redlatch-harness --junit redlatch-harness/junit.xml -- "${command[@]}"
+# shellcheck disable=SC2086 # ARGS is a list of words
+exec "$RUNNER_TEMP/redlatch-harness" "$mode" ${ARGS:-} "${flags[@]}" -- "${command[@]}"

@@ -30,3 +30,9 @@ REDLATCH_DOWNLOAD_URL=file://$root/target/dist RUNNER_TEMP=$place \
     COMMAND="'$tools/python/bin/python' '$root/harness/adapters/plain/adapter.py'" ARGS='--scenario calm --seed 1' \
     "$root/scripts/action.sh"
 [ -s redlatch-harness/junit.xml ] || { say "dist-test: the action has written no report"; exit 1; }
+
+echo 'calm: command fails' >known.txt
+# shellcheck disable=SC2016 # the action's shell expands it
+REDLATCH_DOWNLOAD_URL=file://$root/target/dist RUNNER_TEMP=$place GITHUB_STEP_SUMMARY=summary.md BASELINE=known.txt \
+    REHEARSE='redis-cli -u "${REDLATCH_NODES%%,*}" ping && false' ARGS='--scenario calm' "$root/scripts/action.sh"
+grep -q '^| calm | skipped |' summary.md || { say "dist-test: the action has written no summary"; exit 1; }

@@ -54,6 +54,8 @@ export const sections = [
         text: "Test locks",
         pages: [
             { text: "Any lock client, on real servers", file: "docs/live.md" },
+            { text: "Your own tests, while Redis fails", file: "docs/rehearse.md" },
+            { text: "The harness in CI", file: "docs/ci.md" },
             { text: "Write an adapter", file: "docs/adapters.md" },
             { text: "Simulator and model checker", file: "docs/harness.md" },
         ],

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use deadpool_postgres::tokio_postgres::types::FromSqlOwned;
 use deadpool_postgres::tokio_postgres::{self, Client, NoTls};
@@ -118,26 +118,40 @@ impl Replica {
 struct Shop {
     replicas: Vec<Replica>,
     redlatch: Redlatch,
-    nodes: Cluster,
+    urls: Vec<String>,
+    /// `None` if the servers are those of a rehearsal.
+    nodes: Option<Cluster>,
     db: Client,
     postgres: Postgres,
 }
 
 impl Shop {
     async fn open() -> Self {
-        let mut postgres = Postgres::start();
         // As the operating guide says, so that nodes that are killed forget nothing.
         let nodes =
             Cluster::start_with(3, |_, node| node.append_only().args(&["--appendfsync", "always"]));
+        Self::open_on(nodes.urls(), Some(nodes)).await
+    }
+
+    /// Uses the servers of `redlatch-harness rehearse`, if that runs the tests.
+    async fn open_in_rehearsal() -> Self {
+        match env::var("REDLATCH_SCENARIO").and(env::var("REDLATCH_NODES")) {
+            Ok(urls) => Self::open_on(urls.split(',').map(str::to_owned).collect(), None).await,
+            Err(_) => Self::open().await,
+        }
+    }
+
+    async fn open_on(urls: Vec<String>, nodes: Option<Cluster>) -> Self {
+        let mut postgres = Postgres::start();
         let db = postgres.connect().await;
         let start = |_| {
             let port = Port::reserve().expect("a port");
-            let process = Mutex::new(start_replica(&port, &nodes, &postgres));
+            let process = Mutex::new(start_replica(&port, &urls, &postgres));
             Replica { port, process }
         };
         let replicas = (0..REPLICAS).map(start).collect();
-        let redlatch = Redlatch::new(nodes.urls()).expect("a client");
-        let shop = Self { replicas, redlatch, nodes, db, postgres };
+        let redlatch = Redlatch::new(&urls).expect("a client");
+        let shop = Self { replicas, redlatch, urls, nodes, db, postgres };
         for replica in &shop.replicas {
             until("the replica listens", async || {
                 assert!(replica.process().is_running(), "it has ended");
@@ -149,7 +163,7 @@ impl Shop {
     }
 
     fn restart(&self, replica: &Replica) {
-        *replica.process() = start_replica(&replica.port, &self.nodes, &self.postgres);
+        *replica.process() = start_replica(&replica.port, &self.urls, &self.postgres);
     }
 
     async fn leader(&self) -> &Replica {
@@ -236,10 +250,10 @@ impl Shop {
     }
 }
 
-fn start_replica(port: &Port, nodes: &Cluster, postgres: &Postgres) -> Process {
+fn start_replica(port: &Port, urls: &[String], postgres: &Postgres) -> Process {
     let mut command = Command::new(SERVICE);
     command.env("LISTEN", port.addr().to_string()).env("REPORT_EVERY", "1");
-    command.env("REDLATCH_NODES", nodes.urls().join(",")).env("DATABASE_URL", postgres.url());
+    command.env("REDLATCH_NODES", urls.join(",")).env("DATABASE_URL", postgres.url());
     command.stdout(Stdio::null());
     Process::start(command).expect("the service")
 }
@@ -260,6 +274,32 @@ async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
     .await;
     let (status, items) = shop.pause_between_read_and_write(2).await;
     assert_eq!((status, items), (Some(200), vec!["tea".to_owned(), "sugar".to_owned()]));
+}
+
+#[tokio::test]
+async fn no_item_is_lost_while_customers_change_one_order() {
+    let shop = Shop::open_in_rehearsal().await;
+    // A slow database leaves time for a fault between a replica's read and its write.
+    shop.execute(
+        "CREATE FUNCTION be_slow() RETURNS trigger LANGUAGE plpgsql
+             AS 'BEGIN PERFORM pg_sleep(0.4); RETURN NULL; END';
+         CREATE TRIGGER be_slow BEFORE UPDATE OF items ON orders EXECUTE FUNCTION be_slow()",
+    )
+    .await;
+    let add = async |item: usize| {
+        // New customers keep coming.
+        tokio::time::sleep(Duration::from_millis(200) * item as u32).await;
+        let (replica, request) =
+            (&shop.replicas[item % REPLICAS], format!("PUT /orders/1/items/{item}"));
+        let mut status = Some(409);
+        while status == Some(409) {
+            status = replica.send(&request).await;
+        }
+        status
+    };
+    assert_eq!(join_all((0..12).map(add)).await, [Some(200); 12]);
+    let items: Vec<String> = shop.query("SELECT items FROM orders").await;
+    assert_eq!(items.len(), 12, "an item was lost: {items:?}");
 }
 
 #[tokio::test]
@@ -319,16 +359,17 @@ async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
 
     let is_open = Cell::new(true);
     let customers = (0..CUSTOMERS).map(|customer| shop.shop(customer, &is_open));
+    let nodes = shop.nodes.as_ref().expect("its own servers");
     let faults = async {
         shop.goes_on().await;
-        let (leader, node) = (shop.leader().await, &shop.nodes[0]);
+        let (leader, node) = (shop.leader().await, &nodes[0]);
         leader.process().kill();
         node.kill();
         shop.goes_on().await;
         shop.restart(leader);
         node.restart();
 
-        let (leader, node) = (shop.leader().await, &shop.nodes[1]);
+        let (leader, node) = (shop.leader().await, &nodes[1]);
         leader.process().pause().expect("it runs");
         node.pause();
         shop.goes_on().await;

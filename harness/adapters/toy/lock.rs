@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use redis::{Client, Cmd, Connection, FromRedisValue, RedisResult};
+use redis::{Client, Cmd, Connection, FromRedisValue, RedisError, RedisResult};
 
 use crate::traits::{Bug, Style, Traits};
 
@@ -36,6 +36,8 @@ struct Node {
     was_connected: bool,
     /// Whether this command has no timeout.
     is_patient: bool,
+    /// Why the last command has failed.
+    error: Option<RedisError>,
     /// The longest time for one command.
     timeout: Option<Duration>,
     traits: Traits,
@@ -70,6 +72,7 @@ impl Redlock {
                 connection: None,
                 was_connected: false,
                 is_patient: false,
+                error: None,
                 timeout,
                 traits,
                 hashes: HashMap::new(),
@@ -90,6 +93,7 @@ impl Redlock {
             connection: None,
             was_connected: false,
             is_patient: false,
+            error: None,
             timeout: node.timeout,
             traits: node.traits.clone(),
             hashes: HashMap::new(),
@@ -123,7 +127,9 @@ impl Redlock {
             if self.has(Bug::StaleVotes) {
                 stale_votes += replies.iter().filter(|reply| **reply == Some(1)).count();
             }
-            let is_granted = self.is_granted(&replies) || stale_votes > self.nodes.len() / 2;
+            let is_granted = self.is_granted(&replies)
+                || stale_votes > self.nodes.len() / 2
+                || self.has(Bug::FailOpen) && self.looks_like_failover();
             if is_granted && (!validity.is_zero() || self.has(Bug::GrantExpired)) {
                 return Ok((lock, validity, self.fence()));
             }
@@ -187,6 +193,12 @@ impl Redlock {
         replies.iter().filter(is_vote).count() >= needed
     }
 
+    fn looks_like_failover(&self) -> bool {
+        let mut errors = self.nodes.iter().filter_map(|node| node.error.as_ref());
+        errors.clone().any(|error| error.to_string().contains("read only"))
+            && errors.any(|error| error.is_io_error() && !error.is_timeout())
+    }
+
     fn fence(&mut self) -> Option<u64> {
         if self.has(Bug::OwnFences) {
             return Some(self.count);
@@ -204,7 +216,11 @@ impl Redlock {
         );
         let asked = self.nodes.len().saturating_sub(spared);
         let nodes = self.nodes.iter_mut().take(asked);
-        let run = move |node: &mut Node| node.run(step, lock, ttl).ok();
+        let run = move |node: &mut Node| {
+            let reply = node.run(step, lock, ttl);
+            node.error = reply.as_ref().err().cloned();
+            reply.ok()
+        };
         let mut replies: Vec<_> = match self.traits.is(Style::OneByOne) {
             true => nodes.map(run).collect(),
             false => thread::scope(|scope| {

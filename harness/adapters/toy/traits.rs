@@ -81,6 +81,9 @@ pub(crate) enum Bug {
     SameToken,
     /// Renewal goes on without a word when it fails.
     SilentRenewal,
+    /// A node that is read-only beside one that is down is taken for a failover, during which the
+    /// client goes on without the lock. It takes two faults at once.
+    FailOpen,
 }
 
 /// Ways in which a correct client may differ from Redlatch. Without any, it has no timer.

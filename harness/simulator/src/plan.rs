@@ -29,7 +29,7 @@ pub use shape::{
 };
 pub(crate) use simpler::simpler;
 #[cfg(feature = "proptest")]
-pub use strategy::{PlanTree, Plans, plans};
+pub use strategy::{PlanTree, Plans, Shrinker, plans};
 
 /// The version of the JSON form.
 pub const VERSION: u32 = 1;

@@ -1,24 +1,29 @@
 //! `live`: a lock client on real servers, in every scenario.
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redlatch_harness::client::Native;
-use redlatch_harness::live::adapter::Ability;
+use redlatch_harness::live::adapter::{Ability, AdapterCommand};
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::judge::{Finding, Problem};
+use redlatch_harness::live::node::Backend;
 use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::random::{claims, plans};
 use redlatch_harness::live::run::{Run, RunError, Setup, simulate};
-use redlatch_harness::live::scenario::{Group, SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::{count, node};
 use redlatch_harness::plan::{FaultKind, parse_seed};
 use redlatch_harness::report::{Case, CaseResult, Outcome};
 
-use super::artefacts::{Place, conclusion, folder as as_folder, outcome};
+use super::artefacts::folder as as_folder;
 use super::client::Client;
 use super::nodes::Nodes;
-use super::{Error, Verdict, heading, quote, read, stress};
+use super::runs::{Ended, LeftOut, Player, Reports, Runs};
+use super::scenarios::{Scenarios, obstacle};
+use super::{Error, Verdict, heading, quote, random, read, stress};
 
 /// How many seeds each scenario runs with, unless `--smoke` is given.
 const ROUNDS: u64 = 3;
@@ -31,15 +36,19 @@ const NATIVE: [Ability; 5] =
 pub(crate) struct Args {
     #[command(subcommand)]
     workload: Option<Workload>,
-    /// Runs only these scenarios; `--list` shows them
-    #[arg(long, value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = scenario)]
-    scenario: Vec<&'static Scenario>,
-    /// Runs only scenarios with these kinds of fault: none, node, network, data, clock, client
-    #[arg(long, value_name = "KIND", num_args = 1.., value_delimiter = ',', value_parser = group)]
-    faults: Vec<Group>,
+    #[command(flatten)]
+    scenarios: Scenarios,
     /// Runs each scenario once instead of three times
     #[arg(long)]
     smoke: bool,
+    /// Runs this many random plans of several faults at once, and shrinks the first that fails
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=100_000),
+        conflicts_with_all = ["scenario", "faults", "smoke", "plan", "simulated"]
+    )]
+    random: Option<u32>,
     /// Starts no run after this time, such as 60s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     budget: Option<Duration>,
@@ -64,16 +73,13 @@ pub(crate) struct Args {
     /// Also fails for problems that the client does not claim to prevent
     #[arg(long)]
     strict: bool,
-    /// Also writes the timelines of runs that passed
-    #[arg(long)]
-    pictures: bool,
     /// Lists the scenarios and exits
     #[arg(long)]
     list: bool,
     #[command(flatten)]
     client: Client,
     #[command(flatten)]
-    place: Place,
+    reports: Reports,
 }
 
 /// Workloads besides the scenarios.
@@ -86,63 +92,12 @@ enum Workload {
 impl Args {
     /// The same, with the plan in this file.
     pub(crate) fn of_plan(self, plan: &Path) -> Self {
-        Self { plan: Some(plan.to_owned()), scenario: Vec::new(), seed: None, ..self }
+        Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
-}
 
-fn group(name: &str) -> Result<Group, String> {
-    let group = Group::ALL.into_iter().find(|group| group.name() == name);
-    group.ok_or_else(|| {
-        format!("unknown kind; choose from {}", Group::ALL.map(Group::name).join(", "))
-    })
-}
-
-fn scenario(name: &str) -> Result<&'static Scenario, String> {
-    Scenario::named(name)
-        .ok_or_else(|| format!("unknown scenario; choose from {}", names(SCENARIOS)))
-}
-
-fn names(scenarios: &[Scenario]) -> String {
-    scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ")
-}
-
-/// The scenarios that are not possible here, with the reason.
-type LeftOut = Vec<(String, String)>;
-
-/// Which runs are to be made, and which scenarios are not possible here.
-fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
-    if let Some(path) = &args.plan {
-        return Ok((vec![read(path, Plan::from_json)?], Vec::new()));
+    fn sizes(&self) -> Sizes {
+        Sizes { nodes: self.nodes.count(), clients: self.clients, pace: self.nodes.pace() }
     }
-    let is_wanted = |scenario: &&'static Scenario| {
-        let by_name = args.scenario.iter().any(|wanted| wanted.name == scenario.name);
-        let by_kind = args.faults.contains(&scenario.group);
-        (args.scenario.is_empty() || by_name) && (args.faults.is_empty() || by_kind)
-    };
-    let sizes = Sizes { nodes: args.nodes.count(), clients: args.clients, pace: args.nodes.pace() };
-    if args.simulated {
-        redlatch_harness::plan::Sizes::new(Some(sizes.nodes), Some(sizes.clients))?;
-    }
-    let abilities =
-        if args.simulated { node::Ability::ALL.into() } else { args.nodes.abilities()? };
-    let (mut possible, mut left_out) = (Vec::new(), Vec::new());
-    for scenario in SCENARIOS.iter().filter(is_wanted) {
-        let mut leave_out = |why| left_out.push((scenario.name.to_owned(), why));
-        if let Some(ability) = scenario.needs.iter().find(|ability| !abilities.contains(ability)) {
-            leave_out(format!("these nodes cannot {ability}"));
-        } else if !scenario.fits(sizes.nodes) {
-            leave_out("needs more nodes".to_owned());
-        } else if args.simulated && scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
-            leave_out("simulated nodes have no scripts".to_owned());
-        } else if args.simulated && !scenario.is_all_in_plan() {
-            leave_out("simulated clients need no start".to_owned());
-        } else {
-            possible.push(scenario);
-        }
-    }
-    let rounds = if args.smoke || !args.scenario.is_empty() { 1 } else { ROUNDS };
-    let round = |round| possible.iter().map(move |it| it.plan(seed.wrapping_add(round), sizes));
-    Ok(((0..rounds).flat_map(round).collect(), left_out))
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
@@ -153,167 +108,190 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         list();
         return Ok(Verdict::Valid);
     }
-    args.place.check()?;
+    let mut runs = Runs::new("live", &args.reports)?;
     // Short enough to be typed again.
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
-    let setup = Arc::new(Setup {
-        backend: args.nodes.backend()?,
-        adapter: args.client.command()?,
-        prefix: format!("live-{seed:x}"),
-    });
+    let (adapter, backend) = (args.client.command()?, args.nodes.backend()?);
+    let backend = if args.simulated { "simulated nodes" } else { backend.name() };
+    let until = args.budget.map(|budget| Instant::now() + budget);
+    let live = Live { args, adapter, seed, until, keys_left: RefCell::default() };
+    if let Some(plans) = args.random {
+        let (title, name) = (heading(&format!("seed {seed:#x}")), &live.adapter.name);
+        say!("{title}  {} of {name} on {backend}", count(plans as usize, "random plan"));
+        return search(&live, runs, plans as usize);
+    }
     let (plans, left_out) = todo(args, seed)?;
     let shape = plans.first().map_or_else(String::new, |plan| plan.shape.to_string());
     let seed = plans.first().filter(|_| args.plan.is_some()).map_or(seed, |plan| plan.seed);
-    say!(
-        "{}  {} of {} on {}: {shape}",
-        heading(&format!("seed {seed:#x}")),
-        count(plans.len(), "run"),
-        setup.adapter.name,
-        if args.simulated { "simulated nodes" } else { setup.backend.name() }
-    );
-    for (scenario, why) in &left_out {
-        say!("{:<21} {scenario}: {why}", "left out");
+    let (title, name) = (heading(&format!("seed {seed:#x}")), &live.adapter.name);
+    say!("{title}  {} of {name} on {backend}: {shape}", count(plans.len(), "run"));
+    runs.expect(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
+    runs.show_progress()?;
+    runs.play(&live, plans, &mut Runs::add)?;
+    let keys_left = live.keys_left.take();
+    if !keys_left.is_empty() {
+        runs.say(&format!(
+            "\nWARNING  the client left keys behind in {}. They block others until they \
+             expire. To fail on this, claim `cleanup` in the adapter, or use --strict.\n",
+            keys_left.join(", ")
+        ));
     }
-    let until = args.budget.map(|budget| Instant::now() + budget);
-    let pending = plans.iter().map(|plan| plan.scenario.clone()).collect();
-    let (mut runs, total) = (Runs { pending, left_out, ..Runs::default() }, plans.len());
-    runs.write_interim_report(&args.place)?;
+    runs.finish("the time was over")
+}
+
+/// Which runs are to be made, and which scenarios are not possible here.
+fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
+    if let Some(path) = &args.plan {
+        return Ok((vec![read(path, Plan::from_json)?], Vec::new()));
+    }
+    let sizes = args.sizes();
     if args.simulated {
-        for plan in plans.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until)) {
-            runs.add(args, plan, simulate(&Native::default(), &NATIVE, plan));
+        redlatch_harness::plan::Sizes::new(Some(sizes.nodes), Some(sizes.clients))?;
+    }
+    let abilities =
+        if args.simulated { node::Ability::ALL.into() } else { args.nodes.abilities()? };
+    let (mut possible, mut left_out) = (Vec::new(), Vec::new());
+    for scenario in args.scenarios.chosen() {
+        let mut leave_out = |why| left_out.push((scenario.name.to_owned(), why));
+        if let Some(why) = obstacle(scenario, &args.nodes, &abilities) {
+            leave_out(why);
+        } else if args.simulated && scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
+            leave_out("simulated nodes have no scripts".to_owned());
+        } else if args.simulated && !scenario.is_all_in_plan() {
+            leave_out("simulated clients need no start".to_owned());
+        } else {
+            possible.push(scenario);
         }
-    } else {
-        let jobs = plans.into_iter().map(|plan| Job { setup: Arc::clone(&setup), plan }).collect();
-        campaign(jobs, args.nodes.jobs(args.jobs), until, |job, run| {
-            runs.add(args, &job.plan, run)
-        });
     }
-    if let not_begun @ 1.. = total - runs.outcomes.len() {
-        say!("{:<21} {not_begun} of {total} runs: the time was over", "left out");
-    }
-    runs.summary(&args.place)
+    let is_once = args.smoke || !args.scenarios.scenario.is_empty();
+    let rounds = args.reports.rounds(if is_once { 1 } else { ROUNDS });
+    let round = |round| possible.iter().map(move |it| it.plan(seed.wrapping_add(round), sizes));
+    Ok(((0..rounds).flat_map(round).collect(), left_out))
 }
 
-/// Reports runs as they end.
-#[derive(Default)]
-struct Runs {
-    outcomes: Vec<Outcome>,
-    /// The scenarios of the runs that have not ended.
-    pending: Vec<String>,
-    left_out: LeftOut,
+/// Runs random plans that are within what the client claims and the nodes can do.
+fn search(live: &Live<'_>, runs: Runs<'_>, count: usize) -> Result<Verdict, Error> {
+    let Live { args, seed, until, .. } = *live;
+    let (plans, abilities) = (plans(args.sizes()), args.nodes.abilities()?);
+    if !abilities.contains(&node::Ability::ClockRate) {
+        say!("{:<21} wrong clocks: {}", "left out", args.nodes.lack(node::Ability::ClockRate));
+    }
+    let plans = match args.strict {
+        true => plans.strict(),
+        false => plans.within(&claims(&live.setup(args.nodes.backend()?), args.sizes())?),
+    };
+    let at_once = args.nodes.jobs(args.jobs);
+    random::Search { plans: plans.on(&abilities), seed, count, at_once, until }.run(live, runs)
+}
+
+/// Carries plans out with the client under test.
+struct Live<'a> {
+    args: &'a Args,
+    adapter: AdapterCommand,
+    seed: u64,
+    /// The end of the budget.
+    until: Option<Instant>,
     /// The scenarios in which a key was left behind without failing them.
-    keys_left: Vec<String>,
-    /// The command that repeats the first run which failed or proved nothing.
-    replay: Option<String>,
-    trouble: Option<Error>,
+    keys_left: RefCell<Vec<String>>,
 }
 
-impl Runs {
-    fn add(&mut self, args: &Args, plan: &Plan, run: Result<Run, RunError>) {
-        let outcome = match run {
-            Ok(run) => self.report(args, &run),
-            Err(error) => {
-                let why = error.to_string();
-                say!("{:<8}{:<21} {}", "unknown", plan.scenario, why.replace('\n', "\n        "));
-                outcome("live", &plan.scenario, Duration::ZERO, CaseResult::Unknown { why })
+impl Player for Live<'_> {
+    fn play(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
+        self.play_until(plans, self.until, ended)
+    }
+
+    fn repeat(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
+        self.play_until(plans, None, ended)
+    }
+
+    fn with_seed(&self, plan: &Plan, seed: u64) -> Plan {
+        let drawn = Scenario::named(&plan.scenario).filter(|_| self.args.plan.is_none());
+        drawn.map_or_else(|| plan.clone(), |scenario| scenario.plan(seed, self.args.sizes()))
+    }
+}
+
+impl Live<'_> {
+    fn setup(&self, backend: Arc<dyn Backend + Send + Sync>) -> Setup {
+        Setup { backend, adapter: self.adapter.clone(), prefix: format!("live-{:x}", self.seed) }
+    }
+
+    fn play_until(
+        &self,
+        plans: Vec<Plan>,
+        until: Option<Instant>,
+        ended: &mut dyn FnMut(Ended),
+    ) -> Result<(), Error> {
+        let Args { nodes, jobs, simulated, .. } = self.args;
+        if *simulated {
+            for plan in
+                plans.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until))
+            {
+                ended(self.ended(plan, simulate(&Native::default(), &NATIVE, plan)));
             }
+            return Ok(());
+        }
+        let job = |plan| Ok(Job { setup: Arc::new(self.setup(nodes.backend_for(&plan)?)), plan });
+        let todo = plans.into_iter().map(job).collect::<Result<_, Error>>()?;
+        campaign(todo, nodes.jobs(*jobs), until, |job, run| ended(self.ended(&job.plan, run)));
+        Ok(())
+    }
+
+    fn ended(&self, plan: &Plan, run: Result<Run, RunError>) -> Ended {
+        let run = match run {
+            Ok(run) => run,
+            Err(error) => return Ended::not_made(plan, error.to_string(), self.replay(plan, None)),
         };
-        if Verdict::of(&outcome.told) != Verdict::Valid {
-            self.replay.get_or_insert_with(|| replay(args, plan));
+        let (is_strict, name) = (self.args.strict, name(&run));
+        let replay = self.replay(plan, Some(&name));
+        let mut failures = Vec::new();
+        for finding in run.violations.iter().chain(run.warnings.iter().filter(|_| is_strict)) {
+            if !failures.contains(&finding.headline()) {
+                failures.push(finding.headline());
+            }
         }
-        self.outcomes.push(outcome);
-        if let Some(place) = self.pending.iter().position(|it| *it == plan.scenario) {
-            self.pending.remove(place);
-        }
-        if let Err(error) = self.write_interim_report(&args.place) {
-            self.trouble = Some(error);
-        }
-    }
-
-    /// The report is always up to date, because a job may be cancelled at any time.
-    fn write_interim_report(&self, place: &Place) -> Result<(), Error> {
-        let why = "the harness was stopped before this run had ended".to_owned();
-        self.write_report(place, &CaseResult::Unknown { why })
-    }
-
-    fn write_report(&self, place: &Place, of_pending: &CaseResult) -> Result<(), Error> {
-        let case = |name: &str, told| outcome("live", name, Duration::ZERO, told);
-        let left_out = self.left_out.iter();
-        let left_out =
-            left_out.map(|(name, why)| case(name, CaseResult::Skipped { why: why.clone() }));
-        let pending = self.pending.iter().map(|name| case(name, of_pending.clone()));
-        place.write_report(
-            "live",
-            self.outcomes.iter().cloned().chain(left_out).chain(pending).collect(),
-        )
-    }
-
-    fn report(&mut self, args: &Args, run: &Run) -> Outcome {
-        let case = Case { replay: replay(args, &run.plan), ..run.case.clone() };
-        let is_failed = !run.violations.is_empty() || args.strict && !run.warnings.is_empty();
-        let told = match &run.unknown {
-            _ if is_failed => Outcome::of(&case, None).told,
+        let (mut lines, case) = (lines(&run), Case { replay: replay.clone(), ..run.case });
+        let result = match &run.unknown {
+            _ if !failures.is_empty() => Outcome::of(&case, None).told,
             Some(why) => CaseResult::Unknown { why: why.clone() },
             None if run.warnings.is_empty() => CaseResult::Valid,
-            None => CaseResult::Skipped { why: lines(run).join("; ") },
+            None => CaseResult::Skipped { why: lines.join("; ") },
         };
+        lines.extend(run.unknown);
         let is_key_left = run.warnings.iter().any(|finding| finding.problem == Problem::KeyLeft);
-        if is_key_left && !args.strict && !self.keys_left.contains(&run.plan.scenario) {
-            self.keys_left.push(run.plan.scenario.clone());
+        let mut keys_left = self.keys_left.borrow_mut();
+        if is_key_left && !is_strict && !keys_left.contains(&plan.scenario) {
+            keys_left.push(plan.scenario.clone());
         }
         let counts = run.judgement.counts;
-        say!(
-            "{:<8}{:<21} seed {:#x}  {:.1} s  {}, {}, {}, {}, {}",
-            word(&told),
-            run.plan.scenario,
-            run.plan.seed,
-            case.elapsed.as_secs_f64(),
+        let counts = [
             count(counts.grants, "grant"),
             count(counts.rejections, "rejection"),
             count(counts.extensions, "extension"),
             count(counts.losses_in_time, "loss report"),
-            count(counts.rejected_writes, "rejected late write")
-        );
-        for line in lines(run).iter().chain(&run.unknown) {
-            say!("        {}", line.replace('\n', "\n        "));
-        }
-        let is_drawn = args.pictures || told != CaseResult::Valid;
-        let files = is_drawn.then(|| args.place.write(&name(run), &case));
-        let files = files.and_then(|files| files.map_err(|error| self.trouble = Some(error)).ok());
-        Outcome { told, ..Outcome::of(&case, files.as_ref()) }
+            count(counts.rejected_writes, "rejected late write"),
+        ];
+        let (plan, counts, artefacts) = (plan.clone(), counts.join(", "), Some((name, case)));
+        Ended { plan, result, failures, counts, lines, artefacts, replay }
     }
 
-    fn summary(self, place: &Place) -> Result<Verdict, Error> {
-        if !self.keys_left.is_empty() {
-            say!(
-                "\nWARNING  the client left keys behind in {}. They block others until they \
-                 expire. To fail on this, claim `cleanup` in the adapter, or use --strict.\n",
-                self.keys_left.join(", ")
-            );
-        }
-        let counts = ["passed", "skipped", "FAILED", "unknown"].map(|verdict| {
-            let runs = self.outcomes.iter().filter(|outcome| word(&outcome.told) == verdict);
-            format!("{} {}", runs.count(), verdict.to_lowercase())
-        });
-        say!("{}: {}", count(self.outcomes.len(), "run"), counts.join(", "));
-        let why = "left out: the time of --budget was over".to_owned();
-        let trouble = self.write_report(place, &CaseResult::Skipped { why }).err().or(self.trouble);
-        match (conclusion(&self.outcomes, self.replay), trouble) {
-            (Verdict::Violation, Some(trouble)) => {
-                eprintln!("redlatch-harness: {trouble}");
-                Ok(Verdict::Violation)
+    /// The command that does the same again, as far as real machines do. The run has written its
+    /// plan to `folder`.
+    fn replay(&self, plan: &Plan, folder: Option<&str>) -> String {
+        let (args, Plan { scenario, seed, .. }) = (self.args, plan);
+        let what = match (&args.plan, args.random, folder) {
+            (Some(path), ..) => format!("--plan {}", quote(path)),
+            (None, Some(_), Some(folder)) => {
+                format!("--plan {}", quote(args.reports.place.folder(folder).join("plan.json")))
             }
-            (verdict, trouble) => trouble.map_or(Ok(verdict), Err),
-        }
-    }
-}
-
-const fn word(result: &CaseResult) -> &'static str {
-    match result {
-        CaseResult::Valid => "passed",
-        CaseResult::Skipped { .. } => "skipped",
-        CaseResult::Violated { .. } => "FAILED",
-        CaseResult::Unknown { .. } => "unknown",
+            (None, Some(count), None) => format!("--random {count} --seed {:#x}", self.seed),
+            (None, None, _) => format!("--scenario {scenario} --seed {seed:#x}"),
+        };
+        let (nodes, clients, client) = (args.nodes.words(), args.clients, args.client.words());
+        let strict = if args.strict { " --strict" } else { "" };
+        let simulated = if args.simulated { " --simulated" } else { "" };
+        format!(
+            "redlatch-harness live{simulated} {what}{nodes} --clients {clients}{strict}{client}"
+        )
     }
 }
 
@@ -347,19 +325,6 @@ fn lines(run: &Run) -> Vec<String> {
     let mut lines = line(&run.violations, "");
     lines.extend(line(&run.warnings, ", which this client does not claim to prevent"));
     lines
-}
-
-/// The command that does the same again, as far as real machines do.
-fn replay(args: &Args, plan: &Plan) -> String {
-    let Plan { scenario, seed, .. } = plan;
-    let what = match &args.plan {
-        Some(path) => format!("--plan {}", quote(path)),
-        None => format!("--scenario {scenario} --seed {seed:#x}"),
-    };
-    let (nodes, clients, client) = (args.nodes.words(), args.clients, args.client.words());
-    let strict = if args.strict { " --strict" } else { "" };
-    let simulated = if args.simulated { " --simulated" } else { "" };
-    format!("redlatch-harness live{simulated} {what}{nodes} --clients {clients}{strict}{client}")
 }
 
 fn list() {

@@ -18,12 +18,17 @@ macro_rules! tell {
 
 mod adapter;
 mod artefacts;
+mod baseline;
 mod bugs;
 mod client;
 mod live;
 mod model;
 mod nodes;
+mod random;
+mod rehearse;
 mod replay;
+mod runs;
+mod scenarios;
 mod scorecard;
 mod scripted;
 mod serve;
@@ -64,6 +69,8 @@ enum Command {
     Replay(replay::Args),
     /// Tests a lock client, in any language, on real servers that fail
     Live(live::Args),
+    /// Runs your own command, such as your tests, on real servers that fail
+    Rehearse(rehearse::Args),
     /// Runs a scenario with fixed steps: HTTP proxies, lists of servers, children, readers
     #[command(subcommand)]
     Scripted(scripted::Scenario),
@@ -135,6 +142,7 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
         Command::Bugs(args) => bugs::run(&args),
         Command::Replay(args) => replay::run(&args),
         Command::Live(args) => live::run(&args),
+        Command::Rehearse(args) => rehearse::run(&args),
         Command::Scripted(scenario) => scripted::run(&scenario),
         Command::Stress(args) => stress::run(&args),
         Command::Soak(args) => soak::run(&args),
@@ -168,6 +176,16 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
     let written =
         path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, text));
     Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+}
+
+/// Fails if this file cannot be written, and makes its folder.
+pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
+    let folder = Path::new(".").join(path.parent().unwrap_or(path));
+    let opened = match path.exists() {
+        true => fs::File::options().append(true).open(path),
+        false => fs::create_dir_all(&folder).and_then(|()| tempfile::tempfile_in(folder)),
+    };
+    Ok(opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))?)
 }
 
 /// Makes one word of a shell command.

@@ -6,7 +6,9 @@ use clap::ValueEnum;
 #[cfg(feature = "containers")]
 use redlatch_harness::live::node::Containers;
 use redlatch_harness::live::node::{Ability, Backend, External, Processes};
+use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::scenario::Pace;
+use redlatch_harness::plan::FaultKind;
 
 use super::{Error, quote};
 
@@ -72,6 +74,27 @@ impl Nodes {
     fn containers(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
         Err("this build does not support containers: build the harness with --features containers"
             .into())
+    }
+
+    /// The backend for this plan. libfaketime makes a server much slower, so it is loaded only for
+    /// a wrong clock.
+    pub(crate) fn backend_for(&self, plan: &Plan) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
+        match plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rate { .. })) {
+            true => self.backend(),
+            false => self.clone().without_clocks().backend(),
+        }
+    }
+
+    /// Says why these nodes lack an ability.
+    pub(crate) fn lack(&self, ability: Ability) -> String {
+        let advice = match (ability, self.backend) {
+            (Ability::ClockRate, Source::Processes) => {
+                "; install libfaketime (Debian: sudo apt-get install libfaketime)"
+            }
+            (Ability::ClockRate, Source::Containers) => "; the image needs libfaketime",
+            _ => "",
+        };
+        format!("these nodes cannot {ability}{advice}")
     }
 
     pub(crate) fn without_clocks(self) -> Self {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::node::Ability;
+use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Run, RunError, Setup};
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{
@@ -83,13 +84,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     card.clients.extend(chosen.iter().map(|adapter| column(args, adapter)));
     let mut servers = Vec::new();
     for nodes in &nodes {
-        let backend = nodes.backend()?;
-        let setup = |adapter: &AdapterCommand| {
-            let prefix = format!("card-{:x}-{}", args.seed, adapter.name);
-            Arc::new(Setup { backend: Arc::clone(&backend), adapter: adapter.clone(), prefix })
-        };
-        let setups = chosen.iter().map(setup).collect();
-        servers.push(Server { abilities: nodes.abilities()?, setups });
+        servers.push(Server {
+            nodes: nodes.clone(),
+            abilities: nodes.abilities()?,
+            clients: &chosen,
+        });
     }
     let mut jobs = Vec::new();
     for (round, server) in (0..args.runs).zip(servers.iter().cycle()) {
@@ -101,7 +100,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
                     .find(|server| scenario.is_possible(&server.abilities, sizes.nodes));
                 if let Some(server) = able {
                     let plan = scenario.plan(args.seed + round, sizes);
-                    jobs.push(Job { setup: Arc::clone(&server.setups[client]), plan });
+                    jobs.push(server.job(client, plan)?);
                 }
             }
         }
@@ -110,7 +109,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     say!("{}", heading(&format!("seed {:#x}  {} runs", args.seed, jobs.len())));
     let mut table = Table { args, card, pictures: HashMap::new(), trouble: None };
     campaign(jobs, args.nodes.jobs(args.jobs), None, |job, came| table.take(job, came));
-    let more: Vec<Job> = servers.iter().flat_map(|server| table.in_doubt(server, sizes)).collect();
+    let more = servers.iter().flat_map(|server| table.in_doubt(server, sizes));
+    let more: Vec<Job> = more.collect::<Result<_, _>>()?;
     say!("{} more, where something was seen only once", more.len());
     campaign(more, args.nodes.jobs(args.jobs), None, |job, came| table.take(job, came));
     if let Some(error) = table.trouble {
@@ -172,10 +172,18 @@ fn column(args: &Args, adapter: &AdapterCommand) -> Column {
 }
 
 /// One of the servers that take turns.
-struct Server {
+struct Server<'a> {
+    nodes: Nodes,
     abilities: Vec<Ability>,
-    /// One for each client.
-    setups: Vec<Arc<Setup>>,
+    clients: &'a [AdapterCommand],
+}
+
+impl Server<'_> {
+    fn job(&self, client: usize, plan: Plan) -> Result<Job, Error> {
+        let (backend, adapter) = (self.nodes.backend_for(&plan)?, self.clients[client].clone());
+        let prefix = format!("card-{:x}-{}", plan.seed, adapter.name);
+        Ok(Job { setup: Arc::new(Setup { backend, adapter, prefix }), plan })
+    }
 }
 
 /// The table as it fills.
@@ -259,14 +267,14 @@ impl Table<'_> {
     }
 
     /// Runs for cells in which something was seen only once.
-    fn in_doubt(&self, server: &Server, sizes: Sizes) -> Vec<Job> {
+    fn in_doubt(&self, server: &Server<'_>, sizes: Sizes) -> Vec<Result<Job, Error>> {
         let mut jobs = Vec::new();
-        for (client, setup) in self.card.clients.iter().zip(&server.setups) {
+        for (column, client) in self.card.clients.iter().enumerate() {
             for (cell, scenario) in client.cells.iter().zip(SCENARIOS) {
                 if cell.is_in_doubt() && scenario.is_possible(&server.abilities, sizes.nodes) {
                     for more in 0..MORE {
                         let plan = scenario.plan(self.args.seed + self.args.runs + more, sizes);
-                        jobs.push(Job { setup: Arc::clone(setup), plan });
+                        jobs.push(server.job(column, plan));
                     }
                 }
             }

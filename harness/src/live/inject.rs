@@ -60,8 +60,8 @@ impl Field {
         network: &Arc<Network>,
         keys: &[String],
         ways: usize,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        Self {
             faults,
             nodes: nodes.to_vec(),
             used: nodes.len(),
@@ -71,7 +71,7 @@ impl Field {
             clients: ways,
             orders: Vec::new(),
             recorder: Arc::new(Recorder::new(Instant::now())),
-        })
+        }
     }
 
     /// Tells which commands acquire, extend or release a lock: those that name the key of one.
@@ -333,20 +333,24 @@ impl<'a> Injection<'a> {
     }
 
     async fn run_clocks(&self, ppm: i32) -> Struck {
+        let mut before = Vec::new();
         for node in &self.nodes {
-            self.on_node(*node, move |node| node.set_clock(0, ppm)).await?;
+            let start = move |node: &(dyn Node + 'static)| {
+                // An earlier fault may have left it wrong.
+                let ahead = ahead_ms(node)?;
+                node.set_clock(ahead, ppm).map(|()| ahead)
+            };
+            before.push(self.on_node(*node, start).await?);
         }
         let began = Instant::now();
         sleep(self.lasts).await;
         let mut struck = Vec::new();
-        for node in &self.nodes {
+        for (node, before) in self.nodes.iter().zip(before) {
             let ahead = move |node: &(dyn Node + 'static)| {
-                let clock = node.clock()?;
+                let ahead = ahead_ms(node)?;
                 // It stays where it is: a clock that is set right jumps.
-                let gained = began.elapsed().as_millis() as i128 * i128::from(ppm) / 1_000_000;
-                node.set_clock(i64::try_from(gained).unwrap_or(0), 0)?;
-                let ours = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                Ok(clock.as_millis() as i128 - ours.as_millis() as i128)
+                let gained = began.elapsed().as_millis() as i64 * i64::from(ppm) / 1_000_000;
+                node.set_clock(before + gained, 0).map(|()| ahead)
             };
             let ahead = self.on_node(*node, ahead).await?;
             struck.push(format!("n{node}'s clock was {ahead:+} ms off"));
@@ -525,6 +529,15 @@ impl<'a> Injection<'a> {
         self.order(Order::Resume).await;
         Ok(paused.map(|(client, _)| format!("c{client} was paused while it held a lock")).collect())
     }
+}
+
+/// Returns how far the clock of a node is ahead of ours.
+fn ahead_ms(node: &(dyn Node + 'static)) -> Result<i64, NodeError> {
+    let ours =
+        || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+    let (before, clock, after) = (ours(), node.clock()?.as_millis() as i64, ours());
+    // It was read at some moment in between.
+    Ok(clock - clock.clamp(before, after.max(before)))
 }
 
 fn failed(node: &str, error: &impl ToString) -> NodeError {

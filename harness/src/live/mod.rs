@@ -10,6 +10,7 @@
 //! | [`process`] | child processes that do not outlive this one |
 //! | [`workspace`] | folders and containers that do not outlive this process |
 //! | [`scenario`] | the faults, with names; [`plan`] is one of them, drawn from a seed |
+//! | `random` | plans of several faults at once, as a strategy for proptest (feature `proptest`) |
 //! | [`scripted`] | scenarios with fixed steps: HTTP proxies, children of commands |
 //! | [`record`] | what is recorded of a run; [`judge`] says what is wrong in it, by the rules of [`crate::judge`] |
 //! | [`rehearsal`] | servers that fail, for tests of one's own code |
@@ -28,6 +29,8 @@ pub mod observe;
 pub mod plan;
 pub mod process;
 pub mod proxy;
+#[cfg(feature = "proptest")]
+pub mod random;
 pub mod record;
 pub mod rehearsal;
 pub mod run;

@@ -7,6 +7,7 @@
 //! as the process. Elsewhere there is no such call, and [`workspace`](super::workspace) ends the
 //! servers.
 
+use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus};
@@ -15,7 +16,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid,
+};
 
 use super::{LOOK_EVERY, PATIENCE};
 
@@ -81,6 +84,22 @@ fn end(child: io::Result<Child>) {
     if let Ok(mut child) = child {
         let _ = child.kill();
         let _ = child.wait();
+    }
+}
+
+/// Kills all processes that have this `NAME=VALUE` in their environment. Needs `/proc`.
+pub(super) fn kill_all_with(variable: &str) {
+    let marked = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry.ok()?;
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let environment = fs::read(entry.path().join("environ")).ok()?;
+        environment.split(|byte| *byte == 0).any(|it| it == variable.as_bytes()).then_some(pid)
+    };
+    // One of them may start another meanwhile.
+    for _ in 0..3 {
+        for pid in fs::read_dir("/proc").into_iter().flatten().filter_map(marked) {
+            let _gone = kill_process(pid, Signal::KILL);
+        }
     }
 }
 

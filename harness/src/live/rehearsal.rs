@@ -17,6 +17,10 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[doc(hidden)]
+pub mod command;
+mod locks;
+
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -30,7 +34,7 @@ use super::plan::{Fault, Plan};
 use super::proxy::{Link, Log};
 use super::record::FaultRecord;
 use super::run::{self, RunError, nodes::keep_on_disk};
-use super::scenario::{Focus, Pace, Sizes};
+use super::scenario::{Focus, Pace, Scenario, Sizes};
 use crate::plan::{FaultKind, Target};
 
 /// Real servers, each behind a proxy, and a client's way to them. Everything ends when it is
@@ -40,6 +44,8 @@ pub struct Rehearsal {
     nodes: Vec<Arc<dyn Node>>,
     network: Arc<Network>,
     keys: Vec<String>,
+    /// Times are counted from here.
+    origin: Instant,
 }
 
 impl Rehearsal {
@@ -57,8 +63,9 @@ impl Rehearsal {
     /// If they do not start.
     pub fn on(backend: &dyn Backend, nodes: u8) -> Result<Self, RunError> {
         let nodes = backend.start(nodes.into())?;
-        let network = Arc::new(Network::start(&nodes, 1, Instant::now())?);
-        Ok(Self { nodes, network, keys: Vec::new() })
+        let origin = Instant::now();
+        let network = Arc::new(Network::start(&nodes, 1, origin)?);
+        Ok(Self { nodes, network, keys: Vec::new(), origin })
     }
 
     /// Limits faults of single commands to those that name one of these keys.
@@ -101,16 +108,8 @@ impl Rehearsal {
     /// # Errors
     /// If there is no such scenario, it takes more nodes, or it starts or stops a client's process.
     pub fn play(&self, scenario: &str, seed: u64) -> Result<Faults, RunError> {
-        let scenario = run::scenario(scenario)?;
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
-        if !scenario.fits(nodes) {
-            return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));
-        }
-        if scenario.focus == Focus::Start {
-            let why = "a rehearsal does not start your client: use `link(…).connections(…)` before you do";
-            return Err(RunError::Plan(why.to_owned()));
-        }
-        self.carry_out(scenario.plan(seed, Sizes { nodes, clients: 1, pace: Pace::Quick }))
+        self.carry_out(plan(run::scenario(scenario)?, seed, nodes, Pace::Quick)?)
     }
 
     /// Carries the faults of a plan out, likewise.
@@ -118,21 +117,7 @@ impl Rehearsal {
     /// # Errors
     /// If a server does not do what it takes, or there is no thread to be had.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
-        if plan.has(FaultKind::Failover) {
-            let why =
-                "a failover takes a server that follows another: `redlatch-harness live` has one";
-            return Err(RunError::Plan(why.to_owned()));
-        }
-        let stops_client = |it: &Fault| {
-            matches!(
-                (it.target, it.kind),
-                (Target::Client(_), FaultKind::Pause | FaultKind::Crash { .. })
-            )
-        };
-        if plan.faults.iter().any(stops_client) {
-            let why = "a rehearsal cannot pause or kill the process that it runs in: `redlatch-harness live` can";
-            return Err(RunError::Plan(why.to_owned()));
-        }
+        check(&plan)?;
         if self.keys.is_empty() && plan.has(FaultKind::Evict) {
             let why = "an eviction needs the keys of your locks: call `with_keys`";
             return Err(RunError::Plan(why.to_owned()));
@@ -142,11 +127,42 @@ impl Rehearsal {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (done, records) = oneshot::channel();
         thread::Builder::new().name("faults".into()).spawn(move || {
-            let records = runtime.block_on(inject::inject_all(&field));
+            let records = runtime.block_on(inject::inject_all(&Arc::new(field)));
             drop(done.send(records));
         })?;
         Ok(Faults { records })
     }
+}
+
+/// Draws the plan of a scenario for a client that the harness does not run.
+fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
+    if !scenario.fits(nodes) {
+        return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));
+    }
+    if scenario.focus == Focus::Start {
+        let why = "a rehearsal does not start your client: `redlatch-harness live` does, and Rust tests can use `link(…).connections(…)`";
+        return Err(RunError::Plan(why.to_owned()));
+    }
+    let plan = scenario.plan(seed, Sizes { nodes, clients: 1, pace });
+    check(&plan).map(|()| plan)
+}
+
+/// Refuses faults that a rehearsal cannot cause.
+fn check(plan: &Plan) -> Result<(), RunError> {
+    let stops_client = |it: &Fault| {
+        matches!(
+            (it.target, it.kind),
+            (Target::Client(_), FaultKind::Pause | FaultKind::Crash { .. })
+        )
+    };
+    let why = if plan.has(FaultKind::Failover) {
+        "a failover takes a server that follows another: `redlatch-harness live` has one"
+    } else if plan.faults.iter().any(stops_client) {
+        "a rehearsal cannot pause or kill your client: `redlatch-harness live` can"
+    } else {
+        return Ok(());
+    };
+    Err(RunError::Plan(why.to_owned()))
 }
 
 /// Faults that go on.

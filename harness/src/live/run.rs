@@ -10,7 +10,7 @@ pub(super) mod nodes;
 mod pulse;
 mod simulation;
 mod stage;
-mod verdict;
+pub(super) mod verdict;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ use super::adapter::{Ability, AdapterCommand, AdapterError, Hello};
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
 use super::plan::{MAX_RUN, Plan};
-use super::scenario::Scenario;
+use super::scenario::{RANDOM, Scenario};
 use crate::report::Case;
 use crate::system::System;
 
@@ -83,7 +83,7 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`] if it could not be carried out.
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    let scenario = &scenario(&plan.scenario)?.under(plan);
+    let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
     let stage = Stage::new(setup, scenario, plan, origin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -101,12 +101,17 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
 /// # Errors
 /// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
 pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
-    let (scenario, origin) = (&scenario(&plan.scenario)?.under(plan), Instant::now());
+    let (scenario, origin) = (&scenario_of(plan)?, Instant::now());
     let record = simulation::play(system, abilities, scenario, plan)
         .map_err(|error| RunError::Plan(error.to_string()))?;
     let hello =
         Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
     Ok(verdict::of(scenario, plan, &record, hello, Context::default(), origin.elapsed()))
+}
+
+fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
+    let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
+    Ok(named.under(plan))
 }
 
 pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {

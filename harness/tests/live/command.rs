@@ -21,18 +21,18 @@ while read -r line; do
 done
 "#;
 
-fn harness(folder: &Path, args: &[&str]) -> Output {
+pub(crate) fn harness(folder: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"));
     command.current_dir(folder).args(args).output().expect("the command of this package")
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     let (out, errors) = (&output.stdout, &output.stderr);
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(errors))
 }
 
 #[track_caller]
-fn assert_status(output: &Output, status: i32) {
+pub(crate) fn assert_status(output: &Output, status: i32) {
     assert_eq!(output.status.code(), Some(status), "{}", text(output));
 }
 
@@ -102,4 +102,49 @@ fn servers_of_somebody_else_are_not_killed() {
     let text = text(&output);
     assert!(text.contains("node-down: these nodes cannot"), "{text}");
     assert!(text.contains("1 run: 1 passed"), "{text}");
+}
+
+#[test]
+fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
+    let folder = TempDir::new().expect("a folder");
+    fs::write(folder.path().join("liar"), LIAR).expect("a file");
+    let live = |flags: &[&str], status| {
+        let args = [&["live", "--scenario", "calm"], flags, &["--", "sh", "liar"]].concat();
+        let output = harness(folder.path(), &args);
+        assert_status(&output, status);
+        text(&output)
+    };
+    let path = folder.path().join("ci/known.txt");
+    live(&["--write-baseline", "ci/known.txt"], 0);
+    let written = fs::read_to_string(&path).expect("a baseline");
+    assert!(written.contains("calm: two holders  # in "), "{written}");
+
+    let edited = format!("\u{feff}{written}\nCalm : hangs # fixed?\n").replace('\n', "\r\n");
+    fs::write(&path, edited).expect("a file");
+    let text = live(&["--baseline", "ci/known.txt", "--summary", "summary.md"], 0);
+    assert!(text.contains("`calm: hangs` did not happen"), "{text}");
+    let summary = fs::read_to_string(folder.path().join("summary.md")).expect("a summary");
+    assert!(summary.contains("| calm | skipped | accepted by the baseline: "), "{summary}");
+
+    fs::write(&path, "flush: two holders\n").expect("a file");
+    let text = live(&["--baseline", "ci/known.txt"], 1);
+    assert!(text.contains("the baseline does not have `calm: "), "{text}");
+
+    fs::write(&path, "\nclam: hangs\n").expect("a file");
+    let text = live(&["--baseline", "ci/known.txt"], 2);
+    assert!(text.contains("ci/known.txt: line 2: unknown scenario \"clam\""), "{text}");
+}
+
+#[test]
+fn a_missing_server_gets_one_line_that_says_what_to_install() {
+    let folder = TempDir::new().expect("a folder");
+    for args in [&["live"][..], &["live", "--random", "1"], &["rehearse", "--", "true"]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"));
+        let output = command.current_dir(&folder).env("PATH", "").args(args).output();
+        let output = output.expect("the command of this package");
+        assert_status(&output, 2);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("apt-get install redis-server"), "{error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
+    }
 }

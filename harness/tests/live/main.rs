@@ -8,5 +8,6 @@ mod commands;
 mod embedded;
 mod judge;
 mod library;
+mod rehearse;
 mod serve;
 mod simulated;

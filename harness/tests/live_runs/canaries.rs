@@ -2,18 +2,21 @@
 //! bug.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
+use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Setup, run};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scripted::{
     different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_silent,
     renewal_taken,
 };
+use redlatch_harness::plan::FaultKind;
 
 use crate::alone;
 
@@ -193,4 +196,20 @@ fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
         let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy("slow-link", seed, bugs).violations);
         assert!(found.any(|finding| finding.story.contains(words)), "{bugs:?}");
     }
+}
+
+#[test]
+fn random_plans_find_a_bug_that_needs_two_faults_and_shrink_to_them() {
+    let (_alone, folder) = (alone(), tempfile::TempDir::new().expect("a folder"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"));
+    command.current_dir(&folder).args(["live", "--random", "200", "--seed", "1", "--"]);
+    let output = command.args([&adapter("toy").argv[0], "fail-open"]).output().expect("a run");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    let replay =
+        text.lines().last().and_then(|it| it.strip_prefix("redlatch-harness live --plan "));
+    let path = replay.and_then(|words| words.split(' ').next()).expect("a command with a plan");
+    let plan = std::fs::read_to_string(folder.path().join(path)).expect("a plan");
+    let plan = Plan::from_json(&plan).expect("a plan");
+    assert!(plan.faults.len() == 2 && plan.has(FaultKind::ReadOnly), "{text}");
 }

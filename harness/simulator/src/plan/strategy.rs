@@ -33,46 +33,67 @@ impl Strategy for Plans {
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
         let plan = Plan::draw(runner.rng().next_u64(), self.0);
-        Ok(PlanTree { failing: plan.clone(), current: plan, candidates: Vec::new(), next: 0 })
+        let valid =
+            |plan: &Plan| simpler(plan).into_iter().filter(|it| it.checked().is_ok()).collect();
+        Ok(PlanTree(Shrinker::new(plan, valid)))
     }
 }
 
 /// A plan, and what is simpler.
 #[derive(Clone, Debug)]
-pub struct PlanTree {
-    /// The simplest that is known to fail.
-    failing: Plan,
-    current: Plan,
-    /// Plans that are simpler than `failing` by one step.
-    candidates: Vec<Plan>,
-    next: usize,
-}
+pub struct PlanTree(Shrinker<Plan>);
 
 impl ValueTree for PlanTree {
     type Value = Plan;
 
     fn current(&self) -> Plan {
+        self.0.current()
+    }
+
+    fn simplify(&mut self) -> bool {
+        self.0.simplify()
+    }
+
+    fn complicate(&mut self) -> bool {
+        self.0.complicate()
+    }
+}
+
+/// Tries the values that are simpler by one step, and goes on from the first that fails, too.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Shrinker<T> {
+    simpler: fn(&T) -> Vec<T>,
+    /// The simplest that is known to fail.
+    failing: T,
+    current: T,
+    /// Those that are simpler than `failing`, and have not been tried.
+    candidates: std::vec::IntoIter<T>,
+}
+
+impl<T: Clone> Shrinker<T> {
+    pub fn new(value: T, simpler: fn(&T) -> Vec<T>) -> Self {
+        Self { simpler, failing: value.clone(), current: value, candidates: Vec::new().into_iter() }
+    }
+}
+
+impl<T: Clone + std::fmt::Debug> ValueTree for Shrinker<T> {
+    type Value = T;
+
+    fn current(&self) -> T {
         self.current.clone()
     }
 
     fn simplify(&mut self) -> bool {
         self.failing = self.current.clone();
-        self.candidates = simpler(&self.failing);
-        self.candidates.retain(|plan| plan.checked().is_ok());
-        self.next = 0;
-        self.try_next()
+        self.candidates = (self.simpler)(&self.failing).into_iter();
+        self.complicate()
     }
 
     fn complicate(&mut self) -> bool {
-        self.try_next()
-    }
-}
-
-impl PlanTree {
-    fn try_next(&mut self) -> bool {
-        let candidate = self.candidates.get(self.next);
-        self.next += 1;
-        self.current = candidate.unwrap_or(&self.failing).clone();
-        candidate.is_some()
+        let candidate = self.candidates.next();
+        let is_left = candidate.is_some();
+        self.current = candidate.unwrap_or_else(|| self.failing.clone());
+        is_left
     }
 }

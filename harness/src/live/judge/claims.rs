@@ -22,12 +22,13 @@ pub(super) fn judge(record: &Record) -> Vec<Finding> {
     findings
 }
 
-/// I13: a grant without any validity, although the client did not stand still.
+/// I13: a grant without any validity, whose majority had answered only when the ttl had passed.
+/// If it had answered earlier, the adapter may have spent the time on asking for the validity.
 fn find_expired(record: &Record, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
     let (Acquire { client, resource, asked, .. }, knew) = (acquire, hold.knew?);
     let is_expired = hold.until <= hold.at
-        && hold.at >= *asked + record.ttl
+        && knew >= *asked + record.ttl
         && standstill(record, *client, knew, hold.at) < record.ttl / 4;
     is_expired.then(|| Finding {
         invariant: Invariant::Api,

@@ -28,7 +28,11 @@ pub fn launch<T, E: Display>(
     let output = File::options().create(true).append(true).open(&path)?;
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
     let mut process = Process::start(command).map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot run {program} ({error}); is it installed?"))
+        let advice = match program.as_str() {
+            "redis-server" => "install it (Debian: sudo apt-get install redis-server), or name another with --server",
+            _ => "is it installed?",
+        };
+        io::Error::new(error.kind(), format!("cannot run {program} ({error}); {advice}"))
     })?;
     fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
     let answered = wait_for(probe, || process.is_running());

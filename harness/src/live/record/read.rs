@@ -7,7 +7,7 @@ use super::{Acquire, End, Extension, FaultRecord, Hold, Record, client_of};
 use crate::history::{Event, What};
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::plan::Plan;
-use crate::live::scenario::Scenario;
+use crate::live::scenario::{Focus, Scenario};
 use crate::plan::FaultKind;
 
 impl Record {
@@ -31,6 +31,8 @@ impl Record {
             Some(record.began? + Duration::from_millis(fault.for_ms.into()))
         });
         let surely = began + ttl / 8..lasted.fold(ended, Duration::min);
+        // With no vote to spare, one key that is left to expire blocks a lock for a ttl.
+        let enough = if scenario.focus == Focus::Mixture { ttl * 2 } else { ttl };
         let has_fences = abilities.contains(&Ability::Fence);
         let mut pauses = Vec::new();
         for (fault, record) in plan.faults.iter().zip(&faults) {
@@ -46,7 +48,7 @@ impl Record {
             clients,
             ttl,
             max_keep: plan.max_keep(),
-            goes_on: (scenario.goes_on && surely.end >= surely.start + ttl).then_some(surely),
+            goes_on: (scenario.goes_on && surely.end >= surely.start + enough).then_some(surely),
             outage: scenario.is_outage.then_some(began..ended),
             acquires: (0..clients)
                 .flat_map(|client| acquires(client, &events, has_fences))

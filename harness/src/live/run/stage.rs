@@ -68,7 +68,7 @@ impl<'a> Stage<'a> {
         let clients = usize::from(plan.shape.clients);
         let (adapters, hello) = match self.scenario.focus {
             Focus::Start => self.start_apart(clients).await?,
-            Focus::Faults | Focus::Commands | Focus::Validity => {
+            Focus::Faults | Focus::Commands | Focus::Validity | Focus::Mixture => {
                 self.start_clients(clients).await?
             }
         };

@@ -9,7 +9,7 @@ use crate::live::adapter::{Ability, Hello};
 use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge};
 use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Record, nanos};
-use crate::live::scenario::{Breaks, Scenario};
+use crate::live::scenario::{Breaks, Focus, Scenario};
 use crate::live::workload::Output;
 use crate::report::{Case, Fault, Shape};
 
@@ -66,7 +66,7 @@ pub(super) fn of(
              a command has sent"
                 .to_owned(),
         ),
-        None => unknown(plan, record, &judgement, &outputs, is_log_cut),
+        None => unknown(scenario, plan, record, &judgement, &outputs, is_log_cut),
     };
     // Where two clients held a lock, the picture shows them, and not the keys that were lost
     // before.
@@ -176,7 +176,7 @@ fn shape(plan: &Plan, record: &Record) -> Shape {
 }
 
 /// The events up to a moment: what happens long after a violation explains nothing.
-fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
+pub(in crate::live) fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
     let until = until.map_or(u64::MAX, nanos);
     events.sort_by_key(|event| event.time);
     let mut history = History::recording();
@@ -195,12 +195,15 @@ fn last_words(outputs: &[Output]) -> Option<&String> {
 
 /// Why the run proves little, if it does: a fault that did not strike, or a client that broke.
 fn unknown(
+    scenario: &Scenario,
     plan: &Plan,
     record: &Record,
     judgement: &Judgement,
     outputs: &[Output],
     is_log_cut: bool,
 ) -> Option<String> {
+    let is_enough =
+        scenario.focus == Focus::Mixture && record.faults.iter().any(|it| it.evidence.is_some());
     for (fault, came) in plan.faults.iter().zip(&record.faults) {
         if let Some(trouble) = &came.trouble {
             return Some(format!("{fault}: {trouble}"));
@@ -209,7 +212,7 @@ fn unknown(
         let is_link = |client| (0..record.nodes).any(|node| fault.target.is_link(client, node));
         let is_used =
             (0..record.clients).any(|client| fault.target.is_client(client) || is_link(client));
-        if came.evidence.is_none() && is_used {
+        if came.evidence.is_none() && is_used && !is_enough {
             return Some(format!("the fault did not happen in time ({fault})"));
         }
     }

@@ -1,7 +1,7 @@
 //! What may be demanded under a plan. A plan of one's own names a scenario, but may have any
 //! faults.
 
-use super::{Breaks, Scenario};
+use super::{Breaks, HUNG_TTL_MS, Scenario};
 use crate::live::plan::{Fault, Plan};
 use crate::plan::{FaultKind, Keep, Target};
 
@@ -23,7 +23,9 @@ impl Scenario {
         let is_broken =
             |it| self.breaks == it || plan.faults.iter().any(|fault| breaks(fault) == it);
         Self {
-            goes_on: self.goes_on && is_reachable,
+            goes_on: self.goes_on && is_reachable && !may_stall(plan),
+            breaks_fences: is_broken(Breaks::Memory)
+                && (is_broken(Breaks::Keys) || plan.faults.iter().any(is_wrong_clock)),
             is_outage: self.is_outage && !is_reachable,
             breaks: [Breaks::Keys, Breaks::Memory]
                 .into_iter()
@@ -32,6 +34,22 @@ impl Scenario {
             ..*self
         }
     }
+}
+
+/// Whether correct clients may get no lock for a while, although they reach a majority of nodes.
+fn may_stall(plan: &Plan) -> bool {
+    let (of_nodes, of_clients): (Vec<&Fault>, Vec<_>) = (plan.faults.iter())
+        .filter(|it| hinders(it, plan))
+        .partition(|it| matches!(it.target, Target::Node(_) | Target::All));
+    let is_silent = |it: &&Fault| matches!(it.kind, FaultKind::Pause | FaultKind::Cut { .. });
+    plan.shape.ttl_ms < HUNG_TTL_MS && of_nodes.iter().any(is_silent)
+        // A client that cannot release its keys takes the last votes that were left.
+        || !of_nodes.is_empty() && !of_clients.is_empty()
+        || plan.faults.iter().any(is_wrong_clock)
+}
+
+const fn is_wrong_clock(fault: &Fault) -> bool {
+    matches!(fault.kind, FaultKind::Rate { ppm } if ppm.unsigned_abs() > MAX_DRIFT_PPM.unsigned_abs())
 }
 
 /// Whether a correct client may get no vote while the fault lasts.

@@ -18,7 +18,14 @@ use crate::live::plan::{Cue, Fault, First, Plan, Shape, VERSION, Work};
 use crate::live::workload::PATIENCE;
 use crate::plan::{FaultKind, Target};
 
+#[cfg(feature = "proptest")]
+pub(super) use table::DRIFT_PPM;
+pub(super) use table::RANDOM;
 pub use table::SCENARIOS;
+
+/// Locks this long outlive the timeout of a library that does not let its users set one, such as
+/// 500 ms: to be slow is no failure.
+const HUNG_TTL_MS: u32 = 2_000;
 
 /// A fault with a name.
 #[derive(Clone, Copy)]
@@ -48,6 +55,8 @@ pub struct Scenario {
     /// Whether no lock can be granted while it lasts, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
+    /// Whether nodes lose data while their clocks disagree. Then not even fences hold.
+    breaks_fences: bool,
     pub(super) focus: Focus,
     timing: Timing,
     first: First,
@@ -121,6 +130,8 @@ pub(super) enum Focus {
     /// Whether a lease ends before its keys do: the first locks under the faults are held to their
     /// end.
     Validity,
+    /// Several faults at random times, of which some may meet no client.
+    Mixture,
 }
 
 /// How long locks live, and how long nodes may take.
@@ -137,8 +148,7 @@ enum Timing {
     LongLocks,
     /// Locks outlive the restart of a node, also on a busy machine.
     Restart,
-    /// Locks outlive the timeout of a library that does not let its users set one, such as 500 ms:
-    /// to be slow is no failure.
+    /// Locks live for [`HUNG_TTL_MS`].
     HungNodes,
 }
 
@@ -288,7 +298,7 @@ impl Scenario {
             Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 0),
             Timing::ShortWait => (ttl_ms, ttl_ms / 8, node_timeout_ms, 60),
             Timing::Restart => (ttl_ms.max(1_500), wait_ms, node_timeout_ms, 0),
-            Timing::HungNodes => (ttl_ms.max(2_000), ttl_ms / 2, node_timeout_ms, 0),
+            Timing::HungNodes => (ttl_ms.max(HUNG_TTL_MS), ttl_ms / 2, node_timeout_ms, 0),
             Timing::LongLocks => (ttl_ms.max(3_000), wait_ms, node_timeout_ms, 0),
         };
         let shape = Shape {
@@ -330,6 +340,7 @@ impl Scenario {
             .with(Invariant::FenceOrder)
             .with(Invariant::Resource);
         match self.breaks {
+            _ if self.breaks_fences => liveness,
             Breaks::Nothing => Invariants::ALL,
             Breaks::Memory if caps.contains(&Cap::Guard) => Invariants::ALL,
             // A number that went with the node may be handed out again.
@@ -363,7 +374,8 @@ impl Scenario {
         match self.breaks {
             Breaks::Nothing | Breaks::Memory => true,
             Breaks::Keys => {
-                self.promised(caps).contains(finding.invariant)
+                self.breaks_fences
+                    || self.promised(caps).contains(finding.invariant)
                     || !caps.contains(&Cap::Fence)
                         && matches!(finding.invariant, Invariant::Witness | Invariant::Mutex)
             }

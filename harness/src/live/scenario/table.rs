@@ -22,15 +22,20 @@ const CALM: Scenario = Scenario {
     even: false,
     goes_on: true,
     is_outage: false,
+    breaks_fences: false,
     focus: Focus::Faults,
     timing: Timing::Usual,
     first: First::Alike,
     draw: |_, _| Vec::new(),
 };
 
+/// Random plans name this scenario, and bring their own faults.
+pub(in crate::live) const RANDOM: Scenario =
+    Scenario { name: "random", fault: "several faults at once", focus: Focus::Mixture, ..CALM };
+
 /// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and
 /// client.
-const DRIFT_PPM: i32 = 4_500;
+pub(in crate::live) const DRIFT_PPM: i32 = 4_500;
 
 /// Every scenario.
 pub const SCENARIOS: &[Scenario] = &[

@@ -61,6 +61,7 @@ impl<'a> Faults<'a> {
                 let _ = pause.send(TTL.mul_f64(self.rng.f64() * 1.5));
             }
             let field = Field::without_clients(faults, self.nodes, &self.network, self.keys, WAYS);
+            let field = Arc::new(field);
             for (fault, record) in field.faults.iter().zip(inject::inject_all(&field).await) {
                 if let Some(trouble) = record.trouble {
                     return Err(RunError::Plan(format!("{fault}: {trouble}")));

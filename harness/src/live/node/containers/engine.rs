@@ -28,7 +28,7 @@ pub(super) const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
 const PULL_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Advice for a machine without an engine.
-const NO_ENGINE: &str = "no Docker engine answers (just setup installs and starts one)";
+const NO_ENGINE: &str = "no Docker engine answers; install and start one (Debian: sudo apt-get install docker.io), or set DOCKER_HOST";
 
 /// An image that is there.
 #[derive(Clone, Debug)]

@@ -1,0 +1,172 @@
+//! The failures that a project accepts, as a file that people can edit.
+//!
+//! ```text
+//! # A comment.
+//! node-hung: hangs  # in 5 of 5 runs
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use redlatch_harness::live::judge::Finding;
+use redlatch_harness::live::scenario::SCENARIOS;
+
+/// The scenario of all random plans.
+const RANDOM: &str = "random";
+/// A run that proved nothing.
+pub(crate) const UNKNOWN: &str = "unknown";
+/// The command of a rehearsal has not exited with 0.
+pub(crate) const COMMAND_FAILS: &str = "command fails";
+/// It was stopped at its deadline.
+pub(crate) const COMMAND_HANGS: &str = "command hangs";
+/// One mistake shows as either of these, depending on whether another client asks at that moment.
+const NO_EXCLUSION: [&str; 2] = ["two holders", "holder without a majority"];
+
+const HEADER: &str = "\
+# Failures that this project accepts, as SCENARIO: FAILURE. With --baseline, redlatch-harness fails
+# only for others. Remove a line when you have fixed its cause.
+";
+
+/// A scenario and a failure.
+pub(crate) type Entry = (&'static str, &'static str);
+
+#[derive(Debug, Default)]
+pub(crate) struct Baseline {
+    /// Each line as it was written, with its entries.
+    lines: Vec<(String, Vec<Entry>)>,
+}
+
+impl Baseline {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let line = |(index, line): (usize, &str)| {
+            let entries = entries(line).map_err(|why| format!("line {}: {why}", index + 1))?;
+            Ok((line.to_owned(), entries))
+        };
+        Ok(Self { lines: text.lines().enumerate().map(line).collect::<Result<_, String>>()? })
+    }
+
+    pub(crate) fn accepts(&self, scenario: &str, failure: &str) -> bool {
+        self.entries().any(|entry| entry.0 == scenario && is_same(entry.1, failure))
+    }
+
+    /// Whether this failure counts even if it does not repeat: the lock was not exclusive, and the
+    /// project accepts that in no scenario.
+    pub(crate) fn is_grave(&self, failure: &str) -> bool {
+        NO_EXCLUSION.contains(&failure) && !self.entries().any(|entry| is_same(entry.1, failure))
+    }
+
+    /// Returns the entries whose scenarios were run without that failure.
+    pub(crate) fn gone(&self, tally: &Tally) -> BTreeSet<Entry> {
+        self.entries().filter(|entry| tally.is_gone(*entry)).collect()
+    }
+
+    /// Returns the text with the failures of `tally`. Comments stay, as do the lines of scenarios
+    /// that were not run.
+    pub(crate) fn updated(&self, tally: &Tally) -> String {
+        let mut text = if self.lines.is_empty() { HEADER.to_owned() } else { String::new() };
+        for (line, entries) in &self.lines {
+            if entries.is_empty() || !entries.iter().all(|entry| tally.is_gone(*entry)) {
+                let _ = writeln!(text, "{line}");
+            }
+        }
+        for ((scenario, failure), seen) in &tally.failures {
+            if !self.accepts(scenario, failure) {
+                let runs = tally.runs.get(scenario).unwrap_or(seen);
+                let _ = writeln!(text, "{scenario}: {failure}  # in {seen} of {runs} runs");
+            }
+        }
+        text
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.lines.iter().flat_map(|(_, entries)| entries).copied()
+    }
+}
+
+/// How often each scenario was run, and how often it had each failure.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    runs: BTreeMap<String, usize>,
+    failures: BTreeMap<(String, &'static str), usize>,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, scenario: &str, failures: &[&'static str]) {
+        *self.runs.entry(scenario.to_owned()).or_default() += 1;
+        for failure in failures {
+            *self.failures.entry((scenario.to_owned(), failure)).or_default() += 1;
+        }
+    }
+
+    fn is_gone(&self, (scenario, failure): Entry) -> bool {
+        self.runs.contains_key(scenario)
+            && !self.failures.keys().any(|seen| seen.0 == scenario && is_same(seen.1, failure))
+    }
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    one == other || NO_EXCLUSION.contains(&one) && NO_EXCLUSION.contains(&other)
+}
+
+fn entries(line: &str) -> Result<Vec<Entry>, String> {
+    let line = line.split('#').next().unwrap_or_default().trim();
+    if line.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some((scenario, failures)) = line.split_once(':') else {
+        return Err(format!(
+            "expected SCENARIO: FAILURE, as in `node-hung: hangs`, but found {line:?}"
+        ));
+    };
+    let scenarios: Vec<_> = SCENARIOS.iter().map(|it| it.name).chain([RANDOM]).collect();
+    let scenario = known("scenario", scenario, &scenarios)?;
+    let headlines = Finding::headlines().into_iter().map(|(name, _)| name);
+    let names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
+    failures.split(',').map(|failure| Ok((scenario, known("failure", failure, &names)?))).collect()
+}
+
+fn known(what: &str, text: &str, names: &[&'static str]) -> Result<&'static str, String> {
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let name = names.iter().find(|name| name.eq_ignore_ascii_case(&text));
+    name.copied()
+        .ok_or_else(|| format!("unknown {what} {text:?}; choose from {}", names.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_people_have_edited_is_read() {
+        let text = "# ours\r\n\r\n  Node-Hung :\thangs,  no   lock # see: the tracker\r\ncalm: two holders";
+        let baseline = Baseline::parse(text).expect("a baseline");
+        assert!(baseline.accepts("node-hung", "hangs") && baseline.accepts("node-hung", "no lock"));
+        assert!(baseline.accepts("calm", "holder without a majority"));
+        assert!(!baseline.accepts("calm", "hangs") && !baseline.accepts("flush", "two holders"));
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        for (line, words) in [
+            ("node-hang: hangs", "line 3: unknown scenario \"node-hang\""),
+            ("calm: explodes", "line 3: unknown failure \"explodes\""),
+            ("calm", "line 3: expected SCENARIO: FAILURE"),
+        ] {
+            let error = Baseline::parse(&format!("# ours\n\n{line}")).expect_err(line);
+            assert!(error.starts_with(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_update_keeps_comments_and_the_scenarios_that_were_not_run() {
+        let old = "# ours\ncalm: hangs # known\ncalm: no lock\nflush: hangs\n";
+        let (baseline, mut tally) = (Baseline::parse(old).expect("a baseline"), Tally::default());
+        tally.add("calm", &["hangs", "unsafe command"]);
+        tally.add("calm", &[]);
+        assert_eq!(baseline.gone(&tally), [("calm", "no lock")].into());
+        assert_eq!(
+            baseline.updated(&tally),
+            "# ours\ncalm: hangs # known\nflush: hangs\ncalm: unsafe command  # in 1 of 2 runs\n"
+        );
+    }
+}

@@ -1,0 +1,104 @@
+//! `live --random`: runs plans until one fails, and shrinks that one.
+
+use std::time::{Duration, Instant};
+
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use redlatch_harness::live::count;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::random::Plans;
+
+use super::runs::{Ended, Player, Runs};
+use super::{Error, Verdict};
+
+/// How long a failure is shrunk if there is no budget.
+const MAX_SHRINKING: Duration = Duration::from_secs(300);
+/// How often a simpler plan is run: on real machines, a failure does not show every time.
+const TRIES: usize = 2;
+
+pub(crate) struct Search {
+    pub(crate) plans: Plans,
+    pub(crate) seed: u64,
+    pub(crate) count: usize,
+    /// How many plans run at the same time.
+    pub(crate) at_once: usize,
+    /// The end of the budget.
+    pub(crate) until: Option<Instant>,
+}
+
+impl Search {
+    pub(crate) fn run(&self, player: &dyn Player, mut runs: Runs<'_>) -> Result<Verdict, Error> {
+        let config = Config { rng_seed: RngSeed::Fixed(self.seed), ..Config::default() };
+        let mut runner = TestRunner::new(config);
+        let draw = |_| self.plans.new_tree(&mut runner).map_err(|why| why.to_string());
+        let mut trees = (0..self.count).map(draw).collect::<Result<Vec<_>, _>>()?;
+        runs.expect(trees.iter().map(|tree| tree.current().scenario).collect(), Vec::new())?;
+        runs.show_progress()?;
+        for trees in trees.chunks_mut(self.at_once) {
+            let mut failed = None;
+            runs.play(
+                player,
+                trees.iter().map(ValueTree::current).collect(),
+                &mut |runs, ended| {
+                    if ended.failures.is_empty() || runs.is_recording() {
+                        runs.add(with_faults(ended));
+                    } else {
+                        failed.get_or_insert(ended);
+                    }
+                },
+            )?;
+            let Some(mut failed) = failed else { continue };
+            if let Some(tree) = trees.iter_mut().find(|tree| tree.current() == failed.plan) {
+                failed = self.shrink(player, &runs, tree, failed)?;
+            }
+            runs.add(with_faults(failed));
+            return runs.finish("a plan has failed");
+        }
+        runs.finish("the time was over")
+    }
+
+    /// Returns the run of the simplest plan that has one of the same failures.
+    fn shrink(
+        &self,
+        player: &dyn Player,
+        runs: &Runs<'_>,
+        tree: &mut dyn ValueTree<Value = Plan>,
+        mut failed: Ended,
+    ) -> Result<Ended, Error> {
+        let (failures, faults) = (failed.failures.clone(), failed.plan.faults.len());
+        runs.say(&format!(
+            "shrinking a plan of {}: {}",
+            count(faults, "fault"),
+            failures.join(", ")
+        ));
+        let until = self.until.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
+        let mut has_next = tree.simplify();
+        while has_next && Instant::now() < until {
+            let mut again = None;
+            player.play(vec![tree.current(); TRIES], &mut |ended| {
+                if ended.failures.iter().any(|it| failures.contains(it)) {
+                    again = Some(ended);
+                }
+            })?;
+            has_next = if again.is_some() { tree.simplify() } else { tree.complicate() };
+            failed = again.unwrap_or(failed);
+        }
+        let (left, clients) = (failed.plan.faults.len(), failed.plan.shape.clients.into());
+        let size = format!("{} and {}", count(left, "fault"), count(clients, "client"));
+        runs.say(&match has_next {
+            true => format!("the time was over; the smallest plan so far has {size}"),
+            false => format!("the smallest plan has {size}"),
+        });
+        Ok(failed)
+    }
+}
+
+/// Lists the faults of a run, because the name of its scenario does not tell them.
+fn with_faults(mut ended: Ended) -> Ended {
+    let faults = ended.plan.faults.iter().map(|fault| match fault.for_ms {
+        0 => format!("at {} ms, {fault}", fault.at_ms),
+        for_ms => format!("at {} ms for {for_ms} ms, {fault}", fault.at_ms),
+    });
+    ended.lines.splice(..0, faults);
+    ended
+}

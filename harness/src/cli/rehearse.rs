@@ -1,0 +1,170 @@
+//! `rehearse`: the user's own command on real servers that fail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use redlatch_harness::live::count;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::rehearsal::command::{self, Rehearsed, Task};
+use redlatch_harness::live::scenario::Scenario;
+use redlatch_harness::plan::parse_seed;
+use redlatch_harness::report::{Case, CaseResult};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use super::baseline::{COMMAND_FAILS, COMMAND_HANGS};
+use super::nodes::Nodes;
+use super::runs::{Ended, LeftOut, Player, Reports, Runs};
+use super::scenarios::{Scenarios, obstacle};
+use super::{Error, Verdict, heading, quote};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The command runs once for each scenario, with the URLs of the nodes in REDLATCH_NODES, separated by \
+commas. Without --scenario and --faults, these are the scenarios in which locks must still be granted.")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    scenarios: Scenarios,
+    /// Stops the command and its children after this time, which is a failure
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Seed for the faults, such as 17 or 0x11 [default: random]
+    #[arg(long, value_parser = parse_seed)]
+    seed: Option<u64>,
+    #[command(flatten)]
+    reports: Reports,
+    /// Your command, after --, such as `npm test`
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
+    let mut runs = Runs::new("rehearse", &args.reports)?;
+    let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+    let (plans, left_out) = todo(args, seed)?;
+    // The command has a process group, which the signals of a terminal do not reach.
+    let is_cancelled = Arc::default();
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register(signal, Arc::clone(&is_cancelled))?;
+    }
+    let (title, nodes) = (heading(&format!("seed {seed:#x}")), args.nodes.count().into());
+    say!("{title}  {} on {}", count(plans.len(), "run"), count(nodes, "node"));
+    runs.expect(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
+    runs.play(&Rehearse { args, is_cancelled }, plans, &mut Runs::add)?;
+    runs.finish("the harness was stopped")
+}
+
+fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
+    let Scenarios { scenario: named, faults: kinds } = &args.scenarios;
+    let abilities = args.nodes.abilities()?;
+    let (mut possible, mut left_out) = (Vec::new(), Vec::new());
+    for scenario in args.scenarios.chosen() {
+        let plan = plan(args, scenario, seed);
+        let is_harmless = plan.as_ref().is_ok_and(|plan| command::is_harmless(scenario, plan));
+        if named.is_empty() && kinds.is_empty() && !is_harmless {
+            continue;
+        }
+        match obstacle(scenario, &args.nodes, &abilities).map_or(plan, Err) {
+            Ok(_) => possible.push(scenario),
+            Err(why) if named.is_empty() => left_out.push((scenario.name.to_owned(), why)),
+            Err(why) => return Err(format!("{}: {why}", scenario.name).into()),
+        }
+    }
+    let round =
+        |round| possible.iter().flat_map(move |it| plan(args, it, seed.wrapping_add(round)));
+    Ok(((0..args.reports.rounds(1)).flat_map(round).collect(), left_out))
+}
+
+fn plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
+    command::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
+        .map_err(|it| it.to_string())
+}
+
+struct Rehearse<'a> {
+    args: &'a Args,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Player for Rehearse<'_> {
+    /// One after the other, because the command may use fixed ports and files.
+    fn play(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
+        let Args { command: argv, timeout, nodes, .. } = self.args;
+        let task = Task { argv, timeout: *timeout, is_cancelled: &self.is_cancelled };
+        for plan in plans {
+            let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
+            say!("{:<8}{:<21} {fault}", "running", plan.scenario);
+            let rehearsed = command::rehearse(&*nodes.backend_for(&plan)?, &plan, &task);
+            if self.is_cancelled.load(Ordering::Relaxed) {
+                return Err("stopped by a signal".into());
+            }
+            ended(match rehearsed {
+                Ok(rehearsed) => self.ended(plan, rehearsed),
+                Err(error) => Ended::not_made(&plan, error.to_string(), self.replay(&plan)),
+            });
+        }
+        Ok(())
+    }
+
+    fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
+        let new = Scenario::named(&old.scenario).and_then(|it| plan(self.args, it, seed).ok());
+        new.unwrap_or_else(|| old.clone())
+    }
+}
+
+impl Rehearse<'_> {
+    fn ended(&self, plan: Plan, rehearsed: Rehearsed) -> Ended {
+        let Rehearsed { status, has_used_nodes, rounds, keys, case } = rehearsed;
+        let timeout = humantime::format_duration(self.args.timeout);
+        let (failure, story) = match status {
+            None => (
+                Some(COMMAND_HANGS),
+                format!("the command was stopped after {timeout} (--timeout)"),
+            ),
+            Some(status) => (
+                (!status.success()).then_some(COMMAND_FAILS),
+                format!("the command ended with {status}"),
+            ),
+        };
+        let replay = self.replay(&plan);
+        let unknown = |why| CaseResult::Unknown { why: format!("{story}, but {why}") };
+        let result = match failure {
+            _ if !has_used_nodes => {
+                unknown("used no node. It has to take their URLs from REDLATCH_NODES")
+            }
+            Some(failure) => {
+                let (invariant, story) = (failure.to_owned(), story.clone());
+                CaseResult::Violated { invariant, story, replay: replay.clone() }
+            }
+            None if rounds == 0 && !plan.faults.is_empty() => unknown(
+                "the fault met none of its locks. It has to hold a lock for longer, or take more",
+            ),
+            None => CaseResult::Valid,
+        };
+        let story = if let CaseResult::Unknown { why } = &result { why.clone() } else { story };
+        let names = keys.iter().enumerate().map(|(index, key)| format!(" r{index} is {key:?}."));
+        let proven = Some(format!("In {}, {story}.{}", plan.scenario, names.collect::<String>()));
+        let folder = format!("rehearse-{}-{:#x}", plan.scenario, plan.seed);
+        Ended {
+            failures: failure.filter(|_| has_used_nodes).into_iter().collect(),
+            counts: format!("the fault struck {}", count(rounds, "time")),
+            lines: if result == CaseResult::Valid { Vec::new() } else { vec![story] },
+            artefacts: Some((folder, Case { replay: replay.clone(), proven, ..case })),
+            plan,
+            result,
+            replay,
+        }
+    }
+
+    fn replay(&self, Plan { scenario, seed, .. }: &Plan) -> String {
+        let Args { command, nodes, timeout, .. } = self.args;
+        let command: Vec<String> = command.iter().map(quote).collect();
+        format!(
+            "redlatch-harness rehearse --scenario {scenario} --seed {seed:#x}{} --timeout {} -- {}",
+            nodes.words(),
+            quote(humantime::format_duration(*timeout).to_string()),
+            command.join(" ")
+        )
+    }
+}

@@ -1,0 +1,365 @@
+//! Reports runs on real servers as they end, and compares their failures with a baseline.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use redlatch_harness::live::count;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::report::{Case, CaseResult, Outcome};
+
+use super::artefacts::{Place, conclusion, outcome};
+use super::baseline::{Baseline, Tally, UNKNOWN};
+use super::{Error, Verdict, progress, read, write};
+
+/// How often each scenario runs for a baseline. A failure that five runs miss seldom happens three
+/// times in a row later.
+const BASELINE_ROUNDS: u64 = 5;
+/// The seeds of the runs that have to repeat a new failure, counted from its own.
+const REPETITIONS: [u64; 2] = [1 << 16, 2 << 16];
+
+/// The flags for verdicts and reports.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Reports {
+    /// Accepts the failures in this file, and fails only for others
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Runs each scenario five times, and writes its failures to this file
+    #[arg(long, value_name = "FILE", conflicts_with = "baseline")]
+    write_baseline: Option<PathBuf>,
+    /// Appends a table of the verdicts to this file, in Markdown
+    #[arg(long, value_name = "FILE")]
+    summary: Option<PathBuf>,
+    /// Also writes the timelines of runs that passed
+    #[arg(long)]
+    pictures: bool,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+impl Reports {
+    /// Returns how often each scenario runs, if the user has asked for `rounds`.
+    pub(crate) fn rounds(&self, rounds: u64) -> u64 {
+        if self.write_baseline.is_some() { BASELINE_ROUNDS } else { rounds }
+    }
+}
+
+/// A run that has ended.
+#[derive(Clone, Debug)]
+pub(crate) struct Ended {
+    pub(crate) plan: Plan,
+    pub(crate) result: CaseResult,
+    /// The names of its failures, as a baseline has them.
+    pub(crate) failures: Vec<&'static str>,
+    /// How much has happened, for its first line.
+    pub(crate) counts: String,
+    pub(crate) lines: Vec<String>,
+    /// The name of its folder, and what goes into it; `None` if the run could not be made.
+    pub(crate) artefacts: Option<(String, Case)>,
+    pub(crate) replay: String,
+}
+
+impl Ended {
+    pub(crate) fn not_made(plan: &Plan, why: String, replay: String) -> Self {
+        Self {
+            plan: plan.clone(),
+            result: CaseResult::Unknown { why: why.clone() },
+            failures: Vec::new(),
+            counts: String::new(),
+            lines: vec![why],
+            artefacts: None,
+            replay,
+        }
+    }
+
+    /// Its failures, or that it proved nothing.
+    fn names(&self) -> Vec<&'static str> {
+        let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
+        if is_unknown && self.artefacts.is_some() { vec![UNKNOWN] } else { self.failures.clone() }
+    }
+
+    fn excused(mut self, why: String) -> Self {
+        self.lines.push(why.clone());
+        Self { result: CaseResult::Skipped { why }, failures: Vec::new(), ..self }
+    }
+}
+
+/// Carries plans out.
+pub(crate) trait Player {
+    /// Passes on each run as it ends.
+    fn play(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error>;
+
+    /// Returns the plan of the same scenario with another seed.
+    fn with_seed(&self, plan: &Plan, seed: u64) -> Plan;
+
+    /// Plays the runs that have to repeat a failure, even if the time is over.
+    fn repeat(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
+        self.play(plans, ended)
+    }
+}
+
+/// The scenarios that are not possible here, with the reason.
+pub(crate) type LeftOut = Vec<(String, String)>;
+
+pub(crate) struct Runs<'a> {
+    tier: &'static str,
+    reports: &'a Reports,
+    baseline: Baseline,
+    tally: Tally,
+    outcomes: Vec<Outcome>,
+    /// The rows of the summary: scenario, verdict, and why.
+    rows: Vec<[String; 3]>,
+    /// The scenarios of the runs that have not ended.
+    pending: Vec<String>,
+    left_out: LeftOut,
+    /// The command that repeats the first run which failed or proved nothing.
+    replay: Option<String>,
+    trouble: Option<Error>,
+    bar: ProgressBar,
+}
+
+impl<'a> Runs<'a> {
+    /// Fails if a file cannot be read or written. Better now than after minutes of runs.
+    pub(crate) fn new(tier: &'static str, reports: &'a Reports) -> Result<Self, Error> {
+        reports.place.check()?;
+        let old = reports.write_baseline.as_ref().filter(|path| path.exists());
+        let baseline = reports.baseline.as_ref().or(old).map(|path| read(path, Baseline::parse));
+        let baseline = baseline.transpose()?.unwrap_or_default();
+        for path in reports.write_baseline.iter().chain(&reports.summary) {
+            super::check_writable(path)?;
+        }
+        Ok(Self {
+            tier,
+            reports,
+            baseline,
+            tally: Tally::default(),
+            outcomes: Vec::new(),
+            rows: Vec::new(),
+            pending: Vec::new(),
+            left_out: Vec::new(),
+            replay: None,
+            trouble: None,
+            bar: ProgressBar::hidden(),
+        })
+    }
+
+    /// Announces the scenarios of all runs.
+    pub(crate) fn expect(&mut self, pending: Vec<String>, left_out: LeftOut) -> Result<(), Error> {
+        for (scenario, why) in &left_out {
+            say!("{:<21} {scenario}: {why}", "left out");
+        }
+        (self.pending, self.left_out) = (pending, left_out);
+        self.write_interim_report()
+    }
+
+    /// Shows a bar on a terminal until the runs have ended.
+    pub(crate) fn show_progress(&mut self) -> Result<(), Error> {
+        self.bar = progress(self.pending.len() as u64, "runs")?;
+        self.bar.tick();
+        Ok(())
+    }
+
+    /// Prints a line above the bar.
+    pub(crate) fn say(&self, line: &str) {
+        self.bar.suspend(|| say!("{line}"));
+    }
+
+    /// Plays the plans, and passes each run to `report` when its verdict is known.
+    pub(crate) fn play(
+        &mut self,
+        player: &dyn Player,
+        plans: Vec<Plan>,
+        report: &mut dyn FnMut(&mut Self, Ended),
+    ) -> Result<(), Error> {
+        let mut doubtful = Vec::new();
+        player.play(plans, &mut |ended| {
+            self.tally.add(&ended.plan.scenario, &ended.names());
+            let ended = self.compare(ended);
+            let is_certain = ended.failures.iter().any(|it| self.baseline.is_grave(it));
+            if self.reports.baseline.is_none() || ended.names().is_empty() || is_certain {
+                report(self, ended);
+            } else {
+                doubtful.push(ended);
+            }
+        })?;
+        // Most libraries have failures that show only now and then, so no baseline lists them all.
+        for first in doubtful {
+            let seed = first.plan.seed;
+            let plans = REPETITIONS.map(|it| player.with_seed(&first.plan, seed.wrapping_add(it)));
+            let mut all = vec![first];
+            player.repeat(plans.into(), &mut |ended| all.push(self.compare(ended)))?;
+            let repeats = all.iter().all(|it| Verdict::of(&it.result) != Verdict::Valid);
+            let is_grave = |it: &Ended| it.failures.iter().any(|it| self.baseline.is_grave(it));
+            let worst =
+                all.iter().position(|it| is_grave(it) || repeats && !it.failures.is_empty());
+            let ended = all.swap_remove(worst.unwrap_or(0));
+            if repeats || worst.is_some() {
+                report(self, ended);
+            } else {
+                let names = ended.names().join(", ");
+                let why = format!(
+                    "not in the baseline, but it did not happen three times in a row: {names}"
+                );
+                report(self, ended.excused(why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the failures off a run that the baseline accepts.
+    fn compare(&self, mut ended: Ended) -> Ended {
+        let (names, scenario) = (ended.names(), ended.plan.scenario.clone());
+        if self.reports.baseline.is_none() || names.is_empty() {
+            return ended;
+        }
+        if names.iter().all(|name| self.baseline.accepts(&scenario, name)) {
+            return ended.excused(format!("accepted by the baseline: {}", names.join(", ")));
+        }
+        ended.failures.retain(|name| !self.baseline.accepts(&scenario, name));
+        let new: Vec<_> =
+            ended.names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
+        ended.lines.push(format!("the baseline does not have {}", new.join(", ")));
+        ended
+    }
+
+    /// Whether failures are only collected for a baseline.
+    pub(crate) const fn is_recording(&self) -> bool {
+        self.reports.write_baseline.is_some()
+    }
+
+    /// Prints a run, and writes its artefacts.
+    pub(crate) fn add(&mut self, ended: Ended) {
+        let Ended { plan, result, failures, counts, lines, artefacts, replay } = ended;
+        let (word, elapsed) = (word(&result), artefacts.as_ref().map(|(_, case)| case.elapsed));
+        let figures =
+            elapsed.map(|it| format!("seed {:#x}  {:.1} s  {counts}", plan.seed, it.as_secs_f64()));
+        let mut lines = lines.into_iter().map(|line| line.replace('\n', "\n        "));
+        let figures = figures.or_else(|| lines.next()).unwrap_or_default();
+        self.say(&format!("{word:<8}{:<21} {figures}", plan.scenario));
+        lines.for_each(|line| self.say(&format!("        {line}")));
+        let why = match &result {
+            CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
+            CaseResult::Valid | CaseResult::Violated { .. } => failures.join(", "),
+        };
+        self.rows.push([plan.scenario.clone(), word.to_owned(), why]);
+        if Verdict::of(&result) != Verdict::Valid {
+            self.replay.get_or_insert(replay);
+        }
+        let outcome = match artefacts {
+            Some((name, case)) => {
+                let is_drawn = self.reports.pictures || result != CaseResult::Valid;
+                let files =
+                    is_drawn.then(|| self.bar.suspend(|| self.reports.place.write(&name, &case)));
+                let files =
+                    files.and_then(|it| it.map_err(|error| self.trouble = Some(error)).ok());
+                Outcome { told: result, ..Outcome::of(&case, files.as_ref()) }
+            }
+            None => outcome(self.tier, &plan.scenario, Duration::ZERO, result),
+        };
+        self.outcomes.push(outcome);
+        if let Some(place) = self.pending.iter().position(|it| *it == plan.scenario) {
+            self.pending.remove(place);
+        }
+        self.bar.inc(1);
+        self.trouble = self.write_interim_report().err().or(self.trouble.take());
+    }
+
+    /// The report is always up to date, because a job may be cancelled at any time.
+    fn write_interim_report(&self) -> Result<(), Error> {
+        let why = "the harness was stopped before this run had ended".to_owned();
+        self.write_report(&CaseResult::Unknown { why })
+    }
+
+    fn write_report(&self, of_pending: &CaseResult) -> Result<(), Error> {
+        let case = |name: &str, told| outcome(self.tier, name, Duration::ZERO, told);
+        let left_out = self.left_out.iter();
+        let left_out =
+            left_out.map(|(name, why)| case(name, CaseResult::Skipped { why: why.clone() }));
+        let pending = self.pending.iter().map(|name| case(name, of_pending.clone()));
+        let all = self.outcomes.iter().cloned().chain(left_out).chain(pending);
+        self.reports.place.write_report(self.tier, all.collect())
+    }
+
+    /// Prints the sums, and writes the reports. Runs that are still pending are left out for this
+    /// reason.
+    pub(crate) fn finish(mut self, why: &str) -> Result<Verdict, Error> {
+        self.bar.finish_and_clear();
+        let (made, left) = (self.outcomes.len(), self.pending.len());
+        if left > 0 {
+            say!("{:<21} {left} of {} runs: {why}", "left out", made + left);
+        }
+        let gone = self.baseline.gone(&self.tally).into_iter();
+        for (scenario, failure) in gone.filter(|_| self.reports.baseline.is_some()) {
+            let why = format!(
+                "`{scenario}: {failure}` did not happen; if it is fixed, remove it from the baseline"
+            );
+            say!("{:<21} {why}", "gone");
+            self.rows.push([scenario.to_owned(), "gone".to_owned(), why]);
+        }
+        let counts = ["passed", "skipped", "FAILED", "unknown"].map(|verdict| {
+            let runs = self.outcomes.iter().filter(|outcome| word(&outcome.told) == verdict);
+            format!("{} {}", runs.count(), verdict.to_lowercase())
+        });
+        let sums = format!("{}: {}", count(made, "run"), counts.join(", "));
+        say!("{sums}");
+        let written = self.write_report(&CaseResult::Skipped { why: format!("left out: {why}") });
+        let trouble = written.and(self.write_summary(&sums)).err().or(self.trouble.take());
+        let verdict = match &self.reports.write_baseline {
+            Some(path) => {
+                if self.outcomes.iter().all(|it| Verdict::of(&it.told) == Verdict::Unknown) {
+                    return Err(
+                        "no run has proved anything, so the baseline was not written".into()
+                    );
+                }
+                write(path, &self.baseline.updated(&self.tally))?;
+                say!("baseline: {}", path.display());
+                Verdict::Valid
+            }
+            None => conclusion(&self.outcomes, self.replay),
+        };
+        match (verdict, trouble) {
+            (Verdict::Violation, Some(trouble)) => {
+                eprintln!("redlatch-harness: {trouble}");
+                Ok(Verdict::Violation)
+            }
+            (verdict, trouble) => trouble.map_or(Ok(verdict), Err),
+        }
+    }
+
+    fn write_summary(&self, sums: &str) -> Result<(), Error> {
+        let Some(path) = &self.reports.summary else { return Ok(()) };
+        let mut text = format!("### redlatch-harness {}\n\n{sums}\n\n", self.tier);
+        text.push_str("| scenario | verdict | why |\n| --- | --- | --- |\n");
+        let left_out = self.left_out.iter();
+        let left_out =
+            left_out.map(|(name, why)| [name.clone(), "left out".to_owned(), why.clone()]);
+        for [scenario, verdict, why] in self.rows.iter().cloned().chain(left_out) {
+            let _ = writeln!(text, "| {} | {verdict} | {} |", as_cell(&scenario), as_cell(&why));
+        }
+        let file = File::options().create(true).append(true).open(path);
+        let written = file.and_then(|mut file| writeln!(file, "{text}"));
+        Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+    }
+}
+
+/// Keeps the words of a client from being read as Markdown or HTML.
+fn as_cell(text: &str) -> String {
+    let escape = |it: char| match it {
+        '\\' | '`' | '*' | '_' | '[' | ']' | '<' | '>' | '|' | '&' | '~' | '$' => format!("\\{it}"),
+        _ if it.is_control() => " ".to_owned(),
+        _ => it.to_string(),
+    };
+    text.chars().take(300).map(escape).collect()
+}
+
+const fn word(result: &CaseResult) -> &'static str {
+    match result {
+        CaseResult::Valid => "passed",
+        CaseResult::Skipped { .. } => "skipped",
+        CaseResult::Violated { .. } => "FAILED",
+        CaseResult::Unknown { .. } => "unknown",
+    }
+}

@@ -1,0 +1,256 @@
+//! Runs a command of the user, such as its tests, while the faults of a scenario come and go.
+
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Rehearsal;
+use super::locks::{self, Keys, Traffic};
+use crate::history::Event;
+use crate::live::inject::{self, Field};
+use crate::live::node::Backend;
+use crate::live::plan::{Cue, Fault, Plan};
+use crate::live::process::{Process, kill_all_with};
+use crate::live::proxy::{self, Match, Rule};
+use crate::live::record::Recorder;
+use crate::live::run::{RunError, nodes::keep_on_disk, verdict};
+use crate::live::scenario::{Breaks, Pace, Scenario};
+use crate::plan::{FaultKind, Target};
+use crate::report::{Case, Shape};
+
+/// Between two looks at the command.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long the first command waits, so that the fault meets even a program that takes one lock.
+/// Far below the timeouts of clients.
+const HEAD_START: Duration = Duration::from_millis(10);
+/// How long all is well between two rounds of faults.
+const CALM: Duration = Duration::from_millis(500);
+
+/// The command, and how long it may take.
+#[derive(Debug)]
+pub struct Task<'a> {
+    pub argv: &'a [String],
+    pub timeout: Duration,
+    /// Stops the command when it is set.
+    pub is_cancelled: &'a AtomicBool,
+}
+
+/// How a rehearsal has ended.
+#[derive(Debug)]
+pub struct Rehearsed {
+    /// `None` if the command was stopped.
+    pub status: Option<ExitStatus>,
+    /// Whether it has sent a command to a node.
+    pub has_used_nodes: bool,
+    /// How often the faults struck while it ran.
+    pub rounds: usize,
+    /// The keys of the resources in the timeline.
+    pub keys: Vec<String>,
+    pub case: Case,
+}
+
+/// Draws the plan of a scenario.
+///
+/// # Errors
+/// If a rehearsal cannot cause its fault.
+pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
+    let mut plan = super::plan(scenario, seed, nodes, pace)?;
+    // The clock of the command stays right.
+    plan.faults.retain(|fault| !matches!(fault.target, Target::Client(_)));
+    plan.faults.iter_mut().for_each(|fault| fault.at_ms = 0);
+    Ok(plan)
+}
+
+/// Whether every correct application keeps getting its locks under this plan.
+#[must_use]
+pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
+    let demands = scenario.under(plan);
+    demands.goes_on && demands.breaks == Breaks::Nothing
+}
+
+/// Runs the command until it ends. The faults begin when it first uses a node, and are repeated.
+///
+/// # Errors
+/// If the nodes or the command do not start, or a fault cannot be caused.
+pub fn rehearse(
+    backend: &dyn Backend,
+    plan: &Plan,
+    task: &Task<'_>,
+) -> Result<Rehearsed, RunError> {
+    let cluster = Rehearsal::on(backend, plan.shape.nodes)?;
+    keep_on_disk(&cluster.nodes, plan)?;
+    let (recorder, traffic) = (Arc::new(Recorder::new(cluster.origin)), Traffic::tap(&cluster));
+    let mut rounds = Rounds::new(&cluster, plan, &recorder, traffic.clone());
+    let mut keys = Keys::default();
+    let ended = watch::Sender::new(false);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (status, faults) = runtime.block_on(async {
+        let command = async {
+            let look = || {
+                // A copy, so that the proxies need not wait.
+                let traffic = traffic.borrow().clone();
+                keys.watch(&cluster, &traffic)
+            };
+            let status = run(&cluster, plan, task, look).await;
+            ended.send_replace(true);
+            status
+        };
+        tokio::join!(command, rounds.repeat(ended.subscribe()))
+    });
+    let (status, ()) = (status?, faults?);
+    let (keys, mut events): (_, Vec<Event>) = keys.stop();
+    events.extend(recorder.events());
+    let nodes = plan.shape.nodes;
+    let describe = |it: &Fault| crate::report::Fault::new(it.target, it.kind, 1, nodes);
+    let shape = Shape {
+        nodes: nodes.into(),
+        resources: keys.len(),
+        faults: rounds.faults.iter().map(describe).collect(),
+        ..Shape::default()
+    };
+    let case = Case {
+        tier: "rehearse".to_owned(),
+        title: plan.scenario.clone(),
+        seed: Some(plan.seed),
+        elapsed: cluster.origin.elapsed(),
+        shape,
+        history: verdict::history(events, None),
+        ..Case::default()
+    };
+    let has_used_nodes = traffic.borrow().is_used();
+    Ok(Rehearsed { status, has_used_nodes, rounds: rounds.struck, keys, case })
+}
+
+/// Runs the command, and calls `look` again and again meanwhile.
+async fn run(
+    cluster: &Rehearsal,
+    plan: &Plan,
+    task: &Task<'_>,
+    mut look: impl FnMut() -> std::io::Result<()>,
+) -> Result<Option<ExitStatus>, RunError> {
+    let [program, args @ ..] = task.argv else {
+        return Err(RunError::Plan("name a command after --".to_owned()));
+    };
+    let (mut command, urls) = (Command::new(program), cluster.urls().join(","));
+    command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", &plan.scenario);
+    // It is not in the foreground of a terminal, so a read would stop it.
+    command.stdin(Stdio::null());
+    let mut process = Process::start(command)
+        .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
+    let started = Instant::now();
+    while started.elapsed() < task.timeout && !task.is_cancelled.load(Ordering::Relaxed) {
+        if let Some(status) = process.exited() {
+            return Ok(Some(status));
+        }
+        look()?;
+        sleep(LOOK_EVERY).await;
+    }
+    process.kill();
+    // Test runners put their workers into other process groups. Only they have these ports.
+    kill_all_with(&format!("REDLATCH_NODES={urls}"));
+    Ok(None)
+}
+
+/// The faults of a plan, again and again.
+struct Rounds<'a> {
+    cluster: &'a Rehearsal,
+    recorder: &'a Arc<Recorder>,
+    traffic: watch::Receiver<Traffic>,
+    faults: Vec<Fault>,
+    /// The nodes whose votes a holder must not have, so that it depends on the others.
+    spare: Vec<usize>,
+    /// They hold back the first command on each link.
+    first: Vec<Rule>,
+    struck: usize,
+}
+
+impl<'a> Rounds<'a> {
+    fn new(
+        cluster: &'a Rehearsal,
+        plan: &Plan,
+        recorder: &'a Arc<Recorder>,
+        traffic: watch::Receiver<Traffic>,
+    ) -> Self {
+        let (occupied, faults): (Vec<Fault>, _) =
+            plan.faults.iter().partition(|fault| fault.kind == FaultKind::OccupyKey);
+        let is_spare = |node: &usize| occupied.iter().any(|fault| fault.target.is_node(*node));
+        let spare = (0..cluster.nodes.len()).filter(is_spare).collect();
+        let mut rounds =
+            Self { cluster, recorder, traffic, faults, spare, first: Vec::new(), struck: 0 };
+        if !rounds.faults.is_empty() && !rounds.needs_holder() {
+            let hold =
+                |link: &proxy::Link| link.inject(Match::any().nth(1), proxy::Fault::HoldRequest);
+            rounds.first = cluster.network.links().map(hold).collect();
+        }
+        rounds
+    }
+
+    fn needs_holder(&self) -> bool {
+        self.faults.iter().any(|fault| fault.when == Cue::Granted)
+    }
+
+    /// Returns when the command has ended and its last faults are over.
+    async fn repeat(&mut self, mut ended: watch::Receiver<bool>) -> Result<(), RunError> {
+        let mut pause = Duration::ZERO;
+        while !self.faults.is_empty() {
+            let keys = tokio::select! {
+                biased;
+                _ = ended.wait_for(|ended| *ended) => break,
+                keys = self.wait_for_moment(pause) => keys,
+            };
+            self.strike(&keys).await?;
+            pause = CALM;
+        }
+        Ok(())
+    }
+
+    /// Waits until the command uses a node, or holds a lock if the faults are about that. Returns
+    /// the key of that lock.
+    async fn wait_for_moment(&mut self, pause: Duration) -> Vec<String> {
+        sleep(pause).await;
+        drop(self.traffic.wait_for(Traffic::is_used).await);
+        while self.needs_holder() {
+            let (traffic, nodes) = (self.traffic.borrow().clone(), self.cluster.nodes.clone());
+            let spare = self.spare.clone();
+            let held = spawn_blocking(move || locks::find_held(&nodes, &traffic, &spare)).await;
+            if let Ok(Some((key, left))) = held {
+                for fault in &mut self.faults {
+                    // The plan does not know the ttl of the command's locks.
+                    if let FaultKind::Jump { by_us } = &mut fault.kind {
+                        *by_us = (*by_us).max((left.as_secs() as i64 + 2) * 1_000_000);
+                    }
+                }
+                return vec![key];
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+        Vec::new()
+    }
+
+    async fn strike(&mut self, keys: &[String]) -> Result<(), RunError> {
+        let Rehearsal { nodes, network, .. } = self.cluster;
+        let field = Field::without_clients(self.faults.clone(), nodes, network, keys, 1);
+        let field = Arc::new(Field { recorder: Arc::clone(self.recorder), ..field });
+        let go_on = async {
+            sleep(HEAD_START).await;
+            self.first.drain(..).for_each(|rule| rule.release());
+        };
+        let (records, ()) = tokio::join!(inject::inject_all(&field), go_on);
+        if let Some(trouble) = records.iter().find_map(|record| record.trouble.clone()) {
+            return Err(RunError::Plan(trouble));
+        }
+        // These leave no evidence but the commands that they meet, such as the first one.
+        let is_silent = |it: &Fault| {
+            matches!(it.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
+        };
+        let has_struck =
+            records.iter().any(|it| it.evidence.is_some()) || self.faults.iter().any(is_silent);
+        self.struck += usize::from(has_struck);
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! `redlatch-harness rehearse`, as users run it.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use crate::command::{assert_status, harness, text};
+
+/// `on N COMMAND` sends a command to a node, counted from 1.
+const PRELUDE: &str =
+    r#"on() { n=$1; shift; redis-cli -u "$(echo "$REDLATCH_NODES" | cut -d, -f"$n")" "$@"; };"#;
+
+#[track_caller]
+fn rehearse(folder: &TempDir, flags: &[&str], script: &str, status: i32) -> String {
+    let script = format!("{PRELUDE} {script}");
+    let args = [&["rehearse", "--seed", "1"], flags, &["--", "sh", "-c", &script]].concat();
+    let output = harness(folder.path(), &args);
+    assert_status(&output, status);
+    text(&output)
+}
+
+#[test]
+fn the_verdict_is_that_of_the_command_if_it_has_used_a_node() {
+    let (folder, calm) = (TempDir::new().expect("a folder"), ["--scenario", "calm"]);
+    rehearse(&folder, &calm, "on 5 ping", 0);
+    let text = rehearse(&folder, &calm, "on 1 ping; exit 3", 1);
+    assert!(text.contains("exit status: 3"), "{text}");
+    for script in ["true", "false"] {
+        let text = rehearse(&folder, &calm, script, 2);
+        assert!(text.contains("used no node"), "{text}");
+    }
+}
+
+#[test]
+fn faults_wait_until_the_command_uses_a_node() {
+    let folder = TempDir::new().expect("a folder");
+    let script = "sleep 2; until on 1 set a b | grep READONLY; do :; done";
+    rehearse(&folder, &["--scenario", "node-read-only", "--timeout", "1m"], script, 0);
+}
+
+#[test]
+fn a_fault_that_takes_a_lock_away_waits_for_a_holder_whatever_its_ttl() {
+    let folder = TempDir::new().expect("a folder");
+    let text = rehearse(&folder, &["--scenario", "clock-jump"], "on 1 ping", 2);
+    assert!(text.contains("the fault met none of its locks"), "{text}");
+
+    let script = "for node in 5 4 3 2 1; do on $node set 'a<job' s3cret nx px 600000; done
+        while [ $(on 1 exists 'a<job') = 1 ]; do :; done";
+    for scenario in ["clock-jump", "flush", "eviction", "restart-without-data"] {
+        rehearse(&folder, &["--scenario", scenario, "--timeout", "1m", "--pictures"], script, 0);
+    }
+    let artefacts = folder.path().join("target/redlatch-harness/rehearse-flush-0x1");
+    let read = |name| fs::read_to_string(artefacts.join(name)).expect(name);
+    let history = read("history.jsonl");
+    assert!(history.contains("fault_began") && history.contains("\"owner\":\"c0"), "{history}");
+    assert!(!history.contains("s3cret") && read("timeline.html").contains("a\\u003cjob"));
+}
+
+#[test]
+fn a_command_that_hangs_is_stopped_with_its_children() {
+    let folder = TempDir::new().expect("a folder");
+    // The children have our pipes, so this call would not return while one of them lives.
+    let script = "on 1 ping; sleep 3600 & setsid sleep 3600 & wait";
+    let text = rehearse(&folder, &["--scenario", "calm", "--timeout", "5s"], script, 1);
+    assert!(text.contains("the command was stopped after 5s"), "{text}");
+}
+
+#[test]
+fn a_fault_that_a_rehearsal_cannot_cause_is_refused() {
+    let folder = TempDir::new().expect("a folder");
+    for scenario in ["client-paused", "client-killed", "failover", "partition-at-start"] {
+        let text = rehearse(&folder, &["--scenario", scenario], "true", 2);
+        assert!(text.contains("`redlatch-harness live`"), "{text}");
+    }
+}
