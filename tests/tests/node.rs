@@ -11,8 +11,10 @@ use std::time::{Duration, SystemTime};
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
 use redlatch_core::inspection::Replacement;
+use redlatch_core::names::ALONE;
+use redlatch_core::wire::batch::{Kind, split};
 use redlatch_core::wire::{
-    Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
+    BATCH, Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 use redlatch_node::{Node, Notified, Notify, Value};
@@ -57,13 +59,30 @@ fn draw_step(rng: &mut Rng) -> Step {
         23..=52 => Step::Pause(Duration::from_millis(rng.u64(1..15))),
         // A reservation ends after 200 ms.
         53 | 54 => Step::Pause(Duration::from_millis(200)),
-        55.. => loop {
+        55..=139 => Step::Command(draw_batch(rng)),
+        140.. => loop {
             // Not every operation can be sent in every dialect and for every name.
             if let Ok(args) = draw_command(rng) {
                 return Step::Command(args);
             }
         },
     }
+}
+
+/// A batch of up to five commands.
+fn draw_batch(rng: &mut Rng) -> Vec<Vec<u8>> {
+    let (mut keys, mut letters, mut args, len) =
+        (Vec::new(), Vec::new(), Vec::new(), rng.usize(1..6));
+    while letters.len() < len {
+        let command = draw_command(rng).unwrap_or_default();
+        let command: Vec<_> = command.iter().map(Vec::as_slice).collect();
+        if let Some(kind) = Kind::of(&command) {
+            letters.push(kind.letter);
+            keys.extend(kind.keys_of(&command).map(Vec::from));
+            args.extend(kind.args_of(&command).map(Vec::from));
+        }
+    }
+    [words(&["EVALSHA", BATCH.sha1, &keys.len().to_string()]), keys, vec![letters], args].concat()
 }
 
 fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
@@ -231,6 +250,8 @@ struct Coverage {
     waits: usize,
     /// Inspections in the last millisecond of a key.
     edges: usize,
+    /// Commands in batches, by their answers.
+    batched: [usize; 4],
 }
 
 impl Coverage {
@@ -254,6 +275,14 @@ impl Coverage {
         }
     }
 
+    fn count_batch(&mut self, reply: &Value) {
+        let Value::Array(answers) = reply else { panic!("{reply:?}") };
+        for answer in answers {
+            let Value::Int(answer) = answer else { panic!("{reply:?}") };
+            self.batched[*answer as usize] += 1;
+        }
+    }
+
     fn is_enough(&self) -> bool {
         let Self {
             replies, grants, refusals, corrections, quarantines, notifications, edges, ..
@@ -267,6 +296,9 @@ impl Coverage {
             edges,
             self.turns,
             self.waits,
+            self.batched[0],
+            self.batched[1],
+            self.batched[3],
         ];
         let rarest = counts.into_iter().min();
         replies >= REPLIES && rarest >= Some(10)
@@ -307,6 +339,10 @@ fn run_sequence(
                     notified.push(redlatch_node::reservation(nonce).to_hex()[..32].to_vec());
                     Notified::Delivered
                 });
+                if has_met_lapsed_member(server, &args, &reply, &expected) {
+                    is_complete = false;
+                    break;
+                }
                 if reply != expected {
                     let before: Vec<String> = steps.iter().map(show).collect();
                     panic!(
@@ -315,7 +351,11 @@ fn run_sequence(
                         before.join("\n")
                     );
                 }
-                coverage.count(&reply);
+                if args[1] == BATCH.sha1.as_bytes() {
+                    coverage.count_batch(&reply);
+                } else {
+                    coverage.count(&reply);
+                }
             }
             Step::Evict(name) => {
                 server.text(&["DEL", str::from_utf8(name).expect("text")]);
@@ -349,6 +389,23 @@ fn run_sequence(
         assert_eq!(heard, notified, "seed {seed}: other waiters were notified");
         coverage.notifications += heard.len();
     }
+}
+
+/// The model forgets a member of a queue when it lapses, and a server when it next sweeps. Until
+/// then, a batch on the server leaves a release to its own script, and the two go different ways.
+fn has_met_lapsed_member(server: &mut Server, args: &[&[u8]], model: &Value, real: &Value) -> bool {
+    let (Some(members), Value::Array(model), Value::Array(real)) = (split(args), model, real)
+    else {
+        return false;
+    };
+    members.zip(model.iter().zip(real)).find(|(_, (model, real))| model != real).is_some_and(
+        |(member, (_, real))| {
+            let second_key = member.alone().nth(4).map(String::from_utf8_lossy).unwrap_or_default();
+            *real == Value::Int(ALONE)
+                && second_key.starts_with("redlatch:queue:")
+                && server.text(&["EXISTS", &second_key]) == redis::Value::Int(1)
+        },
+    )
 }
 
 fn show(step: &Step) -> String {

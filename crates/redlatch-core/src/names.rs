@@ -60,6 +60,8 @@ pub const MAX_STEPS: u64 = 100;
 pub(crate) const REJECTED: i64 = 0;
 pub(crate) const ACCEPTED: i64 = 1;
 pub(crate) const QUARANTINED: i64 = 2;
+/// A batch has not run this command. It has to be sent alone.
+pub const ALONE: i64 = 3;
 
 /// In place of the number of waiters ahead of a poller.
 pub const TURN: i64 = -1;
@@ -101,6 +103,7 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("REJECTED", Number(REJECTED as u64)),
         ("ACCEPTED", Number(ACCEPTED as u64)),
         ("QUARANTINED", Number(QUARANTINED as u64)),
+        ("ALONE", Number(ALONE as u64)),
         // The answer of `PTTL` without a key.
         ("NO_KEY", Negative(-2)),
         ("TOKEN_DIGITS", Number(TOKEN_DIGITS as u64)),

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use redlatch_core::names::{JOIN, TURN};
-use redlatch_core::wire::{MARKER, REPLACE};
+use redlatch_core::names::{ALONE, JOIN, TURN};
+use redlatch_core::wire::{MARKER, REPLACE, batch};
 use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry, is_peek};
@@ -91,10 +91,55 @@ impl Node {
         if let Some(answer) = self.replace(now, args) {
             return answer;
         }
+        if let Some(members) = batch::split(args) {
+            return Value::Array(members.map(|it| self.run_in_batch(now, it, notify)).collect());
+        }
         match Command::parse(args) {
             Ok(command) if wants_hints(args) => self.run_with_hints(now, &command, notify),
             Ok(command) => self.run(now, &command, notify),
             Err(text) => Value::Error(text.to_owned()),
+        }
+    }
+
+    /// Runs a command of a batch, if its case is a usual one.
+    fn run_in_batch(
+        &mut self,
+        now: WallMillis,
+        member: batch::Member<'_>,
+        notify: Notify<'_>,
+    ) -> Value {
+        let args: Vec<&[u8]> = member.alone().collect();
+        let command = Command::parse(&args).ok().filter(|command| self.is_usual(now, command));
+        match command.map(|command| self.run(now, &command, notify)) {
+            Some(Value::Array(mut answer)) => answer.swap_remove(0),
+            Some(_) | None => Value::Int(ALONE),
+        }
+    }
+
+    fn is_usual(&mut self, now: WallMillis, command: &Command<'_>) -> bool {
+        let Command::Op { op, names, own_keys, guard, .. } = command else { return false };
+        let held = names.first().and_then(|name| self.key(now, name)).map(|key| key.token);
+        match op {
+            Op::Acquire { ttl, proposal, .. } => {
+                let run_id = self.run_id;
+                let may_vote = guard.is_none_or(|GuardArgs { marker, ttl_max_ms }| {
+                    ttl.millis() <= ttl_max_ms
+                        && self.guard(marker).check(now, run_id, ttl_max_ms).is_ok()
+                });
+                let stored = own_keys.first().map_or(0, |fence| self.read_fence(now, fence));
+                may_vote
+                    && held.is_none()
+                    && proposal.is_none_or(|proposal| stored < proposal.fence().get())
+                    && correct_proposal(now, *op) == *op
+            }
+            Op::Release { token, .. } => {
+                let is_other =
+                    |held: Token| held.nonce() != token.nonce() && held != Token::READERS;
+                own_keys.iter().all(|queue| !self.queues.contains_key(*queue))
+                    && held.is_none_or(|held| held == *token || is_other(held))
+            }
+            Op::Extend { .. } => true,
+            Op::Seal { .. } => false,
         }
     }
 
@@ -295,7 +340,7 @@ impl Node {
 
     fn info(&self) -> String {
         format!(
-            "redis_version:7.2.0\r\nrun_id:{:040x}\r\nrole:master\r\nmaxmemory:0\r\n",
+            "redis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:{:040x}\r\nrole:master\r\nmaxmemory:0\r\n",
             self.run_id
         )
     }

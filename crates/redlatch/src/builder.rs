@@ -53,6 +53,7 @@ pub struct Builder {
     nodes: Vec<Result<Address, String>>,
     connect_timeout: Duration,
     is_plain: bool,
+    has_batches: bool,
     accepts_other_nodes: bool,
     first_wait: Duration,
     restart_guard: Option<Duration>,
@@ -73,6 +74,7 @@ impl Builder {
             nodes: Vec::new(),
             connect_timeout: Self::CONNECT_TIMEOUT,
             is_plain: false,
+            has_batches: true,
             accepts_other_nodes: false,
             first_wait: NodeList::FIRST_WAIT,
             restart_guard: None,
@@ -266,6 +268,16 @@ impl Builder {
         Self { listener: Some(Arc::new(listener)), ..self }
     }
 
+    /// Sends each command alone. By default, the commands of locks that are ready at the same
+    /// moment go to a standalone server in one script.
+    ///
+    /// Use this behind a proxy that spreads keys over several servers, but passes `INFO` on to one
+    /// of them: it would run a batch on the server of its first key.
+    pub const fn without_batches(mut self) -> Self {
+        self.has_batches = false;
+        self
+    }
+
     /// Creates the client. It connects to the nodes when it is first used.
     ///
     /// # Errors
@@ -285,6 +297,7 @@ impl Builder {
             connect_timeout: self.connect_timeout,
             has_restart_guard: self.restart_guard.is_some(),
             is_plain: self.is_plain,
+            has_batches: self.has_batches,
             reporter: Reporter::new(self.listener),
             inbox: inbox.clone(),
             run_ids: Mutex::default(),

@@ -25,6 +25,7 @@
 mod backlog;
 mod context;
 mod lock;
+mod packed;
 mod renewal;
 mod request;
 
@@ -43,6 +44,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use self::backlog::{Backlog, Load};
 pub(crate) use self::context::{ClientDialect, LockContext, command, unexpected};
 pub(crate) use self::lock::{Acquire, Caller, LockSession, ManagedLock, Status};
+use self::packed::Packed;
 use self::request::Outbox;
 use crate::clock;
 use crate::node::Socket;
@@ -162,7 +164,12 @@ impl Engine {
             last_id: 0,
             changed: Vec::new(),
             timers: BTreeSet::new(),
-            outbox: Outbox { handle: handle.clone(), inbox, unsent: Vec::new(), encoded: None },
+            outbox: Outbox {
+                handle: handle.clone(),
+                inbox,
+                unsent: Vec::new(),
+                packed: Packed::default(),
+            },
             active: 0,
             lingering: 0,
             backlog: Backlog::default(),

@@ -1,6 +1,7 @@
 //! One Redis node, and the connection to it that all locks share. The connection is made when it is
 //! first needed, and replaced when it breaks.
 
+mod batch;
 mod connect;
 mod endpoint;
 mod error;
@@ -8,7 +9,7 @@ pub(crate) mod inbox;
 pub(crate) mod lookup;
 mod reporter;
 mod resolve;
-mod resp;
+pub(crate) mod resp;
 pub(crate) mod script;
 mod server_info;
 mod shared_settings;
@@ -34,6 +35,7 @@ use redlatch_core::Instant;
 use redlatch_core::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
 use redlatch_core::wire::{Compare, ScriptCall};
 
+pub(crate) use self::batch::Parts;
 pub(crate) use self::connect::Connector;
 pub use self::connect::Credentials;
 use self::connect::{Connected, FailoverWatch};
@@ -90,6 +92,7 @@ pub(crate) struct Client {
     pub(crate) connect_timeout: Duration,
     pub(crate) has_restart_guard: bool,
     pub(crate) is_plain: bool,
+    pub(crate) has_batches: bool,
     pub(crate) reporter: Reporter,
     pub(crate) inbox: Inbox,
     /// The `run_id` of the server of each node, which finds a server that is listed twice.
@@ -136,6 +139,8 @@ pub(crate) struct Connection {
     pub(crate) generation: u64,
     /// How the server compares tokens, for the plain dialect.
     pub(crate) compare: Compare,
+    /// Whether commands run in the order in which they were sent. A proxy may not promise that.
+    pub(crate) keeps_order: bool,
 }
 
 impl Connection {
@@ -340,12 +345,14 @@ impl Node {
             }
             // It was not sent.
             Err(error) if error.kind() == redis::ErrorKind::Client => {}
-            Ok(_) | Err(_) => {
-                self.answered_at.store(clock::now().as_nanos(), Ordering::Relaxed);
-                self.metrics.answered();
-            }
+            Ok(_) | Err(_) => self.note_alive(),
         }
         result
+    }
+
+    pub(crate) fn note_alive(&self) {
+        self.answered_at.store(clock::now().as_nanos(), Ordering::Relaxed);
+        self.metrics.answered();
     }
 
     /// Drops `connection` if it is the current one, so that the next command connects again: after
@@ -475,9 +482,14 @@ impl Node {
         }
         // The server may have restarted with other scripts.
         self.script_call.store(ScriptCall::HASH.to_bits(), Ordering::Relaxed);
+        let socket = channel.socket().filter(|_| info.is_standalone());
+        let keeps_order = socket.is_some();
+        if let Some(socket) = socket.filter(|_| self.client.has_batches) {
+            socket.allow_batches();
+        }
         let compare = Compare::of_server(info.server.as_bytes());
         let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
-        let connection = Connection { channel, server, generation, compare };
+        let connection = Connection { channel, server, generation, compare, keeps_order };
         if self.client.is_plain && compare == Compare::Script {
             // `SET NX` would work, and the lock would stay for its ttl.
             let why = "cannot release a lock without scripts (Redis 8.4 and Valkey 9 can)";

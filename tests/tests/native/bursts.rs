@@ -10,11 +10,15 @@ use super::support::{FOREVER, endless, ends, load_scripts};
 const MANY: usize = 20_000;
 
 #[tokio::test]
-async fn each_lock_of_a_burst_is_granted_and_released_with_one_command() {
+async fn each_lock_of_a_burst_is_granted_and_released_with_one_command_even_without_batches() {
     let server = RedisServer::start();
     load_scripts(&server);
-    let redlatch =
-        Redlatch::builder().node(server.url()).accept_other_nodes().build().expect("a client");
+    let redlatch = Redlatch::builder()
+        .node(server.url())
+        .accept_other_nodes()
+        .without_batches()
+        .build()
+        .expect("a client");
     let acquire = |number| redlatch.acquire(format!("burst:{number}"), endless().wait(FOREVER));
     let guards: Result<Vec<_>, _> = join_all((0..MANY).map(acquire)).await.into_iter().collect();
     server.pause();

@@ -3,6 +3,7 @@
 mod addresses;
 mod api;
 mod attacks;
+mod batches;
 mod blocking;
 mod bursts;
 mod cleanup;

@@ -23,6 +23,8 @@
 
 mod args;
 mod assemble;
+#[doc(hidden)]
+pub mod batch;
 mod call;
 mod keys;
 mod script;
@@ -36,9 +38,9 @@ pub(crate) use call::contains;
 pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 pub use script::{
-    ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE, SCRIPTS, SEAL, SEAL_SEVERAL,
-    SHARED, Script, VERSIONS, Versions, all_scripts,
+    ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
+    INSPECT_SEVERAL, LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE, SCRIPTS,
+    SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
 };
 
 use crate::command::{Hints, Op, Reply};

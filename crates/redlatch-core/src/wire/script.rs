@@ -75,6 +75,10 @@ pub const SHARED: Script = script!("shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c
 #[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
+/// The usual cases of [`ACQUIRE`], [`RELEASE`] and [`EXTEND`], for several locks at once.
+#[doc(hidden)]
+pub const BATCH: Script = script!("batch.lua", "f8f49970a36bbf276677177ae27f1ee2d581792f");
+
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399");
@@ -105,7 +109,8 @@ macro_rules! versions {
         /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
         /// send scripts call them by their hashes.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
-            [$($current, $($released,)*)+].into_iter()
+            // No client needs the batch, so it is not among the versions that edge workers carry.
+            [$($current, $($released,)*)+ BATCH].into_iter()
         }
     };
 }

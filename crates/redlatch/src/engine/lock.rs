@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use redlatch_core::{
-    Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Proposal, Released, Reply, Response,
+    Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Op, Proposal, Released, Reply, Response,
     Session, Tally,
 };
 use redlatch_types::{Error, Options, Resources, Votes};
@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 use super::backlog::{self, Load};
 use super::context::LockContext;
 use super::renewal;
-use super::request::{Outbox, Requests};
+use super::request::{Outbox, Outcome, Requests};
 use crate::clock;
 use crate::node::inbox::{LockId, Progress};
 use crate::node::{NodeError, NodeErrorKind};
@@ -297,8 +297,15 @@ impl ManagedLock {
         progress: Progress,
         outbox: &mut Outbox,
     ) {
-        let Some((op, result)) = self.requests.advance(id, progress, outbox) else { return };
-        let now = clock::now();
+        let Some((op, result, twin)) = self.requests.advance(id, progress, outbox) else { return };
+        let (now, twin) = (clock::now(), twin.map(|twin| (twin, result.clone())));
+        self.handle_outcome(now, id, op, result);
+        if let Some((twin, result)) = twin {
+            self.handle_outcome(now, &twin, op, result);
+        }
+    }
+
+    fn handle_outcome(&mut self, now: Instant, id: &CommandId, op: Op, result: Outcome) {
         if let Some(due) = self.answer_due.get_mut(id.node().index()) {
             *due = None;
         }

@@ -5,17 +5,18 @@
 //!   send ──────────────────▶ Connecting ──────────────────┐
 //!    ▲ └──────────────────────────────────────────────────┴─▶ Sent
 //!    │                                                         │ Progress::Answered
-//!    └── the script is missing, or the connection broke ◀──────┴─▶ the session
+//!    └── no script, unusual in a batch, connection broke ◀─────┴─▶ the session
 //! ```
 
 use std::sync::Arc;
 
-use redlatch_core::wire::{Answer, Dialect};
+use redlatch_core::wire::{Answer, batch};
 use redlatch_core::{Command, CommandId, Hints, Op, Reply};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use super::context::{ClientDialect, LockContext, unexpected, without_queue};
+use super::packed::Packed;
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
 use crate::node::script::Call;
@@ -30,8 +31,7 @@ pub(crate) struct Outbox {
     pub(crate) inbox: Inbox,
     /// Sockets with commands that were not written yet.
     pub(crate) unsent: Vec<Socket>,
-    /// The latest command in its encoded form, which is the same for all nodes of one dialect.
-    pub(crate) encoded: Option<(LockId, Op, Dialect, Vec<u8>)>,
+    pub(crate) packed: Packed,
 }
 
 /// The commands of one lock that have no answer yet.
@@ -47,10 +47,16 @@ struct Request {
     call: Option<Call>,
     /// `None` while it is being made. It stays open until the answer is there.
     connection: Option<Connection>,
-    /// A connection broke after the command was sent, so the node may have run it.
+    /// A connection or a batch broke after the command was sent, so the node may have run it.
     is_repeated: bool,
     /// It is a release, and its slot of a Redis Cluster is being moved.
     is_moving: bool,
+    /// A batch has not answered it.
+    is_alone: bool,
+    /// The node runs it after all other commands of this lock that it has got.
+    is_last: bool,
+    /// An equal release that was not sent, and gets the same answer.
+    twin: Option<CommandId>,
     task: Option<Task>,
 }
 
@@ -69,6 +75,10 @@ impl Requests {
     }
 
     pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) {
+        if let Some(first) = self.pending.iter_mut().find(|it| it.stands_for(&command)) {
+            first.twin = Some(command.id);
+            return;
+        }
         self.send(
             Request {
                 command,
@@ -76,28 +86,38 @@ impl Requests {
                 connection: None,
                 is_repeated: false,
                 is_moving: false,
+                is_alone: false,
+                is_last: false,
+                twin: None,
                 task: None,
             },
             outbox,
         );
     }
 
-    /// Takes the next step of a command. Returns its result if there is none.
+    /// Takes the next step of a command. If there is none, returns its result, and another command
+    /// that has the same.
     pub(crate) fn advance(
         &mut self,
         id: &CommandId,
         progress: Progress,
         outbox: &mut Outbox,
-    ) -> Option<(Op, Outcome)> {
+    ) -> Option<(Op, Outcome, Option<CommandId>)> {
         let index = self.pending.iter().position(|request| request.command.id == *id)?;
         let mut request = self.pending.swap_remove(index);
         let result = match progress {
             Progress::Connected(connection) => request.connected(connection),
             Progress::Answered(answer) => request.answered(&self.context, answer),
+            Progress::Batched(answer) => request.batched(&self.context, answer),
+            Progress::BatchFailed { may_have_run } => {
+                request.is_alone = true;
+                request.is_repeated |= may_have_run;
+                None
+            }
             Progress::Failed(error) => Some(Err(error)),
         };
         if let Some(result) = result {
-            return Some((request.command.op, result));
+            return Some((request.command.op, result, request.twin));
         }
         self.send(request, outbox);
         None
@@ -119,6 +139,12 @@ impl Requests {
             let _closed = outbox.inbox.send(Message::Request(lock, id, Progress::Failed(error)));
             None
         });
+        let order = request.ordered_connection();
+        request.is_last = order.is_some();
+        for other in self.pending.iter_mut().filter(|it| it.command.id.node() == id.node()) {
+            other.is_last = false;
+            request.is_last &= other.ordered_connection() == order;
+        }
         self.pending.push(request);
     }
 
@@ -150,16 +176,35 @@ impl Requests {
             let answer = node.send_unnoted(connection, encode()?);
             return Ok(outbox.spawn(lock, id, async { Progress::Answered(answer.await) }));
         };
-        let is_usual = call.is_usual() && !request.is_moving;
-        let bytes = match outbox.encoded.take() {
-            Some(last) if is_usual && (last.0, last.1, last.2) == (lock, op, dialect) => last.3,
-            Some(_) | None => encode()?.get_packed_command(),
+        let (packed, recipient) = (&mut outbox.packed, Recipient::Lock(lock, id));
+        let is_first = if call.is_usual() && !request.is_moving {
+            packed.set(lock, &self.context, dialect, op)?;
+            socket.queue(packed.bytes(), packed.parts().filter(|_| !request.is_alone), recipient)
+        } else {
+            socket.queue(&encode()?.get_packed_command(), None, recipient)
         };
-        if socket.queue(&bytes, Recipient::Lock(lock, id)) {
+        if is_first {
             outbox.unsent.push(socket.clone());
         }
-        outbox.encoded = is_usual.then_some((lock, op, dialect, bytes));
         Ok(None)
+    }
+}
+
+impl Request {
+    /// The session repeats a release when a node answers the acquire late, in case the release has
+    /// overtaken it (R7). On one connection to one server it cannot have. A release that is overdue
+    /// is repeated for another reason.
+    fn stands_for(&self, command: &Command) -> bool {
+        self.is_last
+            && self.twin.is_none()
+            && self.command.id.node() == command.id.node()
+            && matches!(command.op, Op::Release { position: None, .. })
+            && self.command.op == command.op
+            && command.id.sent() < self.command.deadline
+    }
+
+    fn ordered_connection(&self) -> Option<u64> {
+        self.connection.as_ref().filter(|it| it.keeps_order).map(|it| it.generation)
     }
 }
 
@@ -209,6 +254,14 @@ impl Request {
             }
             Err(error) => encode().and_then(|command| call.failed(&command, error)).err().map(Err),
         }
+    }
+
+    fn batched(&mut self, context: &LockContext, answer: i64) -> Option<Outcome> {
+        let Command { id, op, .. } = self.command;
+        context.nodes.get(id.node().index()).inspect(|node| node.note_alive());
+        self.is_alone = true;
+        let reply = batch::decode(&op, answer)?;
+        Some(self.interpret(context.dialect, reply).map(|reply| (reply, Hints::default())))
     }
 
     /// The first try may have set the key that a second one finds, or deleted the one that it

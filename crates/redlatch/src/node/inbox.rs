@@ -22,6 +22,12 @@ pub(crate) enum Progress {
     Connected(Connection),
     /// The node answered, or the connection broke.
     Answered(redis::RedisResult<redis::Value>),
+    /// The node has answered the batch that it was in.
+    Batched(i64),
+    /// The node has refused that batch, or stopped it half-way.
+    BatchFailed {
+        may_have_run: bool,
+    },
     /// It could not be sent.
     Failed(NodeError),
 }

@@ -1,9 +1,31 @@
-//! Splits the bytes of a server into answers, within limits.
+//! Encodes commands, and splits the bytes of a server into answers, within limits.
 
 use redis::{Parser, RedisResult, Value};
 
-/// The most values of one answer. We expect fewer than ten.
+/// The most values of one answer. A batch has 64.
 const MAX_VALUES: usize = 1_024;
+const MAX_USUAL: i64 = redlatch_core::wire::batch::MAX_LEN as i64;
+
+/// Begins a command of so many words.
+pub(crate) fn put_array(out: &mut Vec<u8>, len: usize) {
+    put_header(out, b'*', len);
+}
+
+pub(crate) fn put_bulk(out: &mut Vec<u8>, word: &[u8]) {
+    put_header(out, b'$', word.len());
+    out.extend_from_slice(word);
+    out.extend_from_slice(b"\r\n");
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, number: usize) {
+    put_bulk(out, itoa::Buffer::new().format(number).as_bytes());
+}
+
+fn put_header(out: &mut Vec<u8>, kind: u8, len: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
 
 /// Takes the next answer off `input`; `None` if it is not complete.
 pub(super) fn next(input: &mut &[u8], parser: &mut Parser) -> RedisResult<Option<Value>> {
@@ -15,13 +37,14 @@ pub(super) fn next(input: &mut &[u8], parser: &mut Parser) -> RedisResult<Option
     frame.map(|frame| parser.parse_value(frame)).transpose()
 }
 
-/// Nearly all answers are `OK` or a few integers. The parser of redis-rs is slow for those.
+/// Nearly all answers are `OK` or integers. The parser of redis-rs is slow for those.
 fn usual(input: &[u8]) -> Option<(Value, &[u8])> {
     match input {
         [b'+', b'O', b'K', b'\r', b'\n', rest @ ..] => Some((Value::Okay, rest)),
-        [b'*', count @ b'1'..=b'4', b'\r', b'\n', items @ ..] => {
-            let (mut values, mut rest) = (Vec::with_capacity((count - b'0').into()), items);
-            for _ in b'0'..*count {
+        [b'*', rest @ ..] => {
+            let (count @ 1..=MAX_USUAL, mut rest) = number(rest)? else { return None };
+            let mut values = Vec::with_capacity(count as usize);
+            for _ in 0..count {
                 let (value, after) = integer(rest)?;
                 values.push(value);
                 rest = after;
@@ -33,9 +56,13 @@ fn usual(input: &[u8]) -> Option<(Value, &[u8])> {
 }
 
 fn integer(input: &[u8]) -> Option<(Value, &[u8])> {
-    let input = input.strip_prefix(b":")?;
+    number(input.strip_prefix(b":")?).map(|(number, rest)| (Value::Int(number), rest))
+}
+
+/// Reads a number and the end of its line.
+fn number(input: &[u8]) -> Option<(i64, &[u8])> {
     let (digits, rest) = input.split_at(input.iter().position(|byte| *byte == b'\r')?);
-    Some((Value::Int(str::from_utf8(digits).ok()?.parse().ok()?), rest.strip_prefix(b"\r\n")?))
+    Some((str::from_utf8(digits).ok()?.parse().ok()?, rest.strip_prefix(b"\r\n")?))
 }
 
 /// The length of the first value in `input`; `None` if it is not complete.

@@ -65,7 +65,17 @@ impl ServerInfo {
     }
 
     pub(crate) fn is_sentinel(&self) -> bool {
-        ["redis_mode:", "server_mode:"].iter().any(|it| field(&self.server, it) == Some("sentinel"))
+        self.has_mode("sentinel")
+    }
+
+    /// Whether all keys are known to be on one server. A proxy that shards refuses `INFO`, names
+    /// another mode, or has no `run_id`. Codis passes `INFO` on, but its servers are too old.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.has_mode("standalone") && self.run_id().is_some() && self.age().is_none()
+    }
+
+    fn has_mode(&self, mode: &str) -> bool {
+        ["redis_mode:", "server_mode:"].iter().any(|it| field(&self.server, it) == Some(mode))
     }
 
     /// Name and version of the server.

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
+use super::batch::{Batcher, Parts};
 use super::inbox::{Inbox, LockId, Message, Progress};
 use super::resp::{self, frame_len, unexpected};
 use super::stream::Stream;
@@ -95,7 +96,27 @@ struct Queue {
     unsent: Vec<u8>,
     /// The recipients of the next answers, in the order of the commands.
     waiting: VecDeque<Recipient>,
+    /// How many commands wait for an answer, also in batches.
+    in_flight: usize,
+    batcher: Batcher,
     is_broken: bool,
+}
+
+impl Queue {
+    fn close_batch(&mut self) {
+        if let Some(len) = self.batcher.close(&mut self.unsent) {
+            let members = self.waiting.drain(self.waiting.len() - len..).collect();
+            self.waiting.push_back(Recipient::Batch(members));
+        }
+    }
+
+    /// Returns the recipient of the next answer.
+    fn pop(&mut self) -> Option<Recipient> {
+        let recipient = self.waiting.pop_front()?;
+        self.in_flight -=
+            if let Recipient::Batch(members) = &recipient { members.len() } else { 1 };
+        Some(recipient)
+    }
 }
 
 /// Bytes that are not a complete answer yet.
@@ -110,6 +131,7 @@ struct Input {
 pub(crate) enum Recipient {
     Lock(LockId, CommandId),
     Query(oneshot::Sender<RedisResult<Value>>),
+    Batch(Vec<Self>),
 }
 
 impl Socket {
@@ -129,20 +151,39 @@ impl Socket {
 
     /// Adds a command to the next write. The recipient gets its answer, or why there is none.
     /// Returns whether it is the first of that write, which the caller then has to
-    /// [flush](Self::flush).
-    pub(crate) fn queue(&self, command: &[u8], recipient: Recipient) -> bool {
+    /// [flush](Self::flush). With `parts`, it may become part of a batch.
+    pub(crate) fn queue(
+        &self,
+        command: &[u8],
+        parts: Option<&Parts>,
+        recipient: Recipient,
+    ) -> bool {
         let shared = &self.0.shared;
         let mut queue = lock(&shared.queue);
         let is_first = queue.unsent.is_empty();
         if queue.is_broken {
             shared.deliver(recipient, Err(broken()));
-        } else if queue.waiting.len() >= MAX_IN_FLIGHT {
+        } else if queue.in_flight >= MAX_IN_FLIGHT {
             shared.deliver(recipient, Err(full()));
         } else {
+            // Commands keep their order, so that an acquire does not overtake the release before it.
+            if parts.is_none() || queue.batcher.is_full() {
+                queue.close_batch();
+            }
+            let start = queue.unsent.len();
             queue.unsent.extend_from_slice(command);
+            if let Some(parts) = parts {
+                queue.batcher.add(start, parts);
+            }
+            queue.in_flight += 1;
             queue.waiting.push_back(recipient);
         }
         is_first
+    }
+
+    /// Only for a server that is known to have all keys.
+    pub(crate) fn allow_batches(&self) {
+        lock(&self.0.shared.queue).batcher.is_allowed = true;
     }
 
     pub(crate) fn is_broken(&self) -> bool {
@@ -167,6 +208,7 @@ impl Drop for Handle {
 impl Shared {
     fn flush(&self) -> io::Result<()> {
         let mut queue = lock(&self.queue);
+        queue.close_batch();
         while !queue.unsent.is_empty() || self.stream.has_unsent() {
             let sent = self.stream.try_write(&queue.unsent)?;
             queue.unsent.drain(..sent);
@@ -193,6 +235,7 @@ impl Shared {
         let waiting = {
             let mut queue = lock(&self.queue);
             queue.is_broken = true;
+            queue.close_batch();
             std::mem::take(&mut queue.waiting)
         };
         for recipient in waiting {
@@ -230,7 +273,7 @@ impl Shared {
             if matches!(value, Value::Push { .. }) {
                 continue;
             }
-            let Some(recipient) = lock(&self.queue).waiting.pop_front() else {
+            let Some(recipient) = lock(&self.queue).pop() else {
                 return Err(unexpected("an answer without a command"));
             };
             self.deliver(recipient, Ok(value));
@@ -245,15 +288,29 @@ impl Shared {
     }
 
     fn deliver(&self, recipient: Recipient, result: RedisResult<Value>) {
-        // The recipient may be gone.
-        match recipient {
-            Recipient::Lock(lock, id) => {
-                let _gone = self.inbox.send(Message::Request(lock, id, Progress::Answered(result)));
+        match (recipient, result) {
+            (Recipient::Lock(lock, id), result) => {
+                self.report(lock, id, Progress::Answered(result))
             }
-            Recipient::Query(sender) => {
+            (Recipient::Query(sender), result) => {
                 let _gone = sender.send(result);
             }
+            (Recipient::Batch(members), Ok(answer)) => {
+                let progress = lock(&self.queue).batcher.answered(answer, members.len());
+                for (member, progress) in members.into_iter().zip(progress) {
+                    if let Recipient::Lock(lock, id) = member {
+                        self.report(lock, id, progress);
+                    }
+                }
+            }
+            (Recipient::Batch(members), Err(error)) => {
+                members.into_iter().for_each(|member| self.deliver(member, Err(error.clone())));
+            }
         }
+    }
+
+    fn report(&self, lock: LockId, id: CommandId, progress: Progress) {
+        let _gone = self.inbox.send(Message::Request(lock, id, progress));
     }
 }
 
@@ -269,7 +326,7 @@ pub(super) fn full() -> redis::RedisError {
 impl Channel for Socket {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let (sender, answer) = oneshot::channel();
-        self.queue(&command.get_packed_command(), Recipient::Query(sender));
+        self.queue(&command.get_packed_command(), None, Recipient::Query(sender));
         self.flush();
         // Keeps the connection open until the answer is there.
         let this = self.clone();

@@ -1,11 +1,11 @@
-//! The application that uses a client: one lock at a time, as the simulator wants it.
+//! The application that uses a client: it holds one lock at a time, as the simulator wants it.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use redlatch::{Error, Guard, Options, Redlatch};
+use redlatch::{Error, Guard, LeaseParts, Options, Redlatch};
 use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released, Tally, Token};
 
 use super::connection::Connections;
@@ -15,6 +15,25 @@ use crate::system::Outbox;
 
 /// The resource that every client locks. The simulator knows which resource that is.
 const RESOURCE: &str = "resource";
+
+/// A resource that the simulator does not know. Nodes accept each release of it.
+pub(super) const BYSTANDER: &str = "bystander";
+/// The client sends the first three at once, and the others with its next command.
+const BYSTANDERS: u32 = 7;
+
+/// Releases other locks, so that the client's next command travels in a batch.
+pub(super) fn release_bystanders(redlatch: &Redlatch, wall: Duration, options: &Options) {
+    for attempt in 1..=BYSTANDERS {
+        let parts = LeaseParts {
+            resources: BYSTANDER.into(),
+            token: Token::new([0; 16], attempt),
+            fence: None,
+            ttl: options.ttl,
+            valid_until: SystemTime::UNIX_EPOCH + wall + options.ttl,
+        };
+        drop(redlatch.adopt(&parts, options));
+    }
+}
 
 type Call<T> = Pin<Box<dyn Future<Output = T>>>;
 

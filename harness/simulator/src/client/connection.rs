@@ -4,10 +4,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use redlatch_core::names::{JOIN, TURN};
+use redlatch_core::names::{ALONE, JOIN, TURN};
+use redlatch_core::wire::batch;
 use redlatch_core::{Instant, Op, Reply, Standing, Token};
 use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 
+use super::application::BYSTANDER;
 use super::machine::{self, Machine};
 use super::{Bug, Command, Kind};
 use crate::system::Outbox;
@@ -23,6 +25,8 @@ pub(super) struct Connections {
     bug: Option<Bug>,
     /// The latest answer to an acquire, for that bug.
     latest: Option<Vec<u8>>,
+    /// A planted bug: each command of a batch gets the answer to the one before it.
+    pub(super) shifts_batches: bool,
     open: Vec<Connection>,
     /// How many there were.
     count: u32,
@@ -45,10 +49,18 @@ struct Connection {
     used_at: Instant,
     /// Whether the node has the scripts of the client.
     has_scripts: bool,
+    /// The answers so far to the commands of a batch.
+    batch: Vec<Value>,
 }
 
-/// The answer to a command that changes no lock; empty for others.
-type Answer = Vec<u8>;
+/// What the client gets for a command.
+enum Answer {
+    /// The reply of the node, or else these bytes if the command changes no lock.
+    Own(Vec<u8>),
+    /// A part of the answer to a batch. Its commands travel one by one, so more can come between
+    /// them than on a real node.
+    InBatch { is_last: bool },
+}
 
 impl Connections {
     pub(super) fn new(majority: usize, bug: Option<Bug>) -> Self {
@@ -86,6 +98,7 @@ impl Connections {
                 used_at: now,
                 // Now and then a node has been restarted, or was never used.
                 has_scripts: !self.count.is_multiple_of(4),
+                batch: Vec::new(),
             });
         }
         let mut was_full = false;
@@ -114,6 +127,13 @@ impl Connections {
             // A proxy has repeated the command.
             return;
         }
+        let own = match connection.pending.front() {
+            Some(Answer::Own(bytes)) => bytes.clone(),
+            Some(&Answer::InBatch { is_last }) => {
+                return self.answer_in_batch(index, command, reply, is_last);
+            }
+            None => Vec::new(),
+        };
         let is_stopped = matches!(command.kind, Kind::Lock(_)) && command.number.is_multiple_of(2);
         let answer = match (command.kind, reply) {
             (_, Reply::Unknown) if is_stopped => b"-ERR the script was stopped\r\n".to_vec(),
@@ -122,7 +142,7 @@ impl Connections {
                 let plain = || encode(&op, reply, command.time.filter(|_| tells_time));
                 command.standing.map_or_else(plain, encode_standing).encode()
             }
-            (Kind::Connect(_), _) => connection.pending.front().cloned().unwrap_or_default(),
+            (Kind::Connect(_), _) => own,
         };
         // A server closes connections when it is stopped, and does not know those of before it was
         // started.
@@ -142,6 +162,28 @@ impl Connections {
         connection.pending.pop_front();
         connection.first += 1;
         self.got_answer = true;
+    }
+
+    fn answer_in_batch(&mut self, index: usize, command: &Command, reply: &Reply, is_last: bool) {
+        let connection = &mut self.open[index];
+        if *reply == Reply::Unknown || command.number > connection.first {
+            return drop(self.open.remove(index));
+        }
+        let answer = match command.kind {
+            // The simulated node has also run an unusual command, so it gets that one twice.
+            Kind::Lock(_) if command.is_corrected => None,
+            Kind::Lock(op) => [1, 0].into_iter().find(|it| batch::decode(&op, *it) == Some(*reply)),
+            Kind::Connect(_) => Some(1),
+        };
+        connection.batch.push(Value::Int(answer.unwrap_or(ALONE)));
+        if is_last {
+            let mut answers = std::mem::take(&mut connection.batch);
+            answers.rotate_right(self.shifts_batches.into());
+            connection.client.send(&Value::Array(answers).encode());
+        }
+        connection.pending.pop_front();
+        connection.first += 1;
+        self.got_answer = answer.is_some();
     }
 
     /// Whether the client knows that a majority of nodes will notify it.
@@ -172,22 +214,27 @@ impl Connection {
         let mut rest = &input[..];
         while let Ok(Some(frame)) = resp::frame(&mut rest) {
             let args = resp::arguments(frame).unwrap_or_default();
-            let (kind, answer) = self.understand(&args, tokens);
-            let number = self.first + self.pending.len() as u32;
-            self.pending.push_back(answer);
-            out.send(
-                self.node,
-                Command {
-                    connection: self.number,
-                    number,
-                    kind,
-                    time: None,
-                    is_corrected: false,
-                    standing: None,
-                },
-            );
+            self.has_scripts |= args.first() == Some(&&b"EVAL"[..]);
+            let Some(members) = batch::split(&args).filter(|_| self.has_scripts) else {
+                let (kind, answer) = self.understand(&args, tokens);
+                self.send(kind, Answer::Own(answer), out);
+                continue;
+            };
+            let mut members = members.peekable();
+            while let Some(member) = members.next() {
+                let (kind, _) = self.understand(&member.alone().collect::<Vec<_>>(), tokens);
+                self.send(kind, Answer::InBatch { is_last: members.peek().is_none() }, out);
+            }
         }
         self.input = rest.to_vec();
+    }
+
+    fn send(&mut self, kind: Kind, answer: Answer, out: &mut Outbox<Command>) {
+        let (connection, number) = (self.number, self.first + self.pending.len() as u32);
+        self.pending.push_back(answer);
+        let command =
+            Command { connection, number, kind, time: None, is_corrected: false, standing: None };
+        out.send(self.node, command);
     }
 
     /// Returns what to ask the node, and the answer if that changes no lock.
@@ -200,7 +247,9 @@ impl Connection {
             [b"EVALSHA", ..] if !self.has_scripts => {
                 return (other, b"-NOSCRIPT No matching script. Please use EVAL.\r\n".to_vec());
             }
-            [b"EVAL", ..] => self.has_scripts = true,
+            [b"EVALSHA" | b"EVAL", _, _, key, ..] if *key == BYSTANDER.as_bytes() => {
+                return (other, Value::ints([1]).encode());
+            }
             _ => {}
         }
         match redlatch_node::Command::parse(args) {

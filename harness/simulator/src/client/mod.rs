@@ -28,12 +28,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use redlatch::environment::Environment as _;
 use redlatch::{Options, Redlatch};
 use redlatch_core::{Config, Instant, Lease, Op, Reply, Standing, Token};
 use redlatch_node::{Cell, Notify, Readers, WallMillis, correct_proposal};
 use tokio::runtime::Runtime;
 
-use self::application::Application;
+use self::application::{Application, release_bystanders};
 use self::connection::Connections;
 use self::machine::Machine;
 use crate::dice::mix;
@@ -255,6 +256,18 @@ impl NativeClient {
         process: &mut Process,
         out: &mut Outbox<Command>,
     ) {
+        let is_busy = match &input {
+            Input::Acquire { nonce, .. } => luck(nonce) % 8 == 2,
+            Input::Extend | Input::Release => self
+                .connections
+                .tokens
+                .latest()
+                .is_some_and(|nonce| matches!(luck(&nonce) % 16, 4 | 5)),
+            Input::Reply { .. } | Input::Notification { .. } | Input::Timeout => false,
+        };
+        if is_busy {
+            release_bystanders(&process.redlatch, self.machine.wall(), &self.options);
+        }
         match input {
             Input::Acquire { nonce, proposal, .. } => {
                 let number = self.connections.tokens.add(nonce);
@@ -403,5 +416,45 @@ impl Parked {
         self.is_parked.store(true, Ordering::Relaxed);
         let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner).take();
         waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Profile;
+    use crate::sim::Campaign;
+
+    /// [`Bug`] is released, and cannot grow.
+    struct ShiftedBatches;
+
+    impl System for ShiftedBatches {
+        type Request = Command;
+        type Client = NativeClient;
+        type Node = NativeNode;
+
+        fn client(&self, config: &Config) -> NativeClient {
+            let mut client = Native::default().client(config);
+            client.connections.shifts_batches = true;
+            client
+        }
+
+        fn node(&self) -> NativeNode {
+            NativeNode::default()
+        }
+
+        fn environment(&self) -> Environment {
+            Native::default().environment()
+        }
+
+        fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+            Native::default().adapt(plan)
+        }
+    }
+
+    #[test]
+    fn answers_of_a_batch_that_are_shifted_by_one_are_found() {
+        let report = Campaign::new(Profile::Synchronous, 40).run(&ShiftedBatches, |_| {});
+        assert_ne!(report.failures, []);
     }
 }

@@ -4,6 +4,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use redlatch_core::names::ALONE;
+use redlatch_core::wire::batch;
+
 use super::rule::{Command, Fault};
 
 /// How many bytes the log keeps: some hundred thousand commands of locks.
@@ -20,6 +23,30 @@ pub struct Log {
     /// How many further commands were not kept, because there were too many: where this is not 0,
     /// the log proves nothing.
     pub missed: u64,
+}
+
+impl Log {
+    /// Replaces each batch of Redlatch by its commands, so that a command is about one lock. Those
+    /// that the node has not run are left out: the client sends them again.
+    pub(in crate::live) fn without_batches(self) -> Self {
+        let split = |logged: LoggedCommand| logged.split().unwrap_or_else(|| vec![logged]);
+        Self { commands: self.commands.into_iter().flat_map(split).collect(), ..self }
+    }
+}
+
+impl LoggedCommand {
+    fn split(&self) -> Option<Vec<Self>> {
+        let args: Vec<&[u8]> = self.command.args().iter().map(Vec::as_slice).collect();
+        let member = |(index, member): (usize, batch::Member<'_>)| {
+            let answer = match &self.answer {
+                Some(Answer::Array(answers)) => answers.get(index).cloned(),
+                other => other.clone(),
+            };
+            let command = Command::new(self.connection, member.alone().map(Vec::from).collect());
+            (answer != Some(Answer::Integer(ALONE))).then_some(Self { command, answer, ..*self })
+        };
+        Some(batch::split(&args)?.enumerate().filter_map(member).collect())
+    }
 }
 
 /// A command that a client sent to a node, and what became of it.
@@ -201,6 +228,8 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
+    use redlatch_core::wire::BATCH;
+
     use super::*;
 
     fn command(name: &str) -> Command {
@@ -227,6 +256,29 @@ mod tests {
         assert_eq!(recorder.log().commands[0].answer, None, "of one that was cleared away");
         recorder.forwarded(again);
         assert!(recorder.log().commands[0].at.is_some() && recorder.log().missed == 0);
+    }
+
+    #[test]
+    fn each_command_of_a_batch_has_its_own_key_and_answer() {
+        let recorder = Recorder::new(Instant::now());
+        let batch = format!("EVALSHA {} 4 a b queue c ere ta 500 tb tc 500", BATCH.sha1);
+        let batch = Command::new(1, batch.split(' ').map(Vec::from).collect());
+        let entry = recorder.note(0, 0, batch, Fate::Passed);
+        recorder.answered(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
+        let commands = recorder.log().without_batches().commands;
+        let seen: Vec<_> = commands
+            .iter()
+            .map(|it| (it.command.arg(3), it.command.arg(4), it.answer.clone()))
+            .collect();
+        let expected = [("a", "ta", 1), ("c", "tc", 0)];
+        assert_eq!(
+            seen,
+            expected.map(|(key, token, answer)| (
+                key.into(),
+                token.into(),
+                Some(Answer::Integer(answer))
+            ))
+        );
     }
 
     #[test]

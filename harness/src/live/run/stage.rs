@@ -125,7 +125,7 @@ impl<'a> Stage<'a> {
         // Without a first lock, the harness cannot tell a wrong client from a busy machine.
         record.goes_on.take_if(|_| cold.is_some());
         let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
-        let (seen, log) = ((&sightings[..], &looks[..]), network.log());
+        let (seen, log) = ((&sightings[..], &looks[..]), network.log().without_batches());
         let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &wire);
         let messages = wire.events(&record.acquires, record.ended);

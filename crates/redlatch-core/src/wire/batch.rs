@@ -1,0 +1,134 @@
+//! One script for the commands of several locks. A node spends most of its time on starting
+//! scripts, so this halves its work.
+//!
+//! A batch is `EVALSHA BATCH`, the number of keys, the keys of each command, a word with the kind
+//! of each command, and the arguments of each that vary. Its keys have different slots, so only a standalone
+//! server may get one.
+
+use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
+use crate::command::{Op, Reply};
+use crate::names::{ACCEPTED, REJECTED};
+
+/// The most commands in a batch. They take a node a fifth of a millisecond.
+pub const MAX_LEN: usize = 64;
+
+/// A form of command that can be in a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Kind {
+    /// Its name in a batch.
+    pub letter: u8,
+    /// The script that runs it alone.
+    script: &'static Script,
+    /// How many keys it has.
+    pub keys: usize,
+    /// The arguments that follow them. A batch leaves out those that are always the same, because
+    /// each one costs a node as much as a fifth of a command.
+    args: &'static [&'static [u8]],
+}
+
+/// An argument that varies.
+const ANY: &[u8] = b"";
+const UNGUARDED: &[&[u8]] = &[ANY, ANY, b"1", ANY, ANY, b"0", b"1"];
+
+/// An acquire without a fence, with one, and with a restart guard; a release that changes no queue;
+/// an extension.
+const KINDS: [Kind; 5] = [
+    Kind { letter: b'u', script: &ACQUIRE, keys: 1, args: UNGUARDED },
+    Kind { letter: b'f', script: &ACQUIRE, keys: 2, args: UNGUARDED },
+    Kind { letter: b'g', script: &ACQUIRE, keys: 4, args: &[ANY, ANY, b"1", ANY, ANY, ANY, b"1"] },
+    Kind { letter: b'r', script: &RELEASE, keys: 2, args: &[ANY, b"1"] },
+    Kind { letter: b'e', script: &EXTEND, keys: 1, args: &[ANY, ANY] },
+];
+
+/// `EVALSHA`, the hash, and the number of keys.
+const HEAD: usize = 3;
+
+impl Kind {
+    /// Returns the kind of an encoded command, if it can be in a batch.
+    #[must_use]
+    pub fn of(command: &[&[u8]]) -> Option<Self> {
+        let [b"EVALSHA", sha1, [keys], rest @ ..] = command else { return None };
+        KINDS.into_iter().find(|kind| {
+            let is_same = |(form, arg): (&&[u8], &&[u8])| *form == ANY || form == arg;
+            *keys == b'0' + kind.keys as u8
+                && rest.len() == kind.keys + kind.args.len()
+                && *sha1 == kind.script.sha1.as_bytes()
+                && kind.args.iter().zip(&rest[kind.keys..]).all(is_same)
+        })
+    }
+
+    /// Returns the keys of such a command.
+    pub fn keys_of<'a>(self, command: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+        command.iter().skip(HEAD).take(self.keys).copied()
+    }
+
+    /// Returns the arguments of such a command that a batch has.
+    pub fn args_of<'a>(self, command: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+        let args = command.iter().skip(HEAD + self.keys).zip(self.args);
+        args.filter(|(_, form)| **form == ANY).map(|(arg, _)| *arg)
+    }
+
+    /// Returns how many they are.
+    #[must_use]
+    pub fn arg_count(self) -> usize {
+        self.args.iter().filter(|form| **form == ANY).count()
+    }
+}
+
+/// A command in a batch.
+#[derive(Clone, Copy)]
+pub struct Member<'a> {
+    kind: Kind,
+    keys: &'a [&'a [u8]],
+    args: &'a [&'a [u8]],
+}
+
+impl<'a> Member<'a> {
+    /// Returns the command as it is sent alone.
+    pub fn alone(self) -> impl Iterator<Item = &'a [u8]> {
+        let keys = &b"01234"[self.kind.keys..=self.kind.keys];
+        let head = [b"EVALSHA", self.kind.script.sha1.as_bytes(), keys];
+        let mut given = self.args.iter();
+        let args = self
+            .kind
+            .args
+            .iter()
+            .filter_map(move |form| if *form == ANY { given.next() } else { Some(form) });
+        head.into_iter().chain(self.keys.iter().chain(args).copied())
+    }
+}
+
+/// Returns the commands in a batch, or `None` for any other command.
+#[must_use]
+pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<'a>>> {
+    let [_, script, keys, rest @ ..] = command else { return None };
+    if ![BATCH.sha1, BATCH.text].map(str::as_bytes).contains(script) {
+        return None;
+    }
+    let (mut keys, rest) = rest.split_at_checked(str::from_utf8(keys).ok()?.parse().ok()?)?;
+    let (letters, mut args) = rest.split_first()?;
+    Some(letters.iter().map_while(move |letter| {
+        let kind = KINDS.into_iter().find(|kind| kind.letter == *letter)?;
+        Some(Member {
+            kind,
+            keys: keys.split_off(..kind.keys)?,
+            args: args.split_off(..kind.arg_count())?,
+        })
+    }))
+}
+
+/// Returns the reply that a batch's `answer` is to `op`. `None` if the node has not run the
+/// command, which then has to be sent alone.
+#[must_use]
+pub fn decode(op: &Op, answer: i64) -> Option<Reply> {
+    match (op, answer) {
+        (Op::Acquire { proposal, .. }, ACCEPTED) => {
+            Some(Reply::Accepted { fence: proposal.map(|proposal| proposal.fence()) })
+        }
+        (Op::Extend { .. } | Op::Release { .. }, ACCEPTED) => Some(Reply::Accepted { fence: None }),
+        (Op::Extend { .. } | Op::Release { .. }, REJECTED) => {
+            Some(Reply::Rejected { remaining: None, fence: None })
+        }
+        (_, _) => None,
+    }
+}

@@ -1,0 +1,101 @@
+-- Runs the commands of several locks, in their order. It has only the usual cases of acquire.lua,
+-- release.lua and extend.lua. In any other case it leaves the lock as it is, and the client sends
+-- that command alone.
+--
+-- KEYS has the keys of each command in turn, and ARGV those of its arguments that are not always
+-- the same. They begin at `key` and `at`.
+--
+--@ KINDS         ARGV[1]      a letter for each command: see batch.rs
+--@ LOCK          KEYS[key]
+--@ FENCE         KEYS[key+1]
+--@ QUEUE         KEYS[key+1]
+--@ MARKER        KEYS[key+2]  the same in all commands
+--@ QUARANTINE    KEYS[key+3]  likewise
+--@ TOKEN         ARGV[at]
+--@ TTL           ARGV[at+1]
+--@ PROPOSAL      ARGV[at+2]
+--@ FENCE_EXPIRY  ARGV[at+3]
+--@ MAX_TTL       ARGV[at+4]   with a restart guard
+--
+--@ IS_RELEASE    114          r
+--@ IS_FENCED     102          f
+--@ IS_UNFENCED   117          u
+--@ IS_GUARDED    103          g
+--
+-- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an acquire is its proposal.
+
+-- `try` gives a table for a key of another type, which must not fail its neighbours.
+local KEYS, ARGV, call, try, tonumber = KEYS, ARGV, redis.call, redis.pcall, tonumber
+local key, at, answers, may_vote = 1, 2, {}, {}
+--@include clock
+
+local function refusal_of_guard()
+  --@include restart_guard
+end
+
+local function is_let_in_by_guard()
+  -- INFO takes longer than all the rest.
+  if may_vote[TTL] == nil then may_vote[TTL] = not refusal_of_guard() end
+  return may_vote[TTL]
+end
+
+local function acquire()
+  if try('GET', LOCK) then return ALONE end
+  local proposal = tonumber(PROPOSAL)
+  if proposal > 0 then
+    local fence = tonumber(try('GET', FENCE) or 0)
+    if not (fence and fence < proposal and (now or clock())) then return ALONE end
+    --@include is_clock_off
+    if is_clock_off then return ALONE end
+    -- Before the key, so that a script which fails half-way leaves no lock with an old fence.
+    call('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY)
+  end
+  call('SET', LOCK, TOKEN, 'PX', TTL)
+  return ACCEPTED
+end
+
+-- The keys of releases that follow each other, as a list and as a set. One DEL removes them all.
+local released = {}
+
+local function delete_released()
+  call('DEL', unpack(released))
+  released = {}
+end
+
+local function release()
+  if try('PTTL', QUEUE) ~= NO_KEY then return ALONE end
+  local held = not released[LOCK] and try('GET', LOCK)
+  if held == TOKEN then
+    released[#released + 1], released[LOCK] = LOCK, true
+    return ACCEPTED
+  end
+  if not held then return REJECTED end
+  -- An earlier attempt has to be undone (R4), and readers have to learn of a writer (R19).
+  local is_other = type(held) == 'string' and held ~= READERS_TOKEN
+    and string.sub(held, 1, NONCE_DIGITS) ~= string.sub(TOKEN, 1, NONCE_DIGITS)
+  return is_other and REJECTED or ALONE
+end
+
+local function extend()
+  local held = try('GET', LOCK)
+  if held ~= TOKEN then return type(held) == 'table' and ALONE or REJECTED end
+  --@include prolong
+  return ACCEPTED
+end
+
+for i, kind in ipairs({string.byte(KINDS, 1, -1)}) do
+  if kind ~= IS_RELEASE and released[1] then delete_released() end
+  if kind == IS_RELEASE then
+    answers[i], key, at = release(), key + 2, at + 1
+  elseif kind == IS_FENCED then
+    answers[i], key, at = acquire(), key + 2, at + 4
+  elseif kind == IS_UNFENCED then
+    answers[i], key, at = acquire(), key + 1, at + 4
+  elseif kind == IS_GUARDED then
+    answers[i], key, at = is_let_in_by_guard() and acquire() or ALONE, key + 4, at + 5
+  else
+    answers[i], key, at = extend(), key + 1, at + 2
+  end
+end
+if released[1] then delete_released() end
+return answers

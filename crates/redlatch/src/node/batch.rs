@@ -1,0 +1,141 @@
+//! Joins the commands that wait for one write into [batches](redlatch_core::wire::batch).
+//!
+//! Nothing waits for a batch: commands are queued one by one, and those at the end of the queue are
+//! rewritten right before they are sent.
+
+use redis::Value;
+use redlatch_core::wire::BATCH;
+use redlatch_core::wire::batch::{Kind, MAX_LEN};
+
+use super::inbox::Progress;
+use super::resp::{put_array, put_bulk, put_number};
+
+/// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
+const MIN_LEN: usize = 4;
+/// How many batches are sent as single commands after one was refused, at first and at most. It
+/// doubles each time, so that a user who lacks the script hardly ever pays for trying.
+const PAUSE: (u32, u32) = (4, 1 << 16);
+
+/// Commands in the form that a batch has them.
+#[derive(Default)]
+pub(crate) struct Parts {
+    letters: Vec<u8>,
+    keys: Vec<u8>,
+    key_count: usize,
+    args: Vec<u8>,
+    arg_count: usize,
+}
+
+impl Parts {
+    /// Adds a command, if it can be in a batch.
+    pub(crate) fn push(&mut self, command: &[&[u8]]) {
+        let Some(kind) = Kind::of(command) else { return };
+        self.letters.push(kind.letter);
+        kind.keys_of(command).for_each(|key| put_bulk(&mut self.keys, key));
+        kind.args_of(command).for_each(|arg| put_bulk(&mut self.args, arg));
+        self.key_count += kind.keys;
+        self.arg_count += kind.arg_count();
+    }
+
+    /// Keeps the allocations.
+    pub(crate) fn clear(&mut self) {
+        [&mut self.letters, &mut self.keys, &mut self.args].into_iter().for_each(Vec::clear);
+        (self.key_count, self.arg_count) = (0, 0);
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.letters.is_empty()
+    }
+
+    fn append(&mut self, other: &Self) {
+        self.letters.extend_from_slice(&other.letters);
+        self.keys.extend_from_slice(&other.keys);
+        self.args.extend_from_slice(&other.args);
+        self.key_count += other.key_count;
+        self.arg_count += other.arg_count;
+    }
+
+    fn encode(&self, [name, script]: [&str; 2], out: &mut Vec<u8>) {
+        put_array(out, 4 + self.key_count + self.arg_count);
+        put_bulk(out, name.as_bytes());
+        put_bulk(out, script.as_bytes());
+        put_number(out, self.key_count);
+        out.extend_from_slice(&self.keys);
+        put_bulk(out, &self.letters);
+        out.extend_from_slice(&self.args);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Batcher {
+    pub(super) is_allowed: bool,
+    /// The commands at the end of the unsent bytes that can be in a batch.
+    last: Parts,
+    /// Where they begin.
+    start: usize,
+    /// The server lacks the script.
+    sends_text: bool,
+    paused_for: u32,
+    last_pause: u32,
+}
+
+impl Batcher {
+    pub(super) const fn is_full(&self) -> bool {
+        self.last.letters.len() == MAX_LEN
+    }
+
+    /// Notes a command that begins at this place of the unsent bytes.
+    pub(super) fn add(&mut self, start: usize, parts: &Parts) {
+        if self.last.is_empty() {
+            self.start = start;
+        }
+        if self.is_allowed {
+            self.last.append(parts);
+        }
+    }
+
+    /// Replaces the last commands by a batch, if that pays. Returns how many they were.
+    pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
+        let len = self.last.letters.len();
+        let is_worth_it = len >= MIN_LEN && self.paused_for == 0;
+        if is_worth_it {
+            let head = match std::mem::take(&mut self.sends_text) {
+                true => ["EVAL", BATCH.text],
+                false => ["EVALSHA", BATCH.sha1],
+            };
+            unsent.truncate(self.start);
+            self.last.encode(head, unsent);
+        } else if len >= MIN_LEN {
+            self.paused_for -= 1;
+        }
+        self.last.clear();
+        is_worth_it.then_some(len)
+    }
+
+    /// Reads the answer to a batch of `len` commands. Returns what it means for each.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other answers are unexpected")]
+    pub(super) fn answered(&mut self, answer: Value, len: usize) -> Vec<Progress> {
+        let code = match &answer {
+            Value::Array(answers) if answers.len() == len => {
+                self.last_pause = 0;
+                let progress = |answer: &Value| match *answer {
+                    Value::Int(answer) => Progress::Batched(answer),
+                    _ => Progress::BatchFailed { may_have_run: true },
+                };
+                return answers.iter().map(progress).collect();
+            }
+            Value::ServerError(error) => error.code(),
+            _ => "",
+        };
+        // All batches of a burst fail together, which counts once.
+        if code == "NOSCRIPT" {
+            self.sends_text = true;
+        } else if self.paused_for == 0 {
+            self.last_pause = (2 * self.last_pause).clamp(PAUSE.0, PAUSE.1);
+            self.paused_for = self.last_pause;
+        }
+        // These come before the script begins.
+        let may_have_run = !matches!(code, "NOSCRIPT" | "NOPERM" | "CROSSSLOT");
+        (0..len).map(|_| Progress::BatchFailed { may_have_run }).collect()
+    }
+}

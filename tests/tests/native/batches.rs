@@ -1,0 +1,162 @@
+//! Commands that are ready for a node at the same moment go in one script.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use redlatch::{Builder, Error, Guard, Redlatch};
+use redlatch_core::wire::{BATCH, all_scripts};
+use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, eventually};
+use tokio::runtime::Handle;
+
+use super::support::{FOREVER, connected, endless, ends, is_run, load_scripts, runs, take};
+
+const LOCKS: usize = 200;
+
+/// On the runtime of the test, so that all calls of a `join_all` are ready together.
+async fn client(builder: Builder, url: String) -> Redlatch {
+    let builder = builder.node(url).accept_other_nodes().runtime(Handle::current());
+    let redlatch = builder.build().expect("a client");
+    connected(&redlatch).await;
+    redlatch
+}
+
+async fn acquire_all(redlatch: &Redlatch) -> Vec<Result<Guard, Error>> {
+    let acquire =
+        |number| redlatch.acquire(format!("job:{number}"), endless().wait(Duration::ZERO));
+    ends(join_all((0..LOCKS).map(acquire))).await
+}
+
+/// Takes, extends and releases all locks. Returns their fences.
+async fn use_all(redlatch: &Redlatch) -> Vec<Option<u64>> {
+    let guards: Vec<_> =
+        acquire_all(redlatch).await.into_iter().map(|it| it.expect("it is free")).collect();
+    let fences = guards.iter().map(Guard::fence).collect();
+    let extended = ends(join_all(guards.iter().map(Guard::extend))).await;
+    let released = ends(join_all(guards.into_iter().map(Guard::release))).await;
+    assert_eq!(extended.into_iter().chain(released).find(Result::is_err), None);
+    fences
+}
+
+fn scripts_run(server: &RedisServer) -> usize {
+    let stats: String = server.query(&["INFO", "commandstats"]);
+    let calls = stats.lines().filter(|line| line.starts_with("cmdstat_eval"));
+    calls.filter_map(|line| line.split(['=', ',']).nth(1)?.parse::<usize>().ok()).sum()
+}
+
+#[tokio::test]
+async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
+    for builder in [Redlatch::builder(), Redlatch::builder().restart_guard(FOREVER)] {
+        let server = RedisServer::start();
+        load_scripts(&server);
+        let redlatch = client(builder, server.url()).await;
+        redlatch.declare_fresh().await;
+        let (first, second) = (use_all(&redlatch).await, use_all(&redlatch).await);
+        assert!(scripts_run(&server) < 3 * LOCKS, "{}", scripts_run(&server));
+        for (number, (first, second)) in first.into_iter().zip(second).enumerate() {
+            let stored: Option<u64> =
+                server.query(&["GET", &format!("redlatch:fence:{{job:{number}}}")]);
+            assert!(first.is_some() && first < second && second == stored);
+        }
+        assert_eq!(server.query::<Vec<String>>(&["KEYS", "job:*"]), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn an_unusual_key_does_not_fail_its_neighbours() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    take(&server, "job:10");
+    server.command(&["HSET", "job:11", "a", "b"]);
+    server.command(&["SET", "redlatch:fence:{job:12}", "no number"]);
+    server.command(&["SET", "redlatch:fence:{job:13}", "8000000000000000"]);
+    let results = acquire_all(&client(Redlatch::builder(), server.url()).await).await;
+    let failed: Vec<_> = (0..LOCKS).filter(|number| results[*number].is_err()).collect();
+    assert_eq!(failed, [10, 11, 12]);
+    assert!(results[10].as_ref().is_err_and(Error::is_contended));
+    assert_eq!(results[13].as_ref().ok().and_then(Guard::fence), Some(8_000_000_000_000_001));
+}
+
+#[tokio::test]
+async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    let redlatch = client(Redlatch::builder().restart_guard(FOREVER), server.url()).await;
+    assert!(acquire_all(&redlatch).await.iter().all(Result::is_err));
+}
+
+#[tokio::test]
+async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    let redlatch = client(Redlatch::builder(), server.url()).await;
+    let guards = acquire_all(&redlatch).await;
+    let release = async {
+        let is_queued = async || server.query::<usize>(&["ZCARD", "redlatch:queue:{job:50}"]) > 0;
+        eventually("it waits", is_queued).await;
+        join_all(guards.into_iter().flatten().map(Guard::release)).await
+    };
+    let patient = endless().wait(FOREVER).retry_delay(FOREVER, FOREVER);
+    let (next, _) =
+        ends(async { tokio::join!(redlatch.acquire("job:50", patient), release) }).await;
+    drop(next.expect("its turn"));
+}
+
+#[tokio::test]
+async fn a_batch_with_one_forbidden_key_is_sent_again_lock_by_lock() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    server.command(&[
+        "ACL",
+        "SETUSER",
+        "default",
+        "resetkeys",
+        "~redlatch:*",
+        "~nobody*",
+        "~job:?",
+        "~job:[^1]?",
+        "~job:???",
+        "~job:1[^5]",
+    ]);
+    let results = acquire_all(&client(Redlatch::builder(), server.url()).await).await;
+    assert_eq!((0..LOCKS).filter(|number| results[*number].is_err()).collect::<Vec<_>>(), [15]);
+}
+
+#[tokio::test]
+async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_works_without() {
+    for may_send in [true, false] {
+        let server = RedisServer::start();
+        for script in all_scripts().filter(|script| *script != BATCH) {
+            server.command(&["SCRIPT", "LOAD", script.text]);
+        }
+        server.command(&["ACL", "SETUSER", "default", if may_send { "+eval" } else { "-eval" }]);
+        use_all(&client(Redlatch::builder(), server.url()).await).await;
+        assert_eq!(server.query::<Vec<bool>>(&["SCRIPT", "EXISTS", BATCH.sha1]), [may_send]);
+    }
+}
+
+#[tokio::test]
+async fn a_batch_whose_answer_is_lost_is_repeated() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    let proxy = FaultProxy::start(&server);
+    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    let rule = proxy.inject(runs(BATCH).nth(1), Fault::DropReply(Then::Reset));
+    use_all(&redlatch).await;
+    assert_eq!(rule.struck(), 1);
+}
+
+#[tokio::test]
+async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    let proxy = FaultProxy::start(&server);
+    let rule = proxy.inject(Match::any().when(|it| is_run(it, BATCH)), Fault::Duplicate);
+    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    for _ in 0..LOCKS {
+        redlatch.using("job", endless(), async |_| {}).await.expect("it is free");
+    }
+    use_all(&client(Redlatch::builder().without_batches(), proxy.url()).await).await;
+    server.command(&["ACL", "SETUSER", "default", "-info"]);
+    use_all(&client(Redlatch::builder(), proxy.url()).await).await;
+    assert_eq!(rule.struck(), 0);
+}
