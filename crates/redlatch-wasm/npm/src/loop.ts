@@ -515,7 +515,8 @@ export class LockLoop {
     }
 
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
-        const { name: node, timeoutHint } = this.#context.nodes[this.#votes.length] as Peer;
+        const peer = this.#context.nodes[this.#votes.length] as Peer;
+        const node = peer.name;
         const time = remaining < 0 ? {} : { remaining };
         switch (answer) {
             case Answer.Accepted:
@@ -531,7 +532,8 @@ export class LockLoop {
                 this.#votes.push({ node, vote: "failed", error: error ?? unexpected() });
                 break;
             case Answer.Overdue:
-                this.#votes.push({ node, vote: "failed", error: overdue(timeoutHint) });
+                peer.overdue ??= overdue(peer.timeoutHint);
+                this.#votes.push({ node, vote: "failed", error: peer.overdue });
                 break;
             case Answer.Pending:
                 this.#votes.push({ node, vote: "silent" });

@@ -8,6 +8,8 @@ export interface Peer extends Node {
     readonly name: string;
     /** How often a script was called in another way. Later commands may have overtaken it then. */
     retries: number;
+    /** The error of its late answers. One serves all: thousands of locks can be late at once. */
+    overdue?: NodeError;
     /** Never throws, and leaves `args` as they are. Tries no other way unless it `isWanted`. */
     send(
         args: readonly string[],

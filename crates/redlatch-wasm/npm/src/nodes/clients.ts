@@ -1,6 +1,7 @@
 import { InvalidRequestError, nodeError } from "../error.js";
 import type { Node, Reply, Signal, Subscription } from "../node.js";
 import { type Server, addressOf, addressOfUrl } from "./address.js";
+import { corkOf } from "./cork.js";
 import { duplicateOf, firstKey, isReadOnly, sleep, watchdogOf } from "./watchdog.js";
 
 /** What this package uses of a client, or a cluster, of ioredis. */
@@ -53,6 +54,7 @@ export function commands(client: IoredisLike, name?: string): Node {
     const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
     const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
     const watchdog = watchdogOf(client);
+    const cork = corkOf(client);
     return {
         // By Sentinel, every client has the same host, which is not used.
         ...named(
@@ -73,6 +75,7 @@ export function commands(client: IoredisLike, name?: string): Node {
                 timeoutHint: "if idle connections get dropped, set `redisOptions.socketTimeout`",
             }),
         send(args) {
+            cork();
             const reply = call(client, args);
             watchdog?.watch(args, reply);
             return reply.then(hasStringNumbers ? withNumbers : undefined, (error) =>
