@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use redis::Connection;
 use redlatch_harness::live::node::{Backend, Keep, Node, Processes};
 
+use crate::delay;
 use crate::record::Seen;
-use crate::scenario::{NODES, Scenario};
+use crate::scenario::{FAR, NODES, Scenario};
 
 /// How long a node may take to answer us.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -24,18 +25,29 @@ const LOCKS: [&str; 2] = ["bench:", "redlock:bench:"];
 /// Five servers.
 pub struct Arena {
     nodes: Vec<Arc<dyn Node>>,
+    /// The URLs at which they are far away.
+    far: Vec<String>,
 }
 
 impl Arena {
     /// Starts them.
     pub fn start() -> Result<Self, String> {
         let nodes = Processes::new().without_clocks().start(NODES);
-        Ok(Self { nodes: nodes.map_err(|error| error.to_string())? })
+        let nodes = nodes.map_err(|error| error.to_string())?;
+        let far = nodes
+            .iter()
+            .map(|node| delay::start(node.addr(), FAR).map(|at| format!("redis://{at}")));
+        let far = far.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        Ok(Self { nodes, far })
     }
 
-    /// Where they are.
-    pub fn urls(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.url()).collect()
+    /// Where they are in this scenario.
+    pub fn urls(&self, scenario: &Scenario) -> Vec<String> {
+        if scenario.is_far {
+            self.far.clone()
+        } else {
+            self.nodes.iter().map(|node| node.url()).collect()
+        }
     }
 
     /// `redis_version` and the like, of the first.

@@ -57,9 +57,9 @@ struct Measure {
     /// `--quick`.
     #[arg(long)]
     seconds: Option<f64>,
-    /// Only these scenarios: one, many, hung1, hung2, down1, down2, held, contention, contention-8,
-    /// contention-8-own, contention-8-hung1 and so on; the beginning of a name up to a dash will
-    /// do.
+    /// Only these scenarios: one, many, far-one, far-many, hung1, hung2, down1, down2, held,
+    /// contention-8, contention-8-own, contention-8-hung1 and so on; the beginning of a name up to
+    /// a dash will do.
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
     /// Only these subjects, such as ours-plain, ours-fenced, raw-2t or rslock.

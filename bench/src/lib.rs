@@ -7,6 +7,7 @@
 pub mod arena;
 pub mod chart;
 pub mod cli;
+mod delay;
 pub mod measure;
 pub mod record;
 pub mod report;

@@ -42,13 +42,14 @@ impl Plan {
     /// nothing by some.
     fn has(subject: &str, scenario: &Scenario) -> bool {
         let is_driver = matches!(subject, "ours-plain" | "ours-fenced");
-        let is_swift_peer = matches!(subject, "rslock" | "node-redlock");
+        let is_swift_peer = matches!(subject, "rslock" | "npm" | "node-redlock");
         match scenario.shape {
             Shape::Held => subject == "ours-renewed",
             Shape::Contention { workers, clients } => {
                 let usual = workers == 8 && clients == Clients::Shared && scenario.hung == 0;
                 is_driver || (usual && is_swift_peer)
             }
+            Shape::Pairs { .. } if scenario.is_far => is_driver || is_swift_peer,
             Shape::Pairs { .. } => match (scenario.hung, scenario.down) {
                 (0, 0) => true,
                 (1, 0) => !matches!(subject, "ours-unfenced" | "ours-renewed"),
@@ -128,7 +129,7 @@ fn one(
     let task = Task {
         subject: subject.to_owned(),
         scenario: *scenario,
-        nodes: arena.urls(),
+        nodes: arena.urls(scenario),
         seconds,
         workers,
         contended,

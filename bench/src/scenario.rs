@@ -16,7 +16,10 @@ pub const HELD: usize = 1_000;
 /// The work under a contended lock.
 pub const WORK: Duration = Duration::from_millis(1);
 
-/// One scenario. It is written `one`, `many`, `held`, `hung1`, `down2`, `contention-8`,
+/// The round trip to nodes in the same data centre.
+pub const FAR: Duration = Duration::from_millis(1);
+
+/// One scenario. It is written `one`, `many`, `far-one`, `held`, `hung1`, `down2`, `contention-8`,
 /// `contention-8-own`, `contention-8-own-hung1` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -27,6 +30,8 @@ pub struct Scenario {
     pub hung: usize,
     /// How many nodes refuse connections.
     pub down: usize,
+    /// Whether a round trip to the nodes takes [`FAR`] longer.
+    pub is_far: bool,
 }
 
 /// Who does what.
@@ -59,7 +64,7 @@ pub enum Clients {
 
 impl Scenario {
     const fn healthy(shape: Shape) -> Self {
-        Self { shape, hung: 0, down: 0 }
+        Self { shape, hung: 0, down: 0, is_far: false }
     }
 
     /// All of them, in the order of the report.
@@ -67,6 +72,7 @@ impl Scenario {
     pub fn all() -> Vec<Self> {
         let one = Self::healthy(Shape::Pairs { workers: 1 });
         let mut all = vec![one, Self::healthy(Shape::Pairs { workers: 64 })];
+        all.extend([all[0], all[1]].map(|near| Self { is_far: true, ..near }));
         all.extend([1, 2].map(|hung| Self { hung, ..one }));
         all.extend([1, 2].map(|down| Self { down, ..one }));
         all.push(Self::healthy(Shape::Held));
@@ -104,6 +110,9 @@ impl Scenario {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_far {
+            f.write_str("far-")?;
+        }
         match (self.shape, self.hung, self.down) {
             (Shape::Pairs { workers: 1 }, 0, 0) => f.write_str("one"),
             (Shape::Pairs { workers: 64 }, 0, 0) => f.write_str("many"),

@@ -71,9 +71,10 @@ fn beside_others(run: &Run) -> Vec<Goal> {
     let rate = ("pairs/s", f::rate as Figure);
     [
         ("many", "ours-plain", rate, "rslock", Bound::AtLeast(1.5)),
-        ("many", "ours-fenced", rate, "rslock", Bound::AtLeast(1.1)),
+        ("many", "ours-fenced", rate, "rslock", Bound::AtLeast(1.25)),
         ("one", "ours-plain", p50, "rslock", Bound::AtMost(1.0)),
         ("one", "ours-fenced", p50, "rslock", Bound::AtMost(1.15)),
+        ("many", "npm", rate, "node-redlock", Bound::AtLeast(1.0)),
         ("many", "ours-plain", cpu, "rslock", Bound::AtMost(0.4)),
         ("many", "ours-fenced", cpu, "rslock", Bound::AtMost(0.4)),
         ("hung1", "ours-fenced", p50, FLOOR, Bound::AtMost(1.4)),

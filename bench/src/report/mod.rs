@@ -281,6 +281,10 @@ pub fn text(run: &Run) -> String {
 
 fn title(scenario: Scenario) -> String {
     let what = match scenario.shape {
+        Shape::Pairs { workers: 1 } if scenario.is_far => "One worker, nodes 1 ms away".to_owned(),
+        Shape::Pairs { workers } if scenario.is_far => {
+            format!("{workers} workers, nodes 1 ms away")
+        }
         Shape::Pairs { workers: 1 } => "One worker".to_owned(),
         Shape::Pairs { workers } => format!("{workers} workers, a resource each"),
         Shape::Held => "1,000 locks, held and renewed".to_owned(),

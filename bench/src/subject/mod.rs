@@ -48,8 +48,12 @@ pub const RAW: [&str; 3] = ["raw-2t", "raw-1t", "raw-apart"];
 /// Other libraries in Rust.
 pub const RUST: [&str; 2] = ["rslock", "redlock-rs"];
 /// Programs in other languages, and the adapters of the harness that install their libraries.
-pub const PROGRAMS: [(&str, &str); 3] =
-    [("node-redlock", "node-redlock"), ("redlock-py", "redlock-py"), ("pottery", "pottery")];
+pub const PROGRAMS: [(&str, &str); 4] = [
+    ("npm", "wasm"),
+    ("node-redlock", "node-redlock"),
+    ("redlock-py", "redlock-py"),
+    ("pottery", "pottery"),
+];
 
 /// All of them.
 #[must_use]
