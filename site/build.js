@@ -68,7 +68,7 @@ function between(text, start, end) {
 /** The start page: what the README says first, and the sections that a newcomer needs. */
 function startPage() {
     const readme = read("README.md");
-    const [tagline, ...explanation] = between(readme, "# Redlatch\n", "```rust").trim().split("\n\n");
+    const [tagline, ...explanation] = between(readme, "# Redlatch\n", "\n## ").trim().split("\n\n");
     const example = (language, label, from) =>
         `\`\`\`${language} [${label}]${between(readme.slice(readme.indexOf(from)), `\`\`\`${language}`, "```")}\`\`\``;
     const picture = `![${between(readme, "\n![", "\n\n")}`;

@@ -17,7 +17,7 @@ export const sections = [
             { text: "Edge workers", file: "docs/edge.md" },
             { text: "Node services", file: "docs/node-services.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
-            { text: "Operating guide", file: "docs/guide.md" },
+            { text: "Waiting for a lock", file: "docs/waiting.md" },
             { text: "Errors and stuck locks", file: "docs/errors.md" },
             { text: "Limits and costs", file: "docs/limits.md" },
             { text: "Security", file: "SECURITY.md" },
@@ -25,6 +25,17 @@ export const sections = [
             { text: "Rust API", file: "crates/redlatch/README.md", name: "rust-api" },
             { text: "Upgrading", file: "docs/upgrading.md" },
             { text: "Changelog", file: "CHANGELOG.md" },
+        ],
+    },
+    {
+        text: "Operate it",
+        pages: [
+            { text: "Set up the nodes", file: "docs/guide.md" },
+            { text: "Addresses", file: "docs/addresses.md" },
+            { text: "Permissions", file: "docs/permissions.md" },
+            { text: "Change the list of nodes", file: "docs/node-lists.md" },
+            { text: "Metrics", file: "docs/metrics.md" },
+            { text: "Servers and services", file: "docs/servers.md" },
         ],
     },
     {

@@ -183,7 +183,10 @@ class Addresses(unittest.TestCase):
     def test_no_scheme_of_a_guide_is_left_out(self):
         tested = {form.split(":")[0] for forms in ADDRESSES.values() for form, _ in forms}
         for release in set(RELEASES) - {PRERELEASE}:
-            guide = (checkout(release.name) / "docs/guide.md").read_text()
+            docs = checkout(release.name) / "docs"
+            guide = next(
+                it for it in (docs / "addresses.md", docs / "guide.md") if it.exists()
+            ).read_text()
             schemes = set(re.findall(r"`((?:redis|valkey|unix)[\w+]*)://", guide))
             self.assertTrue(schemes)
             self.assertLessEqual(schemes, tested)

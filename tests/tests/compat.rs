@@ -203,7 +203,7 @@ async fn everything_works_on_every_server_that_is_here() {
 
 #[tokio::test]
 async fn readers_and_writers_take_turns_with_the_rights_of_the_guide_on_every_server() {
-    let rows = include_str!("../../docs/guide.md").replace("\\|", "|");
+    let rows = include_str!("../../docs/permissions.md").replace("\\|", "|");
     let uses = ["| scripts |", "| to send the scripts", "| queues,", "| shared locks,"];
     let rights = uses.map(|it| {
         rows.lines()
@@ -233,7 +233,7 @@ async fn readers_and_writers_take_turns_with_the_rights_of_the_guide_on_every_se
 
 #[tokio::test]
 async fn the_user_of_the_guide_can_lock_on_every_server() {
-    let mut lines = include_str!("../../docs/guide.md").lines();
+    let mut lines = include_str!("../../docs/permissions.md").lines();
     let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");
     for program in programs() {
         let server = RedisServer::builder().program(&program).append_only().start();

@@ -2,7 +2,7 @@
 
 use redlatch::metrics::{ALL, Kind, Label, Metric};
 
-const GUIDE: &str = include_str!("../../../docs/guide.md");
+const GUIDE: &str = include_str!("../../../docs/metrics.md");
 
 /// As the guide's table has it.
 fn row(metric: &Metric) -> String {

@@ -132,7 +132,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
 
     // Of the guide's alerts, only the last fires, and for one node.
     let (_, alerts) =
-        include_str!("../../../docs/guide.md").split_once("```text\n").expect("the alerts");
+        include_str!("../../../docs/metrics.md").split_once("```text\n").expect("the alerts");
     for (alert, count) in alerts.lines().zip([0, 0, 1]) {
         eventually(alert, async || {
             let answer = prometheus.query(&alert.replace("5m", "10s")).await;
