@@ -1,15 +1,13 @@
 #!/usr/bin/env bash
-# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and tests
-# the adapter COMMAND, or runs the command REHEARSE. Reports are in the folder redlatch-harness.
+# What the GitHub Action does (action.yml): installs Redis and the harness of this version, and
+# tests the adapter COMMAND, or runs the command REHEARSE. Reports are in redlatch-harness/.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 if [ -n "${COMMAND:-}" ] && [ -z "${REHEARSE:-}" ]; then
-    mode=live ARGS=${ARGS:---smoke --budget 5m}
-    eval "command=($COMMAND)"
+    mode=live command=$COMMAND ARGS=${ARGS:---smoke --budget 5m}
 elif [ -n "${REHEARSE:-}" ] && [ -z "${COMMAND:-}" ]; then
-    # As a step of a workflow would run it.
-    mode=rehearse command=(bash -eo pipefail -c "$REHEARSE")
+    mode=rehearse command=$REHEARSE
 else
     echo "::error::set either the input 'command' (an adapter) or 'rehearse' (your tests)"
     exit 2
@@ -27,4 +25,4 @@ release=$(manifest repository)/releases/download/v$(manifest version)
 REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release} REDLATCH_INSTALL_DIR=$RUNNER_TEMP sh "$here/install.sh" redlatch-harness
 
 # shellcheck disable=SC2086 # ARGS is a list of words
-exec "$RUNNER_TEMP/redlatch-harness" "$mode" ${ARGS:-} "${flags[@]}" -- "${command[@]}"
+exec "$RUNNER_TEMP/redlatch-harness" "$mode" ${ARGS:-} "${flags[@]}" -- bash -eo pipefail -c "$command"

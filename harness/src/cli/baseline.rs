@@ -49,10 +49,12 @@ impl Baseline {
         self.entries().any(|entry| entry.0 == scenario && is_same(entry.1, failure))
     }
 
-    /// Whether this failure counts even if it does not repeat: the lock was not exclusive, and the
-    /// project accepts that in no scenario.
+    /// Whether this failure counts even if it does not repeat: the user's own tests have failed, or
+    /// the lock was not exclusive, and the project accepts that in no scenario.
     pub(crate) fn is_grave(&self, failure: &str) -> bool {
-        NO_EXCLUSION.contains(&failure) && !self.entries().any(|entry| is_same(entry.1, failure))
+        [COMMAND_FAILS, COMMAND_HANGS].contains(&failure)
+            || NO_EXCLUSION.contains(&failure)
+                && !self.entries().any(|entry| is_same(entry.1, failure))
     }
 
     /// Returns the entries whose scenarios were run without that failure.
@@ -99,7 +101,8 @@ impl Tally {
     }
 
     fn is_gone(&self, (scenario, failure): Entry) -> bool {
-        self.runs.contains_key(scenario)
+        let unknown = self.failures.get(&(scenario.to_owned(), UNKNOWN));
+        self.runs.get(scenario) > unknown
             && !self.failures.keys().any(|seen| seen.0 == scenario && is_same(seen.1, failure))
     }
 }
@@ -122,7 +125,11 @@ fn entries(line: &str) -> Result<Vec<Entry>, String> {
     let scenario = known("scenario", scenario, &scenarios)?;
     let headlines = Finding::headlines().into_iter().map(|(name, _)| name);
     let names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
-    failures.split(',').map(|failure| Ok((scenario, known("failure", failure, &names)?))).collect()
+    failures
+        .trim_end_matches(',')
+        .split(',')
+        .map(|failure| Ok((scenario, known("failure", failure, &names)?)))
+        .collect()
 }
 
 fn known(what: &str, text: &str, names: &[&'static str]) -> Result<&'static str, String> {
@@ -163,10 +170,12 @@ mod tests {
         let (baseline, mut tally) = (Baseline::parse(old).expect("a baseline"), Tally::default());
         tally.add("calm", &["hangs", "unsafe command"]);
         tally.add("calm", &[]);
+        tally.add("flush", &[UNKNOWN]);
         assert_eq!(baseline.gone(&tally), [("calm", "no lock")].into());
         assert_eq!(
             baseline.updated(&tally),
-            "# ours\ncalm: hangs # known\nflush: hangs\ncalm: unsafe command  # in 1 of 2 runs\n"
+            "# ours\ncalm: hangs # known\nflush: hangs\ncalm: unsafe command  # in 1 of 2 runs\n\
+             flush: unknown  # in 1 of 1 runs\n"
         );
     }
 }

@@ -271,7 +271,7 @@ impl Live<'_> {
             count(counts.rejected_writes, "rejected late write"),
         ];
         let (plan, counts, artefacts) = (plan.clone(), counts.join(", "), Some((name, case)));
-        Ended { plan, result, failures, counts, lines, artefacts, replay }
+        Ended { plan, result, failures, counts, lines, artefacts, replay, is_void: false }
     }
 
     /// The command that does the same again, as far as real machines do. The run has written its

@@ -166,7 +166,12 @@ pub(crate) fn read<T, E: Display>(
     parse: fn(&str) -> Result<T, E>,
 ) -> Result<T, Error> {
     let name = path.display();
-    let text = fs::read_to_string(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    let text = fs::read_to_string(path).map_err(|error| {
+        match error.kind() == io::ErrorKind::InvalidData {
+            true => format!("cannot read {name}: save it as UTF-8"),
+            false => format!("cannot read {name}: {error}"),
+        }
+    })?;
     // Some editors begin a file with a byte order mark.
     Ok(parse(text.trim_start_matches('\u{feff}')).map_err(|error| format!("{name}: {error}"))?)
 }

@@ -138,7 +138,7 @@ impl Rehearse<'_> {
                 CaseResult::Violated { invariant, story, replay: replay.clone() }
             }
             None if rounds == 0 && !plan.faults.is_empty() => unknown(
-                "the fault met none of its locks. It has to hold a lock for longer, or take more",
+                "the fault met none of its locks. It has to use all nodes, and hold a lock for long enough",
             ),
             None => CaseResult::Valid,
         };
@@ -154,6 +154,7 @@ impl Rehearse<'_> {
             plan,
             result,
             replay,
+            is_void: !has_used_nodes,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Reports runs on real servers as they end, and compares their failures with a baseline.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Write as _;
@@ -60,6 +61,8 @@ pub(crate) struct Ended {
     /// The name of its folder, and what goes into it; `None` if the run could not be made.
     pub(crate) artefacts: Option<(String, Case)>,
     pub(crate) replay: String,
+    /// The setup is broken, which no baseline accepts.
+    pub(crate) is_void: bool,
 }
 
 impl Ended {
@@ -71,6 +74,7 @@ impl Ended {
             counts: String::new(),
             lines: vec![why],
             artefacts: None,
+            is_void: true,
             replay,
         }
     }
@@ -78,7 +82,7 @@ impl Ended {
     /// Its failures, or that it proved nothing.
     fn names(&self) -> Vec<&'static str> {
         let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
-        if is_unknown && self.artefacts.is_some() { vec![UNKNOWN] } else { self.failures.clone() }
+        if is_unknown && !self.is_void { vec![UNKNOWN] } else { self.failures.clone() }
     }
 
     fn excused(mut self, why: String) -> Self {
@@ -118,6 +122,9 @@ pub(crate) struct Runs<'a> {
     /// The command that repeats the first run which failed or proved nothing.
     replay: Option<String>,
     trouble: Option<Error>,
+    has_void: bool,
+    /// New failures that have to repeat. A job that is cancelled reports them.
+    unconfirmed: Vec<Outcome>,
     bar: ProgressBar,
 }
 
@@ -125,6 +132,11 @@ impl<'a> Runs<'a> {
     /// Fails if a file cannot be read or written. Better now than after minutes of runs.
     pub(crate) fn new(tier: &'static str, reports: &'a Reports) -> Result<Self, Error> {
         reports.place.check()?;
+        if let Some(path) = reports.baseline.as_ref().filter(|path| !path.exists()) {
+            return Err(
+                format!("{} does not exist; --write-baseline creates it", path.display()).into()
+            );
+        }
         let old = reports.write_baseline.as_ref().filter(|path| path.exists());
         let baseline = reports.baseline.as_ref().or(old).map(|path| read(path, Baseline::parse));
         let baseline = baseline.transpose()?.unwrap_or_default();
@@ -142,6 +154,8 @@ impl<'a> Runs<'a> {
             left_out: Vec::new(),
             replay: None,
             trouble: None,
+            has_void: false,
+            unconfirmed: Vec::new(),
             bar: ProgressBar::hidden(),
         })
     }
@@ -176,12 +190,27 @@ impl<'a> Runs<'a> {
     ) -> Result<(), Error> {
         let mut doubtful = Vec::new();
         player.play(plans, &mut |ended| {
-            self.tally.add(&ended.plan.scenario, &ended.names());
+            if !ended.is_void {
+                self.tally.add(&ended.plan.scenario, &ended.names());
+            }
+            self.has_void |= ended.is_void;
             let ended = self.compare(ended);
             let is_certain = ended.failures.iter().any(|it| self.baseline.is_grave(it));
             if self.reports.baseline.is_none() || ended.names().is_empty() || is_certain {
                 report(self, ended);
             } else {
+                let (scenario, names) = (&ended.plan.scenario, ended.names().join(", "));
+                self.say(&format!(
+                    "{:<8}{scenario:<21} {names}; it is tried again at the end",
+                    "new"
+                ));
+                self.unconfirmed.push(outcome(
+                    self.tier,
+                    scenario,
+                    Duration::ZERO,
+                    ended.result.clone(),
+                ));
+                self.trouble = self.write_interim_report().err().or(self.trouble.take());
                 doubtful.push(ended);
             }
         })?;
@@ -191,6 +220,7 @@ impl<'a> Runs<'a> {
             let plans = REPETITIONS.map(|it| player.with_seed(&first.plan, seed.wrapping_add(it)));
             let mut all = vec![first];
             player.repeat(plans.into(), &mut |ended| all.push(self.compare(ended)))?;
+            self.unconfirmed.remove(0);
             let repeats = all.iter().all(|it| Verdict::of(&it.result) != Verdict::Valid);
             let is_grave = |it: &Ended| it.failures.iter().any(|it| self.baseline.is_grave(it));
             let worst =
@@ -232,7 +262,7 @@ impl<'a> Runs<'a> {
 
     /// Prints a run, and writes its artefacts.
     pub(crate) fn add(&mut self, ended: Ended) {
-        let Ended { plan, result, failures, counts, lines, artefacts, replay } = ended;
+        let Ended { plan, result, failures, counts, lines, artefacts, replay, .. } = ended;
         let (word, elapsed) = (word(&result), artefacts.as_ref().map(|(_, case)| case.elapsed));
         let figures =
             elapsed.map(|it| format!("seed {:#x}  {:.1} s  {counts}", plan.seed, it.as_secs_f64()));
@@ -279,7 +309,8 @@ impl<'a> Runs<'a> {
         let left_out =
             left_out.map(|(name, why)| case(name, CaseResult::Skipped { why: why.clone() }));
         let pending = self.pending.iter().map(|name| case(name, of_pending.clone()));
-        let all = self.outcomes.iter().cloned().chain(left_out).chain(pending);
+        let all =
+            self.outcomes.iter().chain(&self.unconfirmed).cloned().chain(left_out).chain(pending);
         self.reports.place.write_report(self.tier, all.collect())
     }
 
@@ -306,12 +337,19 @@ impl<'a> Runs<'a> {
         let sums = format!("{}: {}", count(made, "run"), counts.join(", "));
         say!("{sums}");
         let written = self.write_report(&CaseResult::Skipped { why: format!("left out: {why}") });
-        let trouble = written.and(self.write_summary(&sums)).err().or(self.trouble.take());
+        let trouble = written.and(self.write_summary(&sums, why)).err().or(self.trouble.take());
         let verdict = match &self.reports.write_baseline {
             Some(path) => {
-                if self.outcomes.iter().all(|it| Verdict::of(&it.told) == Verdict::Unknown) {
+                let is_unknown = |it: &Outcome| Verdict::of(&it.told) == Verdict::Unknown;
+                if left > 0 {
                     return Err(
-                        "no run has proved anything, so the baseline was not written".into()
+                        "the baseline was not written, because runs were left out: raise --budget"
+                            .into(),
+                    );
+                } else if self.has_void || self.outcomes.iter().all(is_unknown) {
+                    return Err(
+                        "the baseline was not written, because of the runs that are `unknown`"
+                            .into(),
                     );
                 }
                 write(path, &self.baseline.updated(&self.tally))?;
@@ -329,13 +367,13 @@ impl<'a> Runs<'a> {
         }
     }
 
-    fn write_summary(&self, sums: &str) -> Result<(), Error> {
+    fn write_summary(&self, sums: &str, why_pending: &str) -> Result<(), Error> {
         let Some(path) = &self.reports.summary else { return Ok(()) };
         let mut text = format!("### redlatch-harness {}\n\n{sums}\n\n", self.tier);
         text.push_str("| scenario | verdict | why |\n| --- | --- | --- |\n");
-        let left_out = self.left_out.iter();
-        let left_out =
-            left_out.map(|(name, why)| [name.clone(), "left out".to_owned(), why.clone()]);
+        let pending: BTreeSet<_> = self.pending.iter().map(|name| (name, why_pending)).collect();
+        let left_out = self.left_out.iter().map(|(name, why)| (name, why.as_str())).chain(pending);
+        let left_out = left_out.map(|(name, why)| [name.clone(), "left out".into(), why.into()]);
         for [scenario, verdict, why] in self.rows.iter().cloned().chain(left_out) {
             let _ = writeln!(text, "| {} | {verdict} | {} |", as_cell(&scenario), as_cell(&why));
         }

@@ -125,7 +125,7 @@ impl Plans {
             (Place::Node, FaultKind::Refuse, true),
             (Place::Node, slow, true),
             (Place::Node, Rate { ppm: DRIFT_PPM }, can(ClockRate)),
-            (Place::Node, Rate { ppm: -500_000 }, can(ClockRate) && !(may_forget && !may_expire)),
+            (Place::Node, Rate { ppm: -500_000 }, can(ClockRate) && (may_expire || !may_forget)),
             (Place::Node, Crash { keep: Keep::Nothing }, can(Process) && can(Wipe) && may_forget),
             (Place::Node, FaultKind::Flush, can(Command) && may_forget),
             (Place::Node, Rate { ppm: 1_000_000 }, can(ClockRate) && may_expire),
@@ -157,7 +157,6 @@ enum Place {
     All,
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault last")]
 fn fault(shape: Shape, place: Place, kind: FaultKind, rng: &mut Rng) -> Fault {
     let (node, client, ttl_ms) = (rng.u8(..shape.nodes), rng.u8(..shape.clients), shape.ttl_ms);
     let target = match place {

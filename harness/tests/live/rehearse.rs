@@ -73,3 +73,19 @@ fn a_fault_that_a_rehearsal_cannot_cause_is_refused() {
         assert!(text.contains("`redlatch-harness live`"), "{text}");
     }
 }
+
+#[test]
+fn a_fault_of_a_node_that_the_command_does_not_use_proves_nothing() {
+    rehearse(&TempDir::new().expect("a folder"), &["--scenario", "node-down"], "on 5 ping", 2);
+}
+
+#[test]
+fn a_baseline_hides_neither_a_flaky_test_nor_a_command_that_does_not_start() {
+    let folder = TempDir::new().expect("a folder");
+    fs::write(folder.path().join("known"), "calm: unknown\n").expect("a file");
+    let flags = ["--scenario", "calm", "--baseline", "known"];
+    rehearse(&folder, &flags, "on 1 ping; ! mkdir only-once", 1);
+    rehearse(&folder, &flags, "exit 127", 2);
+    rehearse(&folder, &["--scenario", "calm", "--write-baseline", "new"], "exit 127", 2);
+    assert!(!folder.path().join("new").exists());
+}

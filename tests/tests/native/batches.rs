@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, Guard, Redlatch};
-use redlatch_core::wire::{BATCH, all_scripts};
+use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
 use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, eventually};
 use tokio::runtime::Handle;
 
@@ -159,4 +159,21 @@ async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
     server.command(&["ACL", "SETUSER", "default", "-info"]);
     use_all(&client(Redlatch::builder(), proxy.url()).await).await;
     assert_eq!(rule.struck(), 0);
+}
+
+#[tokio::test]
+async fn a_waiter_that_gives_up_before_its_place_is_confirmed_leaves_the_queue() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    take(&server, "job");
+    let proxy = FaultProxy::start(&server);
+    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    let joins = Match::any().when(|it| is_run(it, RELEASE) && it.arg(6).contains('/'));
+    let rule = proxy.inject(joins.nth(1), Fault::HoldReply);
+    tokio::select! {
+        result = redlatch.acquire("job", endless().wait(FOREVER)) => panic!("{result:?}"),
+        () = rule.wait_answered(1) => {}
+    }
+    let queued = || server.query::<usize>(&["ZCARD", "redlatch:queue:{job}"]);
+    eventually("the queue is empty", async || queued() == 0).await;
 }

@@ -1,15 +1,15 @@
-//! One script for the commands of several locks. A node spends most of its time on starting
-//! scripts, so this halves its work.
+//! One script for the commands of several locks. A node spends much of its time on starting
+//! scripts, and on reading their arguments.
 //!
 //! A batch is `EVALSHA BATCH`, the number of keys, the keys of each command, a word with the kind
-//! of each command, and the arguments of each that vary. Its keys have different slots, so only a standalone
-//! server may get one.
+//! of each command, and the arguments of each that vary. Its keys have different slots, so only a
+//! standalone server may get one.
 
 use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
-/// The most commands in a batch. They take a node a fifth of a millisecond.
+/// The most commands in a batch. They take a node less than half a millisecond.
 pub const MAX_LEN: usize = 64;
 
 /// A form of command that can be in a batch.

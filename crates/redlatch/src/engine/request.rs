@@ -47,8 +47,10 @@ struct Request {
     call: Option<Call>,
     /// `None` while it is being made. It stays open until the answer is there.
     connection: Option<Connection>,
-    /// A connection or a batch broke after the command was sent, so the node may have run it.
+    /// A connection broke after the command was sent.
     is_repeated: bool,
+    /// The node may have run an earlier try.
+    may_have_run: bool,
     /// It is a release, and its slot of a Redis Cluster is being moved.
     is_moving: bool,
     /// A batch has not answered it.
@@ -85,6 +87,7 @@ impl Requests {
                 call: None,
                 connection: None,
                 is_repeated: false,
+                may_have_run: false,
                 is_moving: false,
                 is_alone: false,
                 is_last: false,
@@ -110,9 +113,8 @@ impl Requests {
             Progress::Answered(answer) => request.answered(&self.context, answer),
             Progress::Batched(answer) => request.batched(&self.context, answer),
             Progress::BatchFailed { may_have_run } => {
-                request.is_alone = true;
-                request.is_repeated |= may_have_run;
-                None
+                request.may_have_run |= may_have_run;
+                request.go_alone()
             }
             Progress::Failed(error) => Some(Err(error)),
         };
@@ -127,7 +129,8 @@ impl Requests {
     pub(crate) fn end_wait(&mut self) {
         for request in &mut self.pending {
             if let Op::Release { position, .. } = &mut request.command.op {
-                *position = None;
+                // It was sent with its position, so it stands for no release that leaves the queue.
+                request.is_last &= position.take().is_none();
             }
         }
     }
@@ -241,7 +244,8 @@ impl Request {
                 })
             }
             Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
-                (self.is_repeated, self.connection, self.call) = (true, None, None);
+                (self.is_repeated, self.may_have_run) = (true, true);
+                (self.connection, self.call) = (None, None);
                 None
             }
             Err(error)
@@ -259,15 +263,22 @@ impl Request {
     fn batched(&mut self, context: &LockContext, answer: i64) -> Option<Outcome> {
         let Command { id, op, .. } = self.command;
         context.nodes.get(id.node().index()).inspect(|node| node.note_alive());
-        self.is_alone = true;
-        let reply = batch::decode(&op, answer)?;
+        let Some(reply) = batch::decode(&op, answer) else { return self.go_alone() };
         Some(self.interpret(context.dialect, reply).map(|reply| (reply, Hints::default())))
+    }
+
+    fn go_alone(&mut self) -> Option<Outcome> {
+        self.is_alone = true;
+        // Behind its own release, it would only leave a key.
+        let is_overtaken = !self.is_last && matches!(self.command.op, Op::Acquire { .. });
+        is_overtaken
+            .then(|| Err(NodeError::new("the acquire had ended before the node could run it")))
     }
 
     /// The first try may have set the key that a second one finds, or deleted the one that it
     /// misses.
     fn interpret(&self, dialect: ClientDialect, reply: Reply) -> Result<Reply, NodeError> {
-        let is_doubtful = self.is_repeated && matches!(reply, Reply::Rejected { .. });
+        let is_doubtful = self.may_have_run && matches!(reply, Reply::Rejected { .. });
         match (dialect, self.command.op) {
             (ClientDialect::Plain, Op::Acquire { .. }) if is_doubtful => {
                 Err(NodeError::new("the connection broke"))

@@ -13,7 +13,7 @@ use super::resp::{put_array, put_bulk, put_number};
 /// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
 const MIN_LEN: usize = 4;
 /// How many batches are sent as single commands after one was refused, at first and at most. It
-/// doubles each time, so that a user who lacks the script hardly ever pays for trying.
+/// doubles each time, so that a client whose batches are always refused seldom tries one.
 const PAUSE: (u32, u32) = (4, 1 << 16);
 
 /// Commands in the form that a batch has them.
@@ -80,8 +80,12 @@ pub(super) struct Batcher {
 }
 
 impl Batcher {
+    pub(super) const fn len(&self) -> usize {
+        self.last.letters.len()
+    }
+
     pub(super) const fn is_full(&self) -> bool {
-        self.last.letters.len() == MAX_LEN
+        self.len() == MAX_LEN
     }
 
     /// Notes a command that begins at this place of the unsent bytes.
@@ -96,7 +100,7 @@ impl Batcher {
 
     /// Replaces the last commands by a batch, if that pays. Returns how many they were.
     pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
-        let len = self.last.letters.len();
+        let len = self.len();
         let is_worth_it = len >= MIN_LEN && self.paused_for == 0;
         if is_worth_it {
             let head = match std::mem::take(&mut self.sends_text) {
@@ -124,7 +128,11 @@ impl Batcher {
                 };
                 return answers.iter().map(progress).collect();
             }
-            Value::ServerError(error) => error.code(),
+            Value::ServerError(error) => {
+                // The user may not send the script, and the server lacks it.
+                self.is_allowed &= !error.details().is_some_and(|it| it.contains("'eval'"));
+                error.code()
+            }
             _ => "",
         };
         // All batches of a burst fail together, which counts once.
@@ -135,7 +143,10 @@ impl Batcher {
             self.paused_for = self.last_pause;
         }
         // These come before the script begins.
-        let may_have_run = !matches!(code, "NOSCRIPT" | "NOPERM" | "CROSSSLOT");
+        let may_have_run = !matches!(
+            code,
+            "NOSCRIPT" | "NOPERM" | "CROSSSLOT" | "BUSY" | "LOADING" | "MASTERDOWN"
+        );
         (0..len).map(|_| Progress::BatchFailed { may_have_run }).collect()
     }
 }

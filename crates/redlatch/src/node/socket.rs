@@ -112,6 +112,10 @@ impl Queue {
 
     /// Returns the recipient of the next answer.
     fn pop(&mut self) -> Option<Recipient> {
+        // Only a server that answers without being asked reaches a command that is not sent yet.
+        if self.waiting.len() <= self.batcher.len() {
+            self.close_batch();
+        }
         let recipient = self.waiting.pop_front()?;
         self.in_flight -=
             if let Recipient::Batch(members) = &recipient { members.len() } else { 1 };
@@ -166,7 +170,7 @@ impl Socket {
         } else if queue.in_flight >= MAX_IN_FLIGHT {
             shared.deliver(recipient, Err(full()));
         } else {
-            // Commands keep their order, so that an acquire does not overtake the release before it.
+            // Commands are written in their order: an acquire follows the release before it.
             if parts.is_none() || queue.batcher.is_full() {
                 queue.close_batch();
             }

@@ -89,7 +89,7 @@ pub fn rehearse(
     let mut keys = Keys::default();
     let ended = watch::Sender::new(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (status, faults) = runtime.block_on(async {
+    let (status, ()) = runtime.block_on(async {
         let command = async {
             let look = || {
                 // A copy, so that the proxies need not wait.
@@ -98,11 +98,14 @@ pub fn rehearse(
             };
             let status = run(&cluster, plan, task, look).await;
             ended.send_replace(true);
-            status
+            match task.is_cancelled.load(Ordering::Relaxed) {
+                // Without a wait for the end of the fault.
+                true => Err(RunError::Plan("stopped by a signal".to_owned())),
+                false => status,
+            }
         };
-        tokio::join!(command, rounds.repeat(ended.subscribe()))
-    });
-    let (status, ()) = (status?, faults?);
+        tokio::try_join!(command, rounds.repeat(ended.subscribe()))
+    })?;
     let (keys, mut events): (_, Vec<Event>) = keys.stop();
     events.extend(recorder.events());
     let nodes = plan.shape.nodes;
@@ -122,8 +125,10 @@ pub fn rehearse(
         history: verdict::history(events, None),
         ..Case::default()
     };
-    let has_used_nodes = traffic.borrow().is_used();
-    Ok(Rehearsed { status, has_used_nodes, rounds: rounds.struck, keys, case })
+    let traffic = traffic.borrow();
+    let is_met = rounds.faults.iter().any(|fault| traffic.has_used(fault.target));
+    let (has_used_nodes, rounds) = (traffic.is_used(), if is_met { rounds.struck } else { 0 });
+    Ok(Rehearsed { status, has_used_nodes, rounds, keys, case })
 }
 
 /// Runs the command, and calls `look` again and again meanwhile.
@@ -140,20 +145,29 @@ async fn run(
     command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", &plan.scenario);
     // It is not in the foreground of a terminal, so a read would stop it.
     command.stdin(Stdio::null());
+    // No other process has these ports.
+    let _descendants = Descendants(format!("REDLATCH_NODES={urls}"));
     let mut process = Process::start(command)
         .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
     let started = Instant::now();
-    while started.elapsed() < task.timeout && !task.is_cancelled.load(Ordering::Relaxed) {
-        if let Some(status) = process.exited() {
-            return Ok(Some(status));
-        }
+    while process.is_running()
+        && started.elapsed() < task.timeout
+        && !task.is_cancelled.load(Ordering::Relaxed)
+    {
         look()?;
         sleep(LOOK_EVERY).await;
     }
-    process.kill();
-    // Test runners put their workers into other process groups. Only they have these ports.
-    kill_all_with(&format!("REDLATCH_NODES={urls}"));
-    Ok(None)
+    Ok(process.exited())
+}
+
+/// Kills the processes that have this variable when it is dropped. Test runners put their workers
+/// into other process groups.
+struct Descendants(String);
+
+impl Drop for Descendants {
+    fn drop(&mut self) {
+        kill_all_with(&self.0);
+    }
 }
 
 /// The faults of a plan, again and again.

@@ -13,6 +13,7 @@ use crate::live::node::Node;
 use crate::live::observe::{Guard, Seen, Sighting, Watch};
 use crate::live::proxy::{Command, Fault, Match};
 use crate::live::record::{nanos, small};
+use crate::plan::Target;
 
 /// How many keys a timeline shows, and how many are searched for a holder.
 const MAX_KEYS: usize = 6;
@@ -53,6 +54,10 @@ impl Traffic {
 
     pub(super) fn is_used(&self) -> bool {
         self.used.contains(&true)
+    }
+
+    pub(super) fn has_used(&self, target: Target) -> bool {
+        self.used.iter().enumerate().any(|(node, is_used)| *is_used && target.is_link(0, node))
     }
 
     fn note(&mut self, node: usize, command: &Command) {

@@ -11,7 +11,7 @@ interface Corkable {
 
 /**
  * Returns a function to call before each write to the client's socket. The first write goes out at
- * once, so a single caller waits for nothing. The others follow when the pending microtasks have run.
+ * once, so a single caller waits for nothing. The others follow after the pending microtasks.
  */
 export function corkOf(client: object): () => void {
     let writes = 0;

@@ -187,7 +187,7 @@ function meetings(leases) {
   return found;
 }
 
-/** On real machines, a lease is read late from a pipe. The judge says if a short overlap was real. */
+/** A live lease is read late from a pipe. The judge says whether a short overlap was real. */
 function isCertain({ tier, violation }, { from, to }) {
   const PIPE = 20e6;
   return tier !== "live" || to - from > PIPE || (from <= violation?.time_ns && violation.time_ns <= to);
