@@ -36,8 +36,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let report_every: NonZeroU64 =
         setting("REPORT_EVERY").unwrap_or_else(|_| "86400".to_owned()).parse()?;
 
-    // Replicas start at the same time, and PostgreSQL fails if two of them create a table.
-    shop.redlatch.using("schema", TTL, async |_lock| create_tables(&shop.db).await).await??;
+    create_tables(&shop).await?;
 
     let listener = TcpListener::bind(setting("LISTEN")?).await?;
     println!("process {} listens on http://{}", process::id(), listener.local_addr()?);
@@ -76,8 +75,23 @@ fn connect(url: &str) -> Result<Pool, Box<dyn std::error::Error>> {
     Ok(Pool::builder(Manager::new(config, NoTls)).build()?)
 }
 
-async fn create_tables(db: &Pool) -> Result<(), Error> {
-    Ok(db.get().await?.batch_execute(include_str!("schema.sql")).await?)
+/// Replicas start at the same time, and PostgreSQL fails if two of them create a table.
+async fn create_tables(shop: &Shop) -> Result<(), Error> {
+    let create =
+        async |_lock| Ok(shop.db.get().await?.batch_execute(include_str!("schema.sql")).await?);
+    let mut tries = 1;
+    loop {
+        // If the lock is lost half-way, the statements can be run again.
+        match shop
+            .redlatch
+            .using("schema", TTL, create)
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+        {
+            Err(_) if tries < 5 => tries += 1,
+            result => return result,
+        }
+    }
 }
 
 // One replica at a time works on an order.

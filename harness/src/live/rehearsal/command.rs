@@ -112,7 +112,9 @@ pub fn rehearse(
     let describe = |it: &Fault| crate::report::Fault::new(it.target, it.kind, 1, nodes);
     let shape = Shape {
         nodes: nodes.into(),
+        clients: 1,
         resources: keys.len(),
+        majority: usize::from(nodes) / 2 + 1,
         faults: rounds.faults.iter().map(describe).collect(),
         ..Shape::default()
     };
