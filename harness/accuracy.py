@@ -13,7 +13,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 HARNESS = ROOT / "target/debug/redlatch-harness"
 TOY = ROOT / "target/adapters/toy/redlatch-adapter-toy"
-JOBS = 4
+# Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
+JOBS, BUSY_JOBS = 2, 4
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
 EXPIRED = ("validity had ended",)
@@ -89,7 +90,7 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
 
 
 def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
-    flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(JOBS)]
+    flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
     verdicts = []
     for style in STYLES:
         for seed in seeds:

@@ -140,9 +140,11 @@ pub mod figures {
         (pairs > 0).then(|| seen(record).map(|it| sent(record, it) / pairs as f64)).flatten()
     }
 
-    /// Commands that a node read at once.
+    /// Commands that a node read at once. A batch counts as its renewals, each of which asks for a
+    /// ttl.
     pub fn batch(record: &Record) -> Option<f64> {
-        seen(record).filter(|it| it.reads > 0.0).map(|it| sent(record, it) / it.reads)
+        let seen = seen(record).filter(|it| it.reads > 0.0)?;
+        Some(sent(record, seen).max(seen.calls.get("pttl").copied().unwrap_or(0.0)) / seen.reads)
     }
 
     /// Percent of one processor that the client used.
@@ -244,7 +246,7 @@ fn sent(record: &Record, seen: &Seen) -> f64 {
         "hello",
     ];
     let is_plain = matches!(record.subject.as_str(), "ours-plain" | "ours-plain-here");
-    let by_script = record.subject == "node-redlock";
+    let by_script = matches!(record.subject.as_str(), "npm" | "node-redlock");
     let by_script = by_script || (record.subject.starts_with("ours-") && !is_plain);
     let set = if by_script { None } else { Some("set") };
     SENT.iter().copied().chain(set).filter_map(|command| seen.calls.get(command)).sum()

@@ -323,7 +323,8 @@ impl Node {
     }
 
     fn ask<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
-        let mut connection = match (self.connection.take(), self.timeout) {
+        let timeout = self.timeout.filter(|_| !self.is_patient);
+        let mut connection = match (self.connection.take(), timeout) {
             (Some(connection), _) => connection,
             (None, _) if self.was_connected && self.has(Bug::NoReconnect) => {
                 return Err(std::io::Error::from(std::io::ErrorKind::NotConnected).into());
@@ -332,7 +333,7 @@ impl Node {
             (None, None) => self.client.get_connection()?,
         };
         self.was_connected = true;
-        connection.set_read_timeout(self.timeout.filter(|_| !self.is_patient))?;
+        connection.set_read_timeout(timeout)?;
         let reply = cmd.query(&mut connection)?;
         self.connection = Some(connection);
         Ok(reply)

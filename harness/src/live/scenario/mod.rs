@@ -139,6 +139,8 @@ pub(super) enum Focus {
 enum Timing {
     /// As in most scenarios.
     Usual,
+    /// No lock is held until it expires: a wait for that would hide a client that stalls.
+    ShortHolds,
     /// Nodes may take twice as long.
     SlowNodes,
     /// An acquire gives up after one attempt, long before the keys expire that it may have left,
@@ -295,6 +297,7 @@ impl Scenario {
         let wait_ms = ttl_ms * 3 / 4;
         let (ttl_ms, wait_ms, node_timeout_ms, lapse_permille) = match self.timing {
             Timing::Usual => (ttl_ms, wait_ms, node_timeout_ms, 60),
+            Timing::ShortHolds => (ttl_ms, wait_ms, node_timeout_ms, 0),
             Timing::SlowNodes => (ttl_ms, wait_ms, node_timeout_ms * 2, 0),
             Timing::ShortWait => (ttl_ms, ttl_ms / 8, node_timeout_ms, 60),
             Timing::Restart => (ttl_ms.max(1_500), wait_ms, node_timeout_ms, 0),

@@ -52,6 +52,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything, and locks are still granted",
         notice: "every acquire fails, or takes as long as a timeout, while one node is down",
         needs: &[Ability::Process],
+        timing: Timing::ShortHolds,
         min_nodes: 3,
         draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::Crash { keep: Keep::All })],
         ..CALM
@@ -100,6 +101,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "every acquire fails, because the client gives up at the first error",
         // Only servers of the harness: it may be stopped before it ends this.
         needs: &[Ability::Process, Ability::Command],
+        timing: Timing::ShortHolds,
         min_nodes: 3,
         draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::ReadOnly)],
         ..CALM
