@@ -419,42 +419,31 @@ impl Parked {
     }
 }
 
+/// The client with a planted bug. [`Bug`] is released, and cannot grow.
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::Profile;
-    use crate::sim::Campaign;
+pub(crate) struct ShiftedBatches;
 
-    /// [`Bug`] is released, and cannot grow.
-    struct ShiftedBatches;
+#[cfg(test)]
+impl System for ShiftedBatches {
+    type Request = Command;
+    type Client = NativeClient;
+    type Node = NativeNode;
 
-    impl System for ShiftedBatches {
-        type Request = Command;
-        type Client = NativeClient;
-        type Node = NativeNode;
-
-        fn client(&self, config: &Config) -> NativeClient {
-            let mut client = Native::default().client(config);
-            client.connections.shifts_batches = true;
-            client
-        }
-
-        fn node(&self) -> NativeNode {
-            NativeNode::default()
-        }
-
-        fn environment(&self) -> Environment {
-            Native::default().environment()
-        }
-
-        fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-            Native::default().adapt(plan)
-        }
+    fn client(&self, config: &Config) -> NativeClient {
+        let mut client = Native::default().client(config);
+        client.connections.shifts_batches = true;
+        client
     }
 
-    #[test]
-    fn answers_of_a_batch_that_are_shifted_by_one_are_found() {
-        let report = Campaign::new(Profile::Synchronous, 40).run(&ShiftedBatches, |_| {});
-        assert_ne!(report.failures, []);
+    fn node(&self) -> NativeNode {
+        NativeNode::default()
+    }
+
+    fn environment(&self) -> Environment {
+        Native::default().environment()
+    }
+
+    fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+        Native::default().adapt(plan)
     }
 }

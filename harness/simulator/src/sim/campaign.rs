@@ -229,3 +229,15 @@ struct Shared {
     report: Mutex<Report>,
     began: Instant,
 }
+
+#[cfg(all(test, feature = "client"))]
+mod tests {
+    use super::*;
+    use crate::client::ShiftedBatches;
+
+    #[test]
+    fn answers_of_a_batch_that_are_shifted_by_one_are_found() {
+        let report = Campaign::new(Profile::Synchronous, 40).run(&ShiftedBatches, |_| {});
+        assert_ne!(report.failures, []);
+    }
+}

@@ -85,29 +85,32 @@ fn lock_key(command: &Command) -> Option<String> {
     (!key.is_empty() && !key.starts_with("redlatch:")).then(|| key.into_owned())
 }
 
-/// Returns the key of a lock that is held on the first nodes, and how long it lasts. Removes it
-/// from the `spare` nodes, as if they had never granted it: the others are still a majority.
+/// Returns the key of a lock that is held with the vote of the first node, and how long it lasts.
+/// Removes it from the `spare` nodes, as if they had never granted it, if all others have it.
 pub(super) fn find_held(
     nodes: &[Arc<dyn Node>],
     traffic: &Traffic,
     spare: &[usize],
 ) -> Option<(String, Duration)> {
-    let needed = nodes.iter().zip(&traffic.used).take(nodes.len() / 2 + 1);
+    // A client of one node is judged by that one.
+    let used = traffic.used.iter().filter(|is_used| **is_used).count();
     traffic.latest.iter().find_map(|key| {
-        let look = |(node, _): (&Arc<dyn Node>, _)| {
+        let look = |node: &Arc<dyn Node>| {
             let (left_ms, digest): (i64, String) = node.query(&["EVAL", LOOK, "1", key]).ok()?;
             Some((Duration::from_millis(left_ms.try_into().ok()?), digest))
         };
-        // A client of one node is judged by that one.
-        let seen: Option<Vec<_>> = needed.clone().filter(|(_, used)| **used).map(look).collect();
-        let seen = seen?;
-        let (left, digest) = seen.first()?;
-        if seen.iter().all(|other| other.1 == *digest) {
+        let (left, digest) = look(nodes.first()?)?;
+        let seen: Vec<_> = nodes.iter().map(look).collect();
+        if 2 * seen.iter().flatten().count() <= used {
+            return None;
+        }
+        let is_same = |node: usize| seen[node].as_ref().is_some_and(|it| it.1 == digest);
+        if (0..nodes.len()).all(|node| spare.contains(&node) || is_same(node)) {
             for node in spare {
-                nodes[*node].command(&["EVAL", DELETE_IF_SAME, "1", key, digest]).ok()?;
+                nodes[*node].command(&["EVAL", DELETE_IF_SAME, "1", key, &digest]).ok()?;
             }
         }
-        Some((key.clone(), *left))
+        Some((key.clone(), left))
     })
 }
 
