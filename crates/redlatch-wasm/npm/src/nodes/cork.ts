@@ -5,8 +5,8 @@
 const MAX_CORKED = 64;
 
 interface Corkable {
-    cork?(): void;
-    uncork?(): void;
+    cork(): void;
+    uncork(): void;
 }
 
 /**
@@ -16,22 +16,20 @@ interface Corkable {
 export function corkOf(client: object): () => void {
     let writes = 0;
     let corked: Corkable | undefined;
-    const uncork = (): void => {
-        corked?.uncork?.();
-        corked = undefined;
+    /** Sends what was held back, and holds back the next writes to `stream`. */
+    const flush = (stream?: Corkable): void => {
+        corked?.uncork();
+        corked = stream;
+        corked?.cork();
     };
     return () => {
         if (writes === 0) {
             // A promise, because fake timers of tests may replace `queueMicrotask`.
             void Promise.resolve().then(() => {
                 writes = 0;
-                uncork();
+                flush();
             });
-        } else if (writes % MAX_CORKED === 1) {
-            uncork();
-            corked = (client as { stream?: Corkable }).stream;
-            corked?.cork?.();
         }
-        writes += 1;
+        if (writes++ % MAX_CORKED === 1) flush((client as { stream?: Corkable }).stream);
     };
 }
