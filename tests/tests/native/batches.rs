@@ -95,7 +95,7 @@ async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
         eventually("it waits", is_queued).await;
         join_all(guards.into_iter().flatten().map(Guard::release)).await
     };
-    let patient = endless().wait(FOREVER).retry_delay(FOREVER, FOREVER);
+    let patient = endless().wait(10 * FOREVER).retry_delay(FOREVER, FOREVER);
     let (next, _) =
         ends(async { tokio::join!(redlatch.acquire("job:50", patient), release) }).await;
     drop(next.expect("its turn"));
