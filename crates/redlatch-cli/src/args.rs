@@ -373,7 +373,7 @@ pub(crate) struct DeclareFreshArgs {
 
 /// Load the scripts of Redlatch into the nodes
 ///
-/// For nodes whose users may not send scripts themselves (see Permissions in the guide). A server
+/// For nodes whose users may not send scripts themselves (see docs/permissions.md). A server
 /// forgets its scripts when it restarts, so run this after each start. Needs the right
 /// +script|load.
 #[derive(Debug, Args)]

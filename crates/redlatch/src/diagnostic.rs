@@ -324,7 +324,7 @@ impl Problem {
                 "scripts_forbidden",
                 format!("runs no scripts for this user: {error}"),
                 "give the user +evalsha, and load the scripts with `redlatch load-scripts` or give the user +eval \
-                 (see Permissions in the guide)",
+                 (see docs/permissions.md)",
             ),
             Self::MissingScripts { scripts } => describe(
                 "missing_scripts",
@@ -354,7 +354,7 @@ impl Problem {
                      they are known to share {common}): if they lock the same resource, both could hold it"
                 ),
                 "give all clients of a lock the same nodes under the same addresses, or each application a key \
-                 prefix; in a move, wait until the list before the last step has expired (see the guide)",
+                 prefix; in a move, wait until the list before the last step has expired (see docs/node-lists.md)",
             ),
             Self::OtherRestartGuard { ours, theirs } => warning(
                 "other_restart_guard",
@@ -431,7 +431,7 @@ fn remedy(error: &str) -> &'static str {
         ("BUSY ", "end the script that blocks it (`SCRIPT KILL`)"),
     ];
     let remedy = remedies.into_iter().find(|(code, _)| error.contains(code));
-    remedy.map_or("give the user the rights under Permissions in the guide", |(_, remedy)| remedy)
+    remedy.map_or("give the user the rights that docs/permissions.md lists", |(_, remedy)| remedy)
 }
 
 impl fmt::Display for Problem {

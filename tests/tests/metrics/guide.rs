@@ -1,4 +1,4 @@
-//! The table in the guide.
+//! The table in `docs/metrics.md`.
 
 use redlatch::metrics::{ALL, Kind, Label, Metric};
 

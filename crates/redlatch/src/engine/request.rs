@@ -98,8 +98,8 @@ impl Requests {
         );
     }
 
-    /// Takes the next step of a command. If there is none, returns its result, and another command
-    /// that has the same.
+    /// Takes the next step of a command. After the last step, returns its result, and another
+    /// command that shares this result.
     pub(crate) fn advance(
         &mut self,
         id: &CommandId,
