@@ -156,7 +156,7 @@ promises *ARGS:
 # Every page of the website in Chromium: errors, links, requests to other hosts, and whether it fits on a phone
 [group('test')]
 site-test: site
-    node --test --test-reporter=spec site/test.js
+    node --test --test-reporter=spec docs/site/test.js
 
 # Format, lints, documentation, the bare target; no test is run
 [group('check')]
@@ -244,9 +244,9 @@ doc *ARGS:
 # Build the website as static files in target/site/html; SITE_BASE=/path/ if it will not be served from the root
 [group('develop')]
 site:
-    @[ -d site/node_modules ] || npm ci --prefix site --ignore-scripts --no-audit --no-fund --silent
+    @[ -d docs/site/node_modules ] || npm ci --prefix docs/site --ignore-scripts --no-audit --no-fund --silent
     @scripts/playground.sh
-    node site/build.js
+    node docs/site/build.js
 
 # The driver, the raw floor and other clients side by side, with the goals: eight minutes; see docs/bench.md
 [group('measure')]

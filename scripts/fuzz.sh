@@ -14,7 +14,7 @@ export RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$root/target/fuzz
 for target in resp address lease adapter; do
     corpus=$root/target/fuzz/corpus/$target
     mkdir -p "$corpus" "$found/$target"
-    "$tools/bin/cargo-fuzz" run --fuzz-dir fuzz --sanitizer none "$target" "$corpus" "fuzz/seeds/$target" -- \
+    "$tools/bin/cargo-fuzz" run --fuzz-dir tests/fuzz --sanitizer none "$target" "$corpus" "tests/fuzz/seeds/$target" -- \
         -max_total_time="$seconds" -rss_limit_mb=1024 -timeout=5 -print_final_stats=1 \
         -artifact_prefix="$found/$target/"
 done

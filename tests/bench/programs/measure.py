@@ -1,4 +1,4 @@
-"""Measures a lock client in Python: the same as bench/src/measure.rs does for subjects in Rust."""
+"""Measures a lock client in Python: the same as ../src/measure.rs does for subjects in Rust."""
 
 import json
 import resource as processors

@@ -2,13 +2,13 @@
 #![no_main]
 #![allow(dead_code, reason = "modules of the command, of which one is meant")]
 
-#[path = "../../crates/redlatch-cli/src/args.rs"]
+#[path = "../../../crates/redlatch-cli/src/args.rs"]
 mod args;
-#[path = "../../crates/redlatch-cli/src/document.rs"]
+#[path = "../../../crates/redlatch-cli/src/document.rs"]
 mod document;
-#[path = "../../crates/redlatch-cli/src/exit.rs"]
+#[path = "../../../crates/redlatch-cli/src/exit.rs"]
 mod exit;
-#[path = "../../crates/redlatch-cli/src/output.rs"]
+#[path = "../../../crates/redlatch-cli/src/output.rs"]
 mod output;
 
 libfuzzer_sys::fuzz_target!(|text: &str| {

@@ -1,4 +1,4 @@
-// Measures a client in Node, as `bench/src/measure.rs` does for subjects in Rust.
+// Measures a client in Node, as `../src/measure.rs` does for subjects in Rust.
 "use strict";
 const { performance } = require("node:perf_hooks");
 const readline = require("node:readline");

@@ -1,5 +1,5 @@
 // Loads the simulator (src/lib.rs).
-import url from "../../target/site/playground.wasm?url";
+import url from "../../../target/site/playground.wasm?url";
 
 /** Returns a function that runs a list of faults and returns the history. */
 export async function simulator() {

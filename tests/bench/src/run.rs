@@ -207,7 +207,7 @@ impl Launcher {
             ));
         }
         let extension = if installed.environment.contains_key("NODE_PATH") { "cjs" } else { "py" };
-        let program = root.join(format!("bench/programs/{name}.{extension}"));
+        let program = root.join(format!("tests/bench/programs/{name}.{extension}"));
         let interpreter = installed.argv.first().ok_or("the adapter has no program")?.clone();
         let argv = vec![interpreter, program.to_string_lossy().into_owned()];
         let (environment, complaints) = (installed.environment, Complaints::Dropped);

@@ -2,9 +2,9 @@
 #![no_main]
 #![allow(dead_code, reason = "modules of the harness, of which one is meant")]
 
-#[path = "../../harness/src/live/adapter/protocol.rs"]
+#[path = "../../../harness/src/live/adapter/protocol.rs"]
 mod protocol;
-#[path = "../../harness/src/live/adapter/redact.rs"]
+#[path = "../../../harness/src/live/adapter/redact.rs"]
 mod redact;
 
 libfuzzer_sys::fuzz_target!(|line: &str| {

@@ -1,8 +1,8 @@
 <!-- Five nodes and three clients in the reader's browser: the simulator runs as wasm, the harness's timeline draws what happens. -->
 <script setup>
 import { computed, onMounted, onUnmounted, ref, shallowRef } from "vue";
-import { read } from "../../harness/simulator/src/report/page/history.mjs";
-import { COLOURS, STYLE, draw, gutterOf } from "../../harness/simulator/src/report/page/timeline.mjs";
+import { read } from "../../../harness/simulator/src/report/page/history.mjs";
+import { COLOURS, STYLE, draw, gutterOf } from "../../../harness/simulator/src/report/page/timeline.mjs";
 import { simulator } from "./simulator.js";
 
 const MS = 1e6;

@@ -1,4 +1,4 @@
-// Opens every page of the built website in Chromium: node --test site/test.js Pages must show no
+// Opens every page of the built website in Chromium: node --test docs/site/test.js Pages must show no
 // errors, link to nothing that is missing, load nothing from other hosts, and fit on a phone.
 import assert from "node:assert/strict";
 import { existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -8,9 +8,9 @@ import { tmpdir } from "node:os";
 import { extname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
-import { chromium as findChromium } from "../crates/redlatch-wasm/npm/test/lib/tools.js";
+import { chromium as findChromium } from "../../crates/redlatch-wasm/npm/test/lib/tools.js";
 
-const root = join(import.meta.dirname, "..");
+const root = join(import.meta.dirname, "../..");
 const html = join(root, "target/site/html");
 const { chromium } = createRequire(join(root, "target/tools/browser/package.json"))("playwright-core");
 const PHONE = { width: 390, height: 844 };

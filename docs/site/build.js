@@ -6,7 +6,7 @@ import { basename, dirname, extname, join, posix } from "node:path";
 import { build } from "vitepress";
 import { sections } from "./pages.js";
 
-const root = join(import.meta.dirname, "..");
+const root = join(import.meta.dirname, "../..");
 const staged = join(root, "target/site/pages");
 
 /** Where a link to the file leads, for every file that has a page. */
@@ -39,7 +39,7 @@ function publish(link) {
         copyFileSync(join(root, file), join(staged, "public", name));
         return `/${name}`;
     }
-    if (![".rs", ".js", ".py", ".toml"].includes(extname(file))) throw new Error(`${file} is not on the website: add it to site/pages.js`);
+    if (![".rs", ".js", ".py", ".toml"].includes(extname(file))) throw new Error(`${file} is not on the website: add it to docs/site/pages.js`);
     const name = `source/${file}.md`;
     write(name, `# ${basename(file)}\n\n\`${file}\`\n\n\`\`\`\`${extname(file).slice(1)}\n${read(file)}\`\`\`\`\n`);
     return `/${name}`;
@@ -110,7 +110,7 @@ ${picture}
 ## Break it
 
 Three clients compete for a lock on five Redis nodes, simulated in your browser. Pause a client, crash a node or set its clock ahead: the
-same happens to Redlatch and to [a naive lock](site/playground/src/naive.rs). The pale part is what comes next if nothing else fails.
+same happens to Redlatch and to [a naive lock](docs/site/playground/src/naive.rs). The pale part is what comes next if nothing else fails.
 
 <Playground />
 

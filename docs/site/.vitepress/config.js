@@ -1,7 +1,7 @@
 import { basename, join } from "node:path";
 import { sections } from "../pages.js";
 
-const target = join(import.meta.dirname, "../../target/site");
+const target = join(import.meta.dirname, "../../../target/site");
 const link = ({ file, name, link }) => link ?? `/${name ?? basename(file, ".md").toLowerCase()}`;
 const sidebar = sections.map(({ text, pages }) => ({ text, items: pages.map((page) => ({ text: page.text, link: link(page) })) }));
 
