@@ -31,7 +31,7 @@ pub mod live;
 #[cfg(any(feature = "embedded", feature = "live"))]
 pub mod port;
 
-/// The examples of the guide are examples of this crate.
+/// Runs the examples of `docs/harness.md` as doctests of this crate.
 #[cfg(all(doctest, feature = "embedded"))]
 #[doc = include_str!("../../docs/harness.md")]
 struct Guide;

@@ -33,7 +33,7 @@ const inspect = { op: "inspect" };
 const lead = { op: "lead" };
 const permit = { op: "permit", permits: 2, wait: 0 };
 
-/** The rights that the guide lists for scripts, without those to send them. */
+/** The rights that docs/permissions.md lists for scripts, without those to send them. */
 const LEAST = "~job:* ~redlatch:queue:{job:*} +evalsha +get +set +pttl +pexpire +del +time +zrem +zrange";
 const FENCES = "~redlatch:fence:{job:*}";
 

@@ -202,7 +202,7 @@ async fn everything_works_on_every_server_that_is_here() {
 }
 
 #[tokio::test]
-async fn readers_and_writers_take_turns_with_the_rights_of_the_guide_on_every_server() {
+async fn readers_and_writers_take_turns_with_the_documented_rights_on_every_server() {
     let rows = include_str!("../../docs/permissions.md").replace("\\|", "|");
     let uses = ["| scripts |", "| to send the scripts", "| queues,", "| shared locks,"];
     let rights = uses.map(|it| {
@@ -232,7 +232,7 @@ async fn readers_and_writers_take_turns_with_the_rights_of_the_guide_on_every_se
 }
 
 #[tokio::test]
-async fn the_user_of_the_guide_can_lock_on_every_server() {
+async fn the_documented_user_can_lock_on_every_server() {
     let mut lines = include_str!("../../docs/permissions.md").lines();
     let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");
     for program in programs() {
@@ -264,8 +264,9 @@ async fn the_user_of_the_guide_can_lock_on_every_server() {
         }
         let several = ["{order:8}:stock", "{order:8}:invoice"];
         redlatch.using(several, options(), async |_| {}).await.expect("two resources");
-        // Some denials only cost a place in a queue or a notification. The guide says why `EVAL` is
-        // denied; redis-rs tells its name when it connects, and clients try an old channel, too.
+        // Some denials only cost a place in a queue or a notification. docs/permissions.md says
+        // why `EVAL` is denied; redis-rs tells its name when it connects, and clients try an old
+        // channel, too.
         let denials = server.query::<Vec<HashMap<String, redis::Value>>>(&["ACL", "LOG"]);
         let objects = denials.iter().map(|denial| format!("{:?}", denial["object"]));
         let is_expected = |it: &String| {

@@ -2,9 +2,9 @@
 
 use redlatch::metrics::{ALL, Kind, Label, Metric};
 
-const GUIDE: &str = include_str!("../../../docs/metrics.md");
+const PAGE: &str = include_str!("../../../docs/metrics.md");
 
-/// As the guide's table has it.
+/// Formats the metric as a row of that table.
 fn row(metric: &Metric) -> String {
     let kind = match metric.kind {
         Kind::Counter => "counter",
@@ -23,8 +23,8 @@ fn label(label: &Label) -> String {
 }
 
 #[test]
-fn the_guide_lists_what_there_is_and_nothing_else() {
-    let rows: Vec<&str> = GUIDE.lines().filter(|line| line.starts_with("| `redlatch_")).collect();
+fn the_page_lists_what_there_is_and_nothing_else() {
+    let rows: Vec<&str> = PAGE.lines().filter(|line| line.starts_with("| `redlatch_")).collect();
     let expected: Vec<String> = ALL.iter().map(row).collect();
     assert_eq!(rows, expected, "the table should be:\n{}", expected.join("\n"));
 }

@@ -1,5 +1,6 @@
 //! What recorders of the `metrics` facade are told, on real servers, and what is made of it: the
-//! table of the guide, the dashboard for Grafana, and the queries that it sends to Prometheus.
+//! table in `docs/metrics.md`, the dashboard for Grafana, and the queries that it sends to
+//! Prometheus.
 
 #[path = "../native/support.rs"]
 #[expect(dead_code, reason = "other tests share more of it")]

@@ -130,7 +130,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
     servers[0].kill();
     shows(1.0).await;
 
-    // Of the guide's alerts, only the last fires, and for one node.
+    // Of the alerts in docs/metrics.md, only the last fires, and for one node.
     let (_, alerts) =
         include_str!("../../../docs/metrics.md").split_once("```text\n").expect("the alerts");
     for (alert, count) in alerts.lines().zip([0, 0, 1]) {

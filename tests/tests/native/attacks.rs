@@ -23,8 +23,8 @@ use super::support::{CHILD, run_in_child};
 const FOREVER: Duration = Duration::from_secs(600);
 const PASSWORD: &str = "correct-horse-battery-staple";
 
-/// What the guide grants to an application with the key prefix `a:`, whose scripts an operator
-/// loads.
+/// The rights that `docs/permissions.md` grants to an application with the key prefix `a:`, whose
+/// scripts an operator loads.
 const RIGHTS: &str = "~a:* ~redlatch:fence:{a:*} ~redlatch:queue:{a:*} +evalsha +get +set +pttl +pexpire +del +time +zrem \
                       +zrange &redlatch:notify:* +subscribe +publish +pubsub|numsub +zadd ~redlatch:run_id:a: \
                       ~redlatch:quarantine:a: ~redlatch:settings:a: ~redlatch:client:a:* +info";

@@ -227,7 +227,8 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     }
 }
 
-/// The rights of a user on servers that compare without a script: the second table of the guide.
+/// The rights of a user on servers that compare without a script, as `docs/permissions.md` lists
+/// them for the plain dialect.
 fn rights(delete: &'static str) -> [String; 5] {
     let rights = ["~job:*", "+set", &format!("+{delete}"), "+info", "+pttl"];
     rights.map(str::to_owned)

@@ -301,7 +301,7 @@ async fn a_redis_cluster_is_one_node() {
     assert!(servers.iter().all(used), "every server has fences");
 }
 
-/// What the guide adds to the rights of any user.
+/// `docs/permissions.md` adds this right for the servers of a Redis Cluster.
 #[tokio::test]
 async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     const RIGHTS: &str = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval \
@@ -445,8 +445,8 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     assert!(guard.fence() > first);
 }
 
-/// What the guide warns of: nothing keeps a second client from the lock. Its fence is larger all
-/// the same, because it comes from a clock, so that what asks for fences is still safe.
+/// `docs/addresses.md` warns of this: after such a failover, a second client gets the lock. Its
+/// fence comes from a clock and is still larger, so a resource that checks fences stays safe.
 #[tokio::test]
 async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     let cluster = Replicated::start().await;

@@ -68,8 +68,8 @@ async fn a_password_may_have_any_characters() {
 
 // Rights.
 
-/// The rights that a user needs, for resources whose names begin with `job:`. This is the table of
-/// the guide: each line is needed, and no other is.
+/// The rights that a user needs, for resources whose names begin with `job:`. This is the table in
+/// `docs/permissions.md`: each line is needed, and no other is.
 const SCRIPTS: &[&str] = &[
     "~job:*",                  // the lock keys
     "~redlatch:fence:{job:*}", // their fence numbers
