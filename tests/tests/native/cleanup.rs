@@ -456,6 +456,9 @@ async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
 #[tokio::test]
 async fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
     let nodes = Nodes::start(3);
+    // A server that is known to keep the order of commands gets no repeated release while the last
+    // one is pending, so their number would depend on how its answers are split into packets.
+    nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
     let urls = nodes.proxies.iter().map(FaultProxy::url);
     let builder = urls.fold(Redlatch::builder(), |builder, url| builder.node(url));
     let redlatch = builder.connect_timeout(FOREVER).build().expect("a client");
