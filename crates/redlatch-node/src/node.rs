@@ -92,7 +92,11 @@ impl Node {
             return answer;
         }
         if let Some(members) = batch::split(args) {
-            return Value::Array(members.map(|it| self.run_in_batch(now, it, notify)).collect());
+            let answers: Vec<_> = members.map(|it| self.run_in_batch(now, it, notify)).collect();
+            if answers.is_empty() {
+                return Value::Bytes(format!("{:040x}", self.run_id).into());
+            }
+            return Value::Array(answers);
         }
         match Command::parse(args) {
             Ok(command) if wants_hints(args) => self.run_with_hints(now, &command, notify),

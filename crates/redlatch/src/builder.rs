@@ -271,8 +271,9 @@ impl Builder {
     /// Sends each command alone. By default, the commands of locks that are ready at the same
     /// moment go to a standalone server in one script.
     ///
-    /// Use this behind a proxy that spreads keys over several servers, but passes `INFO` on to one
-    /// of them: it would run a batch on the server of its first key.
+    /// The client notices a proxy that spreads keys over several servers by their hashes. Use this
+    /// behind one that chooses the server by the *prefix* of a key and passes `INFO` on: it would
+    /// run a batch on the server of its first key.
     pub const fn without_batches(mut self) -> Self {
         self.has_batches = false;
         self

@@ -12,6 +12,7 @@ mod resolve;
 pub(crate) mod resp;
 pub(crate) mod script;
 mod server_info;
+mod shards;
 mod shared_settings;
 mod silence;
 mod socket;
@@ -459,7 +460,7 @@ impl Node {
     /// Asks the server for its `run_id` and for problems. If the user may not ask, the server
     /// counts as a separate one.
     async fn identify(
-        &self,
+        self: &Arc<Self>,
         channel: Arc<dyn Channel>,
         server: Option<Arc<redis::Client>>,
     ) -> Result<Connection, NodeError> {
@@ -484,11 +485,14 @@ impl Node {
         self.script_call.store(ScriptCall::HASH.to_bits(), Ordering::Relaxed);
         let socket = channel.socket().filter(|_| info.is_standalone());
         let keeps_order = socket.is_some();
-        if let Some(socket) = socket.filter(|_| self.client.has_batches) {
-            socket.allow_batches();
+        let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
+        if let Some((socket, run_id)) = socket.zip(info.run_id())
+            && self.client.has_batches
+        {
+            let (node, burst) = (Arc::downgrade(self), socket.next_burst());
+            tokio::spawn(shards::allow_batches(node, generation, run_id.to_owned(), burst));
         }
         let compare = Compare::of_server(info.server.as_bytes());
-        let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
         let connection = Connection { channel, server, generation, compare, keeps_order };
         if self.client.is_plain && compare == Compare::Script {
             // `SET NX` would work, and the lock would stay for its ttl.

@@ -1,5 +1,7 @@
 //! Commands that are ready for a node at the same moment go in one script.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,6 +20,25 @@ async fn client(builder: Builder, url: String) -> Redlatch {
     let redlatch = builder.build().expect("a client");
     connected(&redlatch).await;
     redlatch
+}
+
+/// The same, after it has checked that the server has all keys.
+async fn batching_client(builder: Builder, server: &RedisServer) -> Redlatch {
+    let redlatch = client(builder, server.url()).await;
+    until_batches(&redlatch, server).await;
+    redlatch
+}
+
+async fn until_batches(redlatch: &Redlatch, server: &RedisServer) {
+    let acquire = |number| redlatch.try_acquire(format!("job:{number}"), endless());
+    eventually("a burst takes few scripts", async || {
+        let before = scripts_run(server);
+        let guards = join_all((900..1000).map(acquire)).await;
+        let scripts = scripts_run(server) - before;
+        join_all(guards.into_iter().flatten().map(Guard::release)).await;
+        scripts < 50
+    })
+    .await;
 }
 
 async fn acquire_all(redlatch: &Redlatch) -> Vec<Result<Guard, Error>> {
@@ -50,6 +71,8 @@ async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
         load_scripts(&server);
         let redlatch = client(builder, server.url()).await;
         redlatch.declare_fresh().await;
+        until_batches(&redlatch, &server).await;
+        server.command(&["CONFIG", "RESETSTAT"]);
         let (first, second) = (use_all(&redlatch).await, use_all(&redlatch).await);
         assert!(scripts_run(&server) < 3 * LOCKS, "{}", scripts_run(&server));
         for (number, (first, second)) in first.into_iter().zip(second).enumerate() {
@@ -69,7 +92,7 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
     server.command(&["HSET", "job:11", "a", "b"]);
     server.command(&["SET", "redlatch:fence:{job:12}", "no number"]);
     server.command(&["SET", "redlatch:fence:{job:13}", "8000000000000000"]);
-    let results = acquire_all(&client(Redlatch::builder(), server.url()).await).await;
+    let results = acquire_all(&batching_client(Redlatch::builder(), &server).await).await;
     let failed: Vec<_> = (0..LOCKS).filter(|number| results[*number].is_err()).collect();
     assert_eq!(failed, [10, 11, 12]);
     assert!(results[10].as_ref().is_err_and(Error::is_contended));
@@ -81,6 +104,9 @@ async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
     let server = RedisServer::start();
     load_scripts(&server);
     let redlatch = client(Redlatch::builder().restart_guard(FOREVER), server.url()).await;
+    redlatch.declare_fresh().await;
+    until_batches(&redlatch, &server).await;
+    server.command(&["FLUSHALL"]);
     assert!(acquire_all(&redlatch).await.iter().all(Result::is_err));
 }
 
@@ -88,7 +114,7 @@ async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
 async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
     let server = RedisServer::start();
     load_scripts(&server);
-    let redlatch = client(Redlatch::builder(), server.url()).await;
+    let redlatch = batching_client(Redlatch::builder(), &server).await;
     let guards = acquire_all(&redlatch).await;
     let release = async {
         let is_queued = async || server.query::<usize>(&["ZCARD", "redlatch:queue:{job:50}"]) > 0;
@@ -114,10 +140,10 @@ async fn a_batch_with_one_forbidden_key_is_sent_again_lock_by_lock() {
         "~nobody*",
         "~job:?",
         "~job:[^1]?",
-        "~job:???",
+        "~job:???*",
         "~job:1[^5]",
     ]);
-    let results = acquire_all(&client(Redlatch::builder(), server.url()).await).await;
+    let results = acquire_all(&batching_client(Redlatch::builder(), &server).await).await;
     assert_eq!((0..LOCKS).filter(|number| results[*number].is_err()).collect::<Vec<_>>(), [15]);
 }
 
@@ -129,7 +155,13 @@ async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_work
             server.command(&["SCRIPT", "LOAD", script.text]);
         }
         server.command(&["ACL", "SETUSER", "default", if may_send { "+eval" } else { "-eval" }]);
-        use_all(&client(Redlatch::builder(), server.url()).await).await;
+        let redlatch = client(Redlatch::builder(), server.url()).await;
+        use_all(&redlatch).await;
+        if may_send {
+            until_batches(&redlatch, &server).await;
+            server.command(&["SCRIPT", "FLUSH"]);
+            until_batches(&redlatch, &server).await;
+        }
         assert_eq!(server.query::<Vec<bool>>(&["SCRIPT", "EXISTS", BATCH.sha1]), [may_send]);
     }
 }
@@ -140,6 +172,7 @@ async fn a_batch_whose_answer_is_lost_is_repeated() {
     load_scripts(&server);
     let proxy = FaultProxy::start(&server);
     let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    until_batches(&redlatch, &server).await;
     let rule = proxy.inject(runs(BATCH).nth(1), Fault::DropReply(Then::Reset));
     use_all(&redlatch).await;
     assert_eq!(rule.struck(), 1);
@@ -159,6 +192,63 @@ async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
     server.command(&["ACL", "SETUSER", "default", "-info"]);
     use_all(&client(Redlatch::builder(), proxy.url()).await).await;
     assert_eq!(rule.struck(), 0);
+}
+
+/// The server of a key, by its hash tag if it has one.
+fn shard_of(key: &[u8]) -> usize {
+    let tag = key.split(|byte| b"{}".contains(byte)).nth(1).unwrap_or(key);
+    tag.iter().map(|byte| usize::from(*byte)).sum::<usize>() % 2
+}
+
+/// Starts a proxy for one connection. It sends a script to the server of its first key, and all
+/// other commands, `INFO` too, to the first server.
+fn start_sharding_proxy(servers: &[RedisServer; 2]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("redis://{}", listener.local_addr().expect("its address"));
+    let connect = |server: &RedisServer| TcpStream::connect(server.addr()).expect("a server");
+    let mut servers = servers.each_ref().map(connect);
+    std::thread::spawn(move || -> redis::RedisResult<()> {
+        let (mut client, _) = listener.accept()?;
+        client.set_nodelay(true)?;
+        let mut parser = redis::Parser::new();
+        loop {
+            let args: Vec<Vec<u8>> = redis::from_redis_value(parser.parse_value(&client)?)?;
+            let key = args.get(3).filter(|_| args[0].starts_with(b"EVAL"));
+            let server = &mut servers[key.map_or(0, |key| shard_of(key))];
+            server.write_all(&redis::Cmd::new().arg(&args).get_packed_command())?;
+            let mut answer = Vec::new();
+            while redis::parse_redis_value(&answer).is_err() {
+                let mut bytes = [0; 4096];
+                let len = server.read(&mut bytes)?;
+                assert!(len > 0, "the server is gone");
+                answer.extend_from_slice(&bytes[..len]);
+            }
+            client.write_all(&answer)?;
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_server() {
+    let names: [fn(usize) -> String; 2] =
+        [|it| format!("job:{it}"), |it| format!("{{job:{it}}}:a")];
+    for (name, has_scripts) in names.into_iter().zip([true, false]) {
+        let servers = [RedisServer::start(), RedisServer::start()];
+        servers.iter().filter(|_| has_scripts).for_each(load_scripts);
+        let redlatch = client(Redlatch::builder(), start_sharding_proxy(&servers)).await;
+        for _ in 0..6 {
+            let acquire = |number| redlatch.try_acquire(name(number), endless());
+            let guards = ends(join_all((0..50).map(acquire))).await;
+            for key in (0..50).map(name) {
+                assert!(
+                    servers[shard_of(key.as_bytes())].query::<bool>(&["EXISTS", &key]),
+                    "{key}"
+                );
+            }
+            ends(join_all(guards.into_iter().flatten().map(Guard::release))).await;
+        }
+    }
 }
 
 #[tokio::test]

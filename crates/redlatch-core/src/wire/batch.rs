@@ -3,7 +3,8 @@
 //!
 //! A batch is `EVALSHA BATCH`, the number of keys, the keys of each command, a word with the kind
 //! of each command, and the arguments of each that vary. Its keys have different slots, so only a
-//! standalone server may get one.
+//! standalone server may get one. A batch with one key and no command returns the `run_id` of the
+//! server that has this key, which reveals a proxy that shards.
 
 use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};

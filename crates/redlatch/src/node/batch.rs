@@ -6,6 +6,7 @@
 use redis::Value;
 use redlatch_core::wire::BATCH;
 use redlatch_core::wire::batch::{Kind, MAX_LEN};
+use tokio::sync::oneshot;
 
 use super::inbox::Progress;
 use super::resp::{put_array, put_bulk, put_number};
@@ -47,6 +48,10 @@ impl Parts {
         self.letters.is_empty()
     }
 
+    fn first_key(&self) -> Option<Vec<u8>> {
+        redis::from_redis_value(redis::Parser::new().parse_value(&self.keys[..]).ok()?).ok()
+    }
+
     fn append(&mut self, other: &Self) {
         self.letters.extend_from_slice(&other.letters);
         self.keys.extend_from_slice(&other.keys);
@@ -69,6 +74,8 @@ impl Parts {
 #[derive(Default)]
 pub(super) struct Batcher {
     pub(super) is_allowed: bool,
+    /// Gets a key of the next commands that would be a batch if that were allowed.
+    pub(super) on_burst: Option<oneshot::Sender<Vec<u8>>>,
     /// The commands at the end of the unsent bytes that can be in a batch.
     last: Parts,
     /// Where they begin.
@@ -93,7 +100,7 @@ impl Batcher {
         if self.last.is_empty() {
             self.start = start;
         }
-        if self.is_allowed {
+        if self.is_allowed || self.on_burst.is_some() {
             self.last.append(parts);
         }
     }
@@ -101,7 +108,7 @@ impl Batcher {
     /// Replaces the last commands by a batch, if that pays. Returns how many they were.
     pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
         let len = self.len();
-        let is_worth_it = len >= MIN_LEN && self.paused_for == 0;
+        let is_worth_it = len >= MIN_LEN && self.is_allowed && self.paused_for == 0;
         if is_worth_it {
             let head = match std::mem::take(&mut self.sends_text) {
                 true => ["EVAL", BATCH.text],
@@ -110,7 +117,10 @@ impl Batcher {
             unsent.truncate(self.start);
             self.last.encode(head, unsent);
         } else if len >= MIN_LEN {
-            self.paused_for -= 1;
+            self.paused_for = self.paused_for.saturating_sub(1);
+            if let Some(sender) = self.on_burst.take() {
+                let _gone = sender.send(self.last.first_key().unwrap_or_default());
+            }
         }
         self.last.clear();
         is_worth_it.then_some(len)

@@ -10,8 +10,8 @@ use super::error::NodeError;
 use super::socket::Channel;
 use crate::diagnostic::{Problem, Property};
 
-/// The oldest Redis that the scripts are tested with. It also has the users that the guide asks
-/// for.
+/// The oldest Redis that the scripts are tested with. It also has users with rights to
+/// channels.
 const MIN_VERSION: (u32, u32) = (6, 2);
 
 /// Sections of `INFO`; empty where the server says nothing.
@@ -68,8 +68,8 @@ impl ServerInfo {
         self.has_mode("sentinel")
     }
 
-    /// Whether all keys are known to be on one server. A proxy that shards refuses `INFO`, names
-    /// another mode, or has no `run_id`. Codis passes `INFO` on, but its servers are too old.
+    /// Whether the answer is that of a standalone server. Most proxies refuse `INFO`, name another
+    /// mode, or have no `run_id`; [`shards`](super::shards) finds those that pass it on.
     pub(crate) fn is_standalone(&self) -> bool {
         self.has_mode("standalone") && self.run_id().is_some() && self.age().is_none()
     }

@@ -185,6 +185,14 @@ impl Socket {
         is_first
     }
 
+    /// Returns a key of the next commands that are enough for a batch. The channel closes with the
+    /// socket.
+    pub(crate) fn next_burst(&self) -> oneshot::Receiver<Vec<u8>> {
+        let (sender, key) = oneshot::channel();
+        lock(&self.0.shared.queue).batcher.on_burst = Some(sender);
+        key
+    }
+
     /// Only for a server that is known to have all keys.
     pub(crate) fn allow_batches(&self) {
         lock(&self.0.shared.queue).batcher.is_allowed = true;

@@ -215,12 +215,12 @@ impl Connection {
         while let Ok(Some(frame)) = resp::frame(&mut rest) {
             let args = resp::arguments(frame).unwrap_or_default();
             self.has_scripts |= args.first() == Some(&&b"EVAL"[..]);
-            let Some(members) = batch::split(&args).filter(|_| self.has_scripts) else {
+            let members = batch::split(&args).filter(|_| self.has_scripts);
+            let mut members = members.into_iter().flatten().peekable();
+            if members.peek().is_none() {
                 let (kind, answer) = self.understand(&args, tokens);
                 self.send(kind, Answer::Own(answer), out);
-                continue;
-            };
-            let mut members = members.peekable();
+            }
             while let Some(member) = members.next() {
                 let (kind, _) = self.understand(&member.alone().collect::<Vec<_>>(), tokens);
                 self.send(kind, Answer::InBatch { is_last: members.peek().is_none() }, out);

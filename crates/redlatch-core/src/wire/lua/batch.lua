@@ -23,6 +23,12 @@
 --@ IS_GUARDED    103          g
 --
 -- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an acquire is its proposal.
+-- Without commands it returns the server's run_id, which shows where a proxy sends the given key.
+
+if KINDS == '' then
+  --@include run_id
+  return run_id
+end
 
 -- `try` gives a table for a key of another type, which must not fail its neighbours.
 local KEYS, ARGV, call, try, tonumber = KEYS, ARGV, redis.call, redis.pcall, tonumber

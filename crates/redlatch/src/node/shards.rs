@@ -1,0 +1,72 @@
+//! Finds out whether one server has all keys of a node, before the node gets a batch.
+//!
+//! A proxy that shards may pass `INFO` on to one of its servers, which says that it is standalone.
+//! The proxy would run a batch on the server of its first key, and another client could take the
+//! other locks on the servers where they belong.
+
+use std::sync::{Arc, Weak};
+
+use futures_util::future::try_join_all;
+use redlatch_core::wire::BATCH;
+use tokio::sync::oneshot;
+
+use super::socket::Channel;
+use super::{Node, NodeError, Socket};
+
+/// How many keys must lead to the same server. They miss a shard with a tenth of all keys once in
+/// 850 times, and one with a third of them practically never.
+const SAMPLES: u64 = 64;
+/// How often the check may fail on one connection, for instance because the server is busy.
+const MAX_TRIES: usize = 4;
+
+/// Allows batches on the connection with this `generation` if its server has all keys. The check
+/// waits for the first `burst` of commands, so a client that needs no batch does not pay for it.
+/// Ends with the connection.
+pub(super) async fn allow_batches(
+    node: Weak<Node>,
+    generation: u64,
+    run_id: String,
+    mut burst: oneshot::Receiver<Vec<u8>>,
+) {
+    for _ in 0..MAX_TRIES {
+        let (Ok(key), Some(node)) = (burst.await, node.upgrade()) else { return };
+        let connection = node.connection_if_up().filter(|it| it.generation == generation);
+        let Some(socket) = connection.as_ref().and_then(|it| it.socket()) else { return };
+        match node.within_connect_timeout(has_all_keys(socket, &run_id, &key)).await {
+            Ok(true) => return socket.allow_batches(),
+            Ok(false) => return,
+            Err(_) => burst = socket.next_burst(),
+        }
+    }
+}
+
+/// Whether keys that resemble `key` all lead to the server with this `run_id`.
+async fn has_all_keys(socket: &Socket, run_id: &str, key: &[u8]) -> Result<bool, NodeError> {
+    let server_of = |head: [&str; 2], sample| {
+        let mut command = redis::Cmd::new();
+        command.arg(&head).arg(1).arg(variant(key, sample)).arg("");
+        let answer = socket.send(Arc::new(command));
+        async { answer.await?.extract_error() }
+    };
+    let by_hash = ["EVALSHA", BATCH.sha1];
+    if let Err(error) = server_of(by_hash, 0).await {
+        if error.code() != Some("NOSCRIPT") {
+            return Err(error.into());
+        }
+        server_of(["EVAL", BATCH.text], 0).await?;
+    }
+    let servers = try_join_all((0..SAMPLES).map(|sample| server_of(by_hash, sample))).await?;
+    let expected = redis::Value::BulkString(run_id.into());
+    Ok(servers.iter().all(|server| *server == expected))
+}
+
+/// Returns a key that begins and ends like `key`, so that the user has the right to it, but has
+/// another hash.
+fn variant(key: &[u8], sample: u64) -> Vec<u8> {
+    // Proxies hash only the tag in braces, if there is one.
+    let open = key.iter().position(|byte| *byte == b'{').unwrap_or(key.len());
+    let close = key[open..].iter().position(|byte| *byte == b'}').map_or(key.len(), |at| open + at);
+    // With weak hashes such as FNV, keys that differ in one digit land side by side.
+    let digits = format!("{:016x}", (sample + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    [&key[..close], digits.as_bytes(), &key[close..]].concat()
+}
