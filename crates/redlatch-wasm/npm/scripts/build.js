@@ -33,6 +33,9 @@ writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\
 const needless = [
     // The garbage collector frees a client.
     [/\w+\(\)\{const ptr=this[^}]*\}free\(\)\{[^}]*\}/, ""],
+    [/,unregister:\(\)=>\{\}/, ""],
+    [/typeof FinalizationRegistry==="undefined"\?\{register:\(\)=>\{\}\}:(new .*?;)/, "globalThis.FinalizationRegistry&&$1"],
+    [/(Finalization)(\.register\(this,this\.\w+),this\);return this/, "$1?$2)"],
     [/if\(Symbol\.dispose\)[^;]*;/, ""],
     // Creates a view of the memory on first use, and after the memory has grown.
     [/(cached\w+)===null\|\|\1\.byteLength===0/g, "!$1?.length"],
@@ -40,16 +43,21 @@ const needless = [
     [/(var cached\w+)=null/g, "$1"],
     // The only texts that it decodes are those of its own errors.
     [/var cachedTextDecoder=.*?return cachedTextDecoder\.decode\(bytes\)\}/, "function decodeText(bytes){return new TextDecoder().decode(bytes)}"],
+    [/getStringFromWasm0\(arg0,arg1\)/, "decodeText(getArrayU8FromWasm0(arg0,arg1))"],
     // The package passes numbers where numbers are expected. A method converts up to two.
     ...Array(2).fill([/const (val\d)=\+(\w+);(.*?)\b\1\b/g, "$3$2"]),
     // Unsigned numbers are small, or only their bits count.
     [/\b(ret|arg\d)>>>0/g, "$1"],
-    [/wasm(Instance|Module)=\w+;/g, ""],
+    [/(var )?wasm(Instance|Module)(=\w+)?;/g, ""],
+    [/;return wasm\}/, "}"],
     [/[*/]1\b/g, ""],
     [/__proto__:null,/g, ""],
     [/:function\(([\w,]*)\)\{/g, ":($1)=>{"],
     // Passing an array of bytes does not throw.
     [/try\{(ptr0=[^}]*)\}catch\(e\)\{.*?throw e\}/g, "$1;"],
+    // Arguments are evaluated in order, so an array and its length need no variables.
+    [/let ptr0,len0,ptr1,len1;/g, ""],
+    ...Array(2).fill([/(?:const )?ptr(\d)=([^;]+);(?:const )?len\1=WASM_VECTOR_LEN;([^}]*?)ptr\1,len\1/g, "$3$2,WASM_VECTOR_LEN"]),
 ];
 
 rmSync(dist, { recursive: true, force: true });
@@ -101,8 +109,10 @@ async function writeGlue(names) {
     if (body === undefined) throw new Error("build: wasm-bindgen writes something new, which has no place in src/glue.js");
     const glue = needless.reduce((code, [part, instead]) => code.replace(part, instead), body.replace('"./core_bg.js"', "a"));
     // As `initSync`, which does not know a module that comes from another realm, as in Next.js.
-    const start = "__wbg_finalize_init(new WebAssembly.Instance(module, __wbg_get_imports()), module);";
-    writeFileSync(join(here, "src/glue.js"), `export function load(module) {\n${glue}${start}\nreturn Core;\n}\n`);
+    const start = "__wbg_finalize_init(new WebAssembly.Instance(module, __wbg_get_imports()));";
+    // In quotes, so that esbuild may give these short names to the package's own properties, too.
+    const quoted = glue.replace(/\bwasm\.(\w+)/g, 'wasm["$1"]').replace(/(?<=[{,])(\w):(?=\(|import0)/g, '"$1":');
+    writeFileSync(join(here, "src/glue.js"), `export function load(module) {\n${quoted}${start}\nreturn Core;\n}\n`);
     const types = readFileSync(join(made, "core.d.ts"), "utf8").match(/^export class Core \{[^]*?^\}$/m)[0];
     writeFileSync(join(here, "src/glue.d.ts"), `${types}\nexport function load(module: WebAssembly.Module): typeof Core;\n`);
 }
