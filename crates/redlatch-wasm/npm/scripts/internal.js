@@ -7,13 +7,17 @@ const names = [
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
     "acquireLock acquireLoop adoptLoop ready work workAndRelease",
-    "core firstRound hasTwins isPlain latestGrants notifications registers retries timeoutHint",
+    "core firstRound hasTwins id isPlain latestGrants notifications overdue registers retries timeoutHint",
     // `Extras`, `Request` and `LoopOptions`.
     "cleansUpFirst isAdopted isClaim isRenewed isSingleAttempt label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
-    "afterHold answered asked distrust enter hasMore hasQueue isHeld listen notHeld notify onLost onSent recorder subscribed",
+    "afterHold answered asked distrust enter hasMore hasQueue isHeld listen notHeld notify onLost onSent recorder remove subscribed",
+    // `Sender`, `KeepAlive` and the rest of src/loop.
+    "after detach forget latest lock op round start unwatch watch",
     // The listeners of a signal.
-    "callbacks",
+    "callbacks stop",
+    // The proxy of a node behind HTTP.
+    "post",
     // `Hold` of the drop-in, and its statistics.
     "begin isReleased loop statistics",
 ];

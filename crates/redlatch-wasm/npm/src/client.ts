@@ -7,7 +7,8 @@ import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
 import { FREE, type Sighting, agreement, contentOf, look } from "./look.js";
-import { type Adopted, LockLoop, type VoteObserver } from "./loop.js";
+import { type Adopted, LockLoop } from "./loop.js";
+import type { VoteObserver } from "./loop/round.js";
 import type { Node, Signal } from "./node.js";
 import { Notifications } from "./notify.js";
 import {

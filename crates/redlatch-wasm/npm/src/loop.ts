@@ -1,33 +1,35 @@
+// The state of one lock as the application sees it. The module decides, and `loop/` has the parts
+// that send its commands and explain its results.
 import { onAbort } from "./abort.js";
 import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
 import type { Context } from "./context.js";
-import { type Core, decode, encode, hex, textOf } from "./core.js";
-import { Vote as Answer, EventKind, Input, Op, READER_DIGIT, Setting, Shape } from "./shared.js";
+import { decode, encode, hex } from "./core.js";
 import {
     type AcquireError,
     AtRiskError,
     ContendedError,
-    DeadlineExceededError,
     InvalidRequestError,
     LostError,
-    NoQuorumError,
     type NodeError,
     QuarantinedError,
     TooLateError,
     UnconfirmedError,
     type Vote,
     check,
-    nodeError,
-    overdue,
-    unexpected,
 } from "./error.js";
-import { type EventName, publish, warn } from "./events.js";
+import { type EventName, publish } from "./events.js";
 import { register } from "./lists.js";
-import { READERS, type Sighting, look, nameAll, understood } from "./look.js";
-import type { Reply, Signal } from "./node.js";
+import { nameAll } from "./look.js";
+import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
+import { proofOfLoss } from "./loop/check.js";
+import { KeepAlive } from "./loop/keepalive.js";
+import type { VoteObserver } from "./loop/round.js";
+import { Sender } from "./loop/sender.js";
+import { deadlineExceeded, mayHaveKey, noQuorum, voteOf, warnOfOtherList } from "./loop/votes.js";
+import type { Signal } from "./node.js";
 import type { Settings } from "./options.js";
-import { hasIsolatedRequests } from "./runtime.js";
 import type { Peer } from "./scripts.js";
+import { type Vote as Answer, EventKind, Input, type Op, Setting } from "./shared.js";
 
 /** What one lock is about. @internal */
 export interface LoopOptions {
@@ -50,95 +52,8 @@ export interface Adopted {
     readonly after?: readonly Promise<unknown>[];
 }
 
-/** Follows how each node votes, for statistics. @internal */
-export interface VoteObserver {
-    /** Commands are sent together. The result records the votes of their nodes. */
-    onSent(op: Op): VoteRecorder | undefined;
-}
-
-/** @internal */
-export interface VoteRecorder {
-    asked(node: number): void;
-    vote(node: number, vote: Answer, error: NodeError | undefined): void;
-    /** The others did not answer in time. */
-    end(): void;
-}
-
-/** Commands that are sent together. */
-class Round {
-    readonly op: Op;
-    readonly recorder: VoteRecorder | undefined;
-    /**
-     * What transports are given. The deadline is waited for only if one looks at the signal: not
-     * every transport does.
-     */
-    readonly options: { readonly signal: Signal };
-    readonly #timeout: number;
-    #controller: AbortController | undefined;
-    #timer: Timer | undefined;
-    #pending = 0;
-
-    constructor(op: Op, timeout: number, recorder: VoteRecorder | undefined) {
-        this.op = op;
-        this.#timeout = timeout;
-        this.recorder = recorder;
-        const round = this;
-        this.options = {
-            get signal() {
-                round.#controller ??= new AbortController();
-                round.#start();
-                return round.#controller.signal as Signal;
-            },
-        };
-        if (recorder !== undefined) this.#start();
-    }
-
-    asked(node: number): void {
-        this.#pending += 1;
-        this.recorder?.asked(node);
-    }
-
-    answered(node: number, vote: Answer, error: NodeError | undefined): void {
-        this.#pending -= 1;
-        if (this.#pending === 0) clearTimeout(this.#timer);
-        this.recorder?.vote(node, vote, error);
-    }
-
-    #start(): void {
-        if (this.#timer !== undefined) return;
-        this.#timer = wakeAfter(this.#timeout, () => {
-            this.#controller?.abort(overdue());
-            this.recorder?.end();
-        });
-        inBackground(this.#timer);
-    }
-}
-
-/** Whether a node would answer the same again. @internal */
-export function isDenied(core: Core, { code, message }: NodeError): boolean {
-    return core.is_denied(encode(`${code} ${message}`));
-}
-
-function isOverdue({ error }: Vote): boolean {
-    return error?.code === "ETIMEDOUT";
-}
-
 /** The longest delay between two attempts, by default. */
 const MOMENT_MS = 200;
-
-/** When the timer of each lock is due, in runtimes where it may never fire. */
-const timers = new Map<LockLoop, number>();
-/** A timer that is overdue by this much has ended with its request. */
-const OVERDUE_MS = 60_000;
-/** How many of them each new lock looks at, in turn. */
-const MAX_CHECKS = 8;
-
-interface SentRelease {
-    readonly args: string[];
-    readonly reply: Promise<Reply>;
-    /** Those of the node at that time. */
-    readonly retries: number;
-}
 
 interface Promised {
     resolve(): void;
@@ -156,26 +71,16 @@ export class LockLoop {
     /** Without a look at the clock. */
     isHeld = false;
     readonly ttl: number;
-    /** For each node, the answer to its latest command. */
-    readonly latest: Promise<unknown>[] = [];
-    #after: (Promise<unknown> | undefined)[] = [];
     readonly #context: Context;
     readonly #options: LoopOptions;
     readonly #isRenewed: boolean;
-    /** The number of the lock in the module, until nothing is left to be done. */
-    #lock: number | undefined;
+    readonly #sender: Sender;
+    /** Absent without `waitUntil`. */
+    readonly #keepAlive: KeepAlive | undefined;
     #isAtRisk = false;
     #isContended = false;
     #isBackground = false;
-    /** Whether `waitUntil` has got the rest of this lock's work. */
-    #isKeptAlive = false;
-    #stopWatching: (() => void) | undefined;
     #loss: LostError | undefined;
-    /** The arguments of the latest command. Those of one round are equal, and given once. */
-    #args: string[] = [];
-    #round: Round | undefined;
-    /** For each node that keeps the order, its latest command, if that is a release. */
-    readonly #releases: (SentRelease | undefined)[] = [];
     /** The nonce, if the lock may wait in the queues of the nodes. */
     #waiter = "";
     #afterHold: (() => void) | undefined;
@@ -200,18 +105,17 @@ export class LockLoop {
         this.#options = options;
         this.ttl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
-        let checks = MAX_CHECKS;
-        for (const [loop, due] of timers) {
-            if (checks-- === 0) break;
-            timers.delete(loop);
-            if (!loop.#forgetIfAbandoned(Date.now() - due)) timers.set(loop, due);
-        }
+        this.#sender = new Sender(context, options.observer);
+        const { waitUntil } = options;
+        this.#keepAlive = waitUntil && new KeepAlive(() => waitUntil(this.settled()));
+        forgetAbandoned();
         // Holes become NaN.
         const list = Float64Array.from(Object.assign([], settings));
+        // No `await` before `open`: the module gives these names to the next lock that it opens.
         nameAll(context, names);
         const lock = context.core.open(this, list);
-        if (lock < 0) check(-lock, this.#args[0]);
-        this.#lock = lock;
+        if (lock < 0) check(-lock, this.#sender.args[0]);
+        this.#sender.lock = lock;
     }
 
     /**
@@ -232,14 +136,15 @@ export class LockLoop {
                 reject: (error) => (done(), reject(error ?? signal?.reason)),
             };
             try {
+                // A signal that has aborted already never calls its listeners.
                 if (signal?.aborted) throw signal.reason;
                 const nonce = crypto.getRandomValues(new Uint8Array(16));
                 nonce.set(id);
                 forget = onAbort(signal, () => this.#input(Input.Release));
-                check(core.acquire(this.#lock as number, nonce, fence));
+                check(core.acquire(this.#sender.lock as number, nonce, fence));
                 this.#outliveCaller(signal);
-                if (since === undefined || this.#lock === undefined) return;
-                if (core.queue(this.#lock, this.#context.clock.performance() - since))
+                if (since === undefined || this.#sender.lock === undefined) return;
+                if (core.queue(this.#sender.lock, this.#context.clock.performance() - since))
                     this.#waiter = hex(nonce);
                 this.listen();
             } catch (error) {
@@ -271,12 +176,22 @@ export class LockLoop {
     adopt({ token, remaining, fence = 0, after = [] }: Adopted, signal: Signal | undefined): void {
         this.token = token;
         this.fence = fence;
-        this.#after = [...after];
+        this.#sender.after = [...after];
+        // Before `adopt`, which reports the loss at once if the lease has ended.
         this.#hold();
-        const found = this.#context.core.adopt(this.#lock as number, encode(token), remaining);
+        const found = this.#context.core.adopt(
+            this.#sender.lock as number,
+            encode(token),
+            remaining,
+        );
         if (found !== 0) this.detach();
         check(found);
         this.#outliveCaller(signal);
+    }
+
+    /** For each node, the answer to its latest command. */
+    get latest(): readonly Promise<unknown>[] {
+        return this.#sender.latest;
     }
 
     get hasQueue(): boolean {
@@ -297,7 +212,7 @@ export class LockLoop {
      * returns more.
      */
     remaining(): number {
-        return this.isHeld ? this.#context.core.remaining(this.#lock as number) : 0;
+        return this.isHeld ? this.#context.core.remaining(this.#sender.lock as number) : 0;
     }
 
     /** Resolves when the lock is lost; never, if it is released before. */
@@ -307,6 +222,7 @@ export class LockLoop {
 
     /** Calls back as soon as the loss is known. */
     onLost(listener: (loss: LostError) => void): void {
+        // The lease may have ended before its timer has fired. The getter reads the clock.
         const { loss } = this;
         if (loss !== undefined) return listener(loss);
         this.#onLost.push(listener);
@@ -315,7 +231,7 @@ export class LockLoop {
 
     /** Resolves when nothing is left to be done. */
     settled(): Promise<void> {
-        if (this.#lock === undefined) return Promise.resolve();
+        if (this.#sender.lock === undefined) return Promise.resolve();
         return new Promise((resolve) => {
             this.#onSettled.push(resolve);
             this.#stay();
@@ -324,6 +240,7 @@ export class LockLoop {
 
     extend(): Promise<void> {
         return new Promise((resolve, reject) => {
+            // A lease that has ended must not come back, even if its timer has not fired yet.
             if (this.remaining() === 0) return reject(this.notHeld());
             this.#extensions.push({ resolve, reject });
             this.#input(Input.Extend);
@@ -334,6 +251,7 @@ export class LockLoop {
     release(): Promise<void> {
         this.#release ??= new Promise((resolve, reject) => {
             if (this.remaining() === 0) return reject(this.notHeld());
+            // Before the first release is sent: from then on, another client can get the lock.
             this.isHeld = false;
             this.#releasing = { resolve, reject };
             this.#rejectExtensions(this.notHeld());
@@ -355,28 +273,27 @@ export class LockLoop {
      */
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.notHeld();
-        const { nodes } = this.#context;
-        const majority = Math.floor(nodes.length / 2) + 1;
-        const token = this.token[32] === READER_DIGIT ? READERS : this.token;
-        const isGone = (answers: readonly Sighting[]): boolean =>
-            answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
-        const answers = await look(this.#context, names, nodeTimeout, (all) => {
-            const answers = understood(all);
-            const ours = answers.filter(({ holder }) => holder === token).length;
-            return ours >= majority || isGone(answers);
-        });
-        if (isGone(understood(answers)) && this.remaining() > 0) {
-            this.#loss = new LostError(
-                this.#names(),
-                nodes.map(({ name }, index) => holderVote(name, answers[index], token)),
-                "gone",
-            );
+        const votes = await proofOfLoss(this.#context, names, this.token, nodeTimeout);
+        // The application may have released the lock during the look, which then finds no key.
+        if (votes && this.remaining() > 0) {
+            this.#loss = new LostError(this.#names(), votes, "gone");
             this.#input(Input.Lose);
         }
         const remaining = this.remaining();
         // The application would wait for a loss that never comes.
         if (remaining === 0 && this.#loss === undefined) throw this.notHeld();
         return remaining;
+    }
+
+    /**
+     * Frees the memory of a lock whose request has ended. It sends nothing and settles no promise,
+     * because this runs in another request.
+     */
+    forget(): void {
+        if (this.isHeld) this.#loss = new LostError(this.#names(), [], "expired");
+        this.#input(Input.Forget);
+        this.isHeld = false;
+        this.#close();
     }
 
     #hold(): void {
@@ -387,13 +304,15 @@ export class LockLoop {
     /** The module has nothing of this lock any more. */
     #close(): void {
         const { latestGrants } = this.#context;
-        this.#lock = undefined;
+        this.#sender.lock = undefined;
+        // A later lock on this resource may have been granted while this one cleaned up.
         for (const name of this.#options.resources)
             if (latestGrants.get(name) === this) latestGrants.delete(name);
     }
 
     #input(input: Input, number = 0): void {
-        if (this.#lock !== undefined) this.#context.core.input(this.#lock, input, number);
+        const { lock } = this.#sender;
+        if (lock !== undefined) this.#context.core.input(lock, input, number);
     }
 
     /** Why the lock cannot be used any more. */
@@ -423,7 +342,7 @@ export class LockLoop {
         if (this.#isBackground) return;
         this.#isBackground = true;
         this.#afterHold?.();
-        this.#keepAlive();
+        this.#keepAlive?.start();
     }
 
     /**
@@ -431,32 +350,9 @@ export class LockLoop {
      * that is not renewed may be left to expire on purpose, so it prolongs no request in advance.
      */
     #outliveCaller(signal: Signal | undefined): void {
-        if (this.#options.waitUntil === undefined || this.#lock === undefined) return;
-        if (this.#isRenewed) this.#keepAlive();
-        else this.#stopWatching = onAbort(signal, () => this.#keepAlive());
-    }
-
-    #keepAlive(): void {
-        const { waitUntil } = this.#options;
-        this.#stopWatching?.();
-        if (this.#isKeptAlive || waitUntil === undefined) return;
-        this.#isKeptAlive = true;
-        // Before the application goes on, and not in the midst of this: what it throws is its own.
-        queueMicrotask(() => waitUntil(this.settled()));
-    }
-
-    /**
-     * Frees the memory of a lock whose request has ended. It sends nothing and settles no promise,
-     * because this runs in another request.
-     */
-    #forgetIfAbandoned(overdue: number): boolean {
-        // A later request may still extend or release a lock that is held.
-        if (overdue < OVERDUE_MS + (this.isHeld ? this.ttl : 0)) return false;
-        if (this.isHeld) this.#loss = new LostError(this.#names(), [], "expired");
-        this.#input(Input.Forget);
-        this.isHeld = false;
-        this.#close();
-        return true;
+        if (this.#sender.lock === undefined) return;
+        if (this.#isRenewed) this.#keepAlive?.start();
+        else this.#keepAlive?.watch(signal);
     }
 
     /**
@@ -474,71 +370,18 @@ export class LockLoop {
     // What follows is called by the driver.
 
     arg(text: Uint8Array, isFirst: boolean): void {
-        if (isFirst) this.#args = [];
-        this.#args.push(decode(text));
+        // A new array: a command that waits for its turn still refers to the old one.
+        if (isFirst) this.#sender.args = [];
+        this.#sender.args.push(decode(text));
     }
 
     send(id: number, node: number, op: Op, timeout: number): void {
-        const { core, nodes } = this.#context;
-        // After a late timer, the releases of one attempt and the next attempt come together.
-        if (this.#round?.op !== op)
-            this.#round = new Round(op, timeout, this.#options.observer?.onSent(op));
-        const round = this.#round;
-        round.asked(node);
-        const fail = (error: NodeError): void => {
-            this.#releases[node] = undefined;
-            this.#context.notifications.distrust(node);
-            round.answered(node, Answer.Failed, error);
-            if (this.#lock !== undefined) core.fail(this.#lock, id, error, isDenied(core, error));
-        };
-        // Where commands keep their order, a second release does nothing that the first does not.
-        // And it could follow the application's QUIT, which fails then.
-        const [target, args, latest] = [nodes[node] as Peer, this.#args, this.#releases[node]];
-        const { retries } = target;
-        const isRepeated = latest?.args === args && latest.retries === retries;
-        const send = (): Promise<Reply> => target.send(args, round.options);
-        const answer = isRepeated ? latest.reply : (this.#after[node]?.then(send, send) ?? send());
-        this.#after[node] = undefined;
-        this.latest[node] = answer;
-        this.#releases[node] =
-            target.isOrdered && op === Op.Release ? { args, reply: answer, retries } : undefined;
-        answer.then(
-            (reply) => {
-                const numbers = numbersOf(reply);
-                if (numbers === undefined) return fail(unexpected());
-                const vote =
-                    this.#lock === undefined ? Answer.Pending : core.reply(this.#lock, id, numbers);
-                round.answered(node, vote, vote === Answer.Failed ? unexpected() : undefined);
-            },
-            (error: unknown) => fail(nodeError(error)),
-        );
+        this.#sender.send(id, node, op, timeout);
     }
 
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
         const peer = this.#context.nodes[this.#votes.length] as Peer;
-        const node = peer.name;
-        const time = remaining < 0 ? {} : { remaining };
-        switch (answer) {
-            case Answer.Accepted:
-                this.#votes.push({ node, vote: "accepted" });
-                break;
-            case Answer.Rejected:
-                this.#votes.push({ node, vote: "rejected", ...time });
-                break;
-            case Answer.Quarantined:
-                this.#votes.push({ node, vote: "quarantined", ...time });
-                break;
-            case Answer.Failed:
-                this.#votes.push({ node, vote: "failed", error: error ?? unexpected() });
-                break;
-            case Answer.Overdue:
-                peer.overdue ??= overdue(peer.timeoutHint);
-                this.#votes.push({ node, vote: "failed", error: peer.overdue });
-                break;
-            case Answer.Pending:
-                this.#votes.push({ node, vote: "silent" });
-                break;
-        }
+        this.#votes.push(voteOf(peer, answer, remaining, error));
     }
 
     granted(fence: number, token: Uint8Array): void {
@@ -566,12 +409,8 @@ export class LockLoop {
                     new ContendedError(names, votes, time < 0 ? undefined : time, isOwn),
                 );
             }
-            case EventKind.FailedNoQuorum: {
-                const needed = Math.floor(votes.length / 2) + 1;
-                const hint = votes.some(isOverdue) ? "; distant ones need more `nodeTimeout`" : "";
-                const text = `${names} cannot be locked: too few nodes accepted (${needed} of ${votes.length} needed${hint})`;
-                return this.#failed(new NoQuorumError(text, votes));
-            }
+            case EventKind.FailedNoQuorum:
+                return this.#failed(noQuorum(names, votes));
             case EventKind.FailedTooLate:
                 return this.#failed(
                     new TooLateError(
@@ -581,16 +420,12 @@ export class LockLoop {
                 );
             case EventKind.FailedQuarantined:
                 return this.#failed(new QuarantinedError(names, votes, time));
-            case EventKind.FailedDeadline: {
-                const silent = this.#context.nodes[votes.findIndex((it) => it.vote === "silent")];
-                // If the lock was contended, the nodes do answer.
-                const hint = !this.#isContended && silent?.timeoutHint;
-                const text = `${names} was not locked: the wait ended before enough nodes answered`;
+            case EventKind.FailedDeadline:
                 return this.#failed(
-                    new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes),
+                    deadlineExceeded(this.#context, names, votes, this.#isContended),
                 );
-            }
             case EventKind.Cancelled:
+                // Rejects only after the releases: the caller may exit, or ask for the lock again.
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
             case EventKind.Extended:
@@ -622,24 +457,18 @@ export class LockLoop {
     }
 
     otherList(count: number, common: number): void {
-        const nodes = this.#context.nodes.filter((_, index) => (common >> index) & 1);
-        const text =
-            `redlatch: a client with another list of nodes (${count} in all) has a lock of this client on ` +
-            `${nodes.map(({ name }) => name).join(", ")}, so both could hold it. Give all clients of a lock ` +
-            "the same nodes under the same addresses";
-        // Not in the midst of the driver's work: the application may have replaced the function.
-        queueMicrotask(() => warn(text));
+        warnOfOtherList(this.#context, count, common);
     }
 
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
         this.#timer = wakeAfter(ms, () => this.#input(Input.Wake));
-        if (hasIsolatedRequests()) timers.set(this, Date.now() + ms);
+        watchTimer(this, ms);
     }
 
     /** Everything that follows from an input was done. */
     rest(isQuiet: boolean, isOver: boolean): void {
-        this.#round = undefined;
+        this.#sender.round = undefined;
         const done = this.#onCleanedUp;
         if (isQuiet && done !== undefined) {
             // Every node has answered, or did not in time.
@@ -650,8 +479,8 @@ export class LockLoop {
         if (!isOver) return this.#stay();
         this.#close();
         clearTimeout(this.#timer);
-        timers.delete(this);
-        this.#stopWatching?.();
+        unwatchTimer(this);
+        this.#keepAlive?.unwatch();
         for (const listener of this.#onSettled.splice(0)) listener();
     }
 
@@ -662,7 +491,8 @@ export class LockLoop {
     #wait(): void {
         const { notifications } = this.#context;
         notifications.add(this.#waiter, this);
-        // They may have changed during the attempt.
+        // The subscriptions may have changed during the attempt, when this lock was no waiter yet.
+        // In a microtask, because the module is still reporting its event.
         queueMicrotask(() => this.listen());
     }
 
@@ -676,9 +506,7 @@ export class LockLoop {
         const { cleansUpFirst, waitUntil } = this.#options;
         // A function may be frozen as soon as it has answered, before its requests are sent.
         const mayLeaveKeys =
-            this.#context.isHttp &&
-            waitUntil === undefined &&
-            error.votes.some((vote) => vote.vote === "accepted" || isOverdue(vote));
+            this.#context.isHttp && waitUntil === undefined && error.votes.some(mayHaveKey);
         if (cleansUpFirst || mayLeaveKeys) {
             this.#onCleanedUp = done;
         } else {
@@ -688,6 +516,7 @@ export class LockLoop {
     }
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {
+        // First, so that no listener below sees the lock as held.
         this.isHeld = false;
         this.#enterBackground();
         // Only an extension that too few nodes accepted explains a loss.
@@ -697,25 +526,4 @@ export class LockLoop {
         this.#releasing?.reject(this.#loss);
         for (const listener of this.#onLost.splice(0)) listener(this.#loss);
     }
-}
-
-/**
- * The reply of a node as the module reads it; `undefined` if no command of ours has such a reply.
- */
-function numbersOf(reply: unknown): number[] | undefined {
-    if (reply === null) return [Shape.Nil];
-    if (typeof reply === "string" || ArrayBuffer.isView(reply))
-        return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
-    const items = Array.isArray(reply) ? reply : [reply];
-    if (items.length > 8) return undefined;
-    const numbers = items.map((item: unknown) => (typeof item === "bigint" ? Number(item) : item));
-    if (!numbers.every(Number.isSafeInteger)) return undefined;
-    return [Array.isArray(reply) ? Shape.Array : Shape.Int, ...(numbers as number[])];
-}
-
-function holderVote(node: string, answer: Sighting | undefined, token: string): Vote {
-    if (answer === undefined) return { node, vote: "silent" };
-    const { holder, error } = answer;
-    if (error !== undefined) return { node, vote: "failed", error };
-    return { node, vote: holder === token ? "accepted" : "rejected" };
 }

@@ -9,7 +9,7 @@ import {
     InvalidRequestError,
 } from "./error.js";
 import { type Sighting, look } from "./look.js";
-import { isDenied } from "./loop.js";
+import { isDenied } from "./loop/votes.js";
 import type { Signal } from "./node.js";
 import type { LockOptions } from "./options.js";
 import type { Peer } from "./scripts.js";

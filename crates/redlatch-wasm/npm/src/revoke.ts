@@ -4,7 +4,7 @@ import type { Context } from "./context.js";
 import { hex } from "./core.js";
 import { NoQuorumError, RedlatchError, nodeError, overdue } from "./error.js";
 import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "./look.js";
-import { isDenied } from "./loop.js";
+import { isDenied } from "./loop/votes.js";
 import { keyIn, lookAt } from "./recipe.js";
 import type { Peer } from "./scripts.js";
 import {

@@ -1,0 +1,35 @@
+// Asks the nodes whether they still have a lock.
+import type { Context } from "../context.js";
+import type { Vote } from "../error.js";
+import { READERS, type Sighting, look, understood } from "../look.js";
+import { READER_DIGIT } from "../shared.js";
+
+/** Resolves to the votes if they prove that no majority has the token any more. */
+export async function proofOfLoss(
+    context: Context,
+    names: readonly string[],
+    ownToken: string,
+    nodeTimeout: number,
+): Promise<Vote[] | undefined> {
+    const { nodes } = context;
+    const majority = Math.floor(nodes.length / 2) + 1;
+    const token = ownToken[32] === READER_DIGIT ? READERS : ownToken;
+    // A node without an answer may still have the key, so it proves nothing.
+    const isGone = (answers: readonly Sighting[]): boolean =>
+        answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
+    const answers = await look(context, names, nodeTimeout, (all) => {
+        const answers = understood(all);
+        const ours = answers.filter(({ holder }) => holder === token).length;
+        return ours >= majority || isGone(answers);
+    });
+    return isGone(understood(answers))
+        ? nodes.map(({ name }, index) => holderVote(name, answers[index], token))
+        : undefined;
+}
+
+function holderVote(node: string, answer: Sighting | undefined, token: string): Vote {
+    if (answer === undefined) return { node, vote: "silent" };
+    const { holder, error } = answer;
+    if (error !== undefined) return { node, vote: "failed", error };
+    return { node, vote: holder === token ? "accepted" : "rejected" };
+}
