@@ -345,58 +345,57 @@ fn every_rule_is_cited_where_it_is_kept_and_where_it_is_tested() {
 // Modules.
 
 /// The modules of the simulator, from the lowest. Each may use those before it.
-const LAYERS: [&str; 13] = [
-    "clock",
-    "dice",
-    "plan",
-    "invariant",
-    "history",
-    "judge",
-    "check",
-    "system",
-    "client",
-    "sim",
-    "model",
-    "report",
-    "bugs",
-];
+const SIMULATOR: &str =
+    "clock dice plan invariant history judge check system client sim model report bugs";
+/// Those of the native driver.
+const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
+    recorder node notify holder engine lease health inspect guard client revoke once lead semaphore \
+    builder blocking fake renamed";
 
-/// The first line of code in `file`, a path from `src`, that uses a module above its own. Imports
-/// that are grouped at the root count too, because this does not look into them.
-fn upward_import<'a>(file: &Path, text: &'a str) -> Option<&'a str> {
-    let layer = |module: &str| LAYERS.iter().position(|layer| *layer == module);
+/// The first statement in `file`, a path from `src`, that uses a module above its own.
+fn upward_import(layers: &str, file: &Path, text: &str) -> Option<String> {
+    let layer = |module: &str| layers.split(' ').position(|layer| layer == module);
     let module = file.with_extension("");
     let own = module.iter().next().and_then(|name| layer(name.to_str()?));
-    let own = own.unwrap_or_else(|| panic!("{} has no place in LAYERS", file.display()));
+    let own = own.unwrap_or_else(|| panic!("{} has no place among the layers", file.display()));
     let depth = module.iter().filter(|part| *part != "mod").count();
     let roots = ["crate::".to_owned(), "super::".repeat(depth)];
-    let is_upward = |path: &str| {
-        let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next();
-        path.starts_with('{') || name.and_then(layer).is_some_and(|used| used > own)
+    let is_above = |path: &str| {
+        let name = path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next();
+        name.and_then(layer).is_some_and(|used| used > own)
+    };
+    let is_upward = |path: &str| match path.strip_prefix('{') {
+        Some(group) => group.split(',').any(is_above),
+        None => is_above(path),
     };
     // Documentation may link to any module.
-    let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-    code.find(|line| roots.iter().any(|root| line.split(root).skip(1).any(is_upward)))
+    let code: String = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let has_upward = |code: &&str| roots.iter().any(|root| code.split(root).skip(1).any(is_upward));
+    code.split(';').find(has_upward).map(str::to_owned)
 }
 
 #[test]
-fn the_modules_of_the_simulator_import_each_other_in_no_circle() {
+fn the_modules_of_the_simulator_and_of_the_native_driver_import_each_other_in_no_circle() {
     let files = files();
-    let sources = files.iter().filter_map(|(path, text)| {
-        let file = path.strip_prefix("harness/simulator/src").ok()?;
-        (file.extension()? == "rs" && file != Path::new("lib.rs")).then_some((file, text))
-    });
-    assert!(sources.clone().count() > LAYERS.len(), "there are files to look at");
-    for (file, text) in sources {
-        assert_eq!(upward_import(file, text), None, "{}", file.display());
+    for (folder, layers) in [("harness/simulator/src", SIMULATOR), ("crates/redlatch/src", NATIVE)]
+    {
+        let sources = files.iter().filter_map(|(path, text)| {
+            let file = path.strip_prefix(folder).ok()?;
+            (file.extension()? == "rs" && file != Path::new("lib.rs")).then_some((file, text))
+        });
+        assert!(sources.clone().count() > layers.split(' ').count(), "there are files to look at");
+        for (file, text) in sources {
+            assert_eq!(upward_import(layers, file, text), None, "{folder}/{}", file.display());
+        }
     }
     for (file, canary) in [
         ("plan/assume.rs", "use crate::check::APART_MS;"),
         ("history.rs", "let fate = crate::sim::dice::fate(1, 2, 3);"),
-        ("judge.rs", "use crate::{check::Invariant, plan::Plan};"),
+        ("judge.rs", "use crate::{plan::Plan, check::Invariant};"),
+        ("judge.rs", "use crate::{\n    check::Invariant,\n};"),
         ("check/mod.rs", "use super::sim::World;"),
         ("judge/fences.rs", "use super::super::check::Invariant;"),
     ] {
-        assert!(upward_import(Path::new(file), canary).is_some(), "{canary}");
+        assert!(upward_import(SIMULATOR, Path::new(file), canary).is_some(), "{canary}");
     }
 }

@@ -11,7 +11,7 @@ use redlatch_types::{Error, InvalidInput, settings_key};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
-use crate::engine::{self, ClientDialect, Engine};
+use crate::engine::{ClientDialect, Engine};
 use crate::holder::{self, ClientNames};
 use crate::node::{
     self, Address, Connector, Credentials, Endpoint, Listener, Node, Reporter, SharedSettings,
@@ -292,7 +292,7 @@ impl Builder {
     pub(crate) fn build_inner(self) -> Result<Inner, Error> {
         let quorum = Quorum::of(self.nodes.len())?;
         let dialect = self.dialect()?;
-        let (inbox, messages) = engine::inbox();
+        let (inbox, messages) = tokio::sync::mpsc::unbounded_channel();
         let shared = Arc::new(node::Client {
             connector: self.connector,
             connect_timeout: self.connect_timeout,

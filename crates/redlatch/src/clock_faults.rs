@@ -22,8 +22,7 @@ use std::time::Duration;
 
 use redlatch_core::Instant;
 
-use crate::clock;
-use crate::environment::{Environment, OF_PROCESS, Sleep};
+use crate::environment::{self, Environment, OF_PROCESS, Sleep};
 
 const MILLION: i128 = 1_000_000;
 
@@ -43,7 +42,7 @@ static COURSE: Mutex<Course> =
 pub fn run_at(ppm: i32) {
     install();
     let mut course = course();
-    let since = clock::machine();
+    let since = environment::machine();
     *course = Course { since, read: course.at(since), ppm: ppm.max(-1_000_000) };
 }
 
@@ -82,7 +81,7 @@ struct WrongClock;
 
 impl Environment for WrongClock {
     fn now(&self) -> Instant {
-        let machine = tokio_time().unwrap_or_else(clock::machine);
+        let machine = tokio_time().unwrap_or_else(environment::machine);
         course().at(machine)
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use redlatch_core::{Event, Instant};
 
-pub use crate::node::stream::Stream;
+pub use crate::stream::Stream;
 
 /// A timer.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
@@ -20,7 +20,7 @@ pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 pub trait Environment: Send + Sync {
     /// Reads the clock that measures validity. It counts suspended time, and never goes back.
     fn now(&self) -> Instant {
-        crate::clock::machine()
+        machine()
     }
 
     /// Reads the wall clock: the time since 1970.
@@ -80,4 +80,32 @@ pub(crate) fn with<T>(f: impl FnOnce(&dyn Environment) -> T) -> T {
         Ok(Some(entered)) => f(&*entered),
         Ok(None) | Err(_) => f(OF_PROCESS.get().copied().unwrap_or(&System)),
     }
+}
+
+/// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a
+/// laptop wakes up.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+pub(crate) fn machine() -> Instant {
+    since_origin(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
+}
+
+/// On these systems `CLOCK_MONOTONIC` counts suspended time.
+#[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
+pub(crate) fn machine() -> Instant {
+    since_origin(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
+}
+
+/// The performance counter, which counts suspended time.
+#[cfg(not(unix))]
+pub(crate) fn machine() -> Instant {
+    static ORIGIN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    let elapsed = ORIGIN.get_or_init(std::time::Instant::now).elapsed();
+    Instant::ZERO.saturating_add(elapsed)
+}
+
+#[cfg(unix)]
+fn since_origin(time: rustix::time::Timespec) -> Instant {
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
+    Instant::ZERO.saturating_add(Duration::new(seconds, nanos))
 }

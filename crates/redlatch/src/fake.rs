@@ -94,7 +94,7 @@ impl Redlatch {
         }
         let inner = builder.build_inner()?;
         inner.notifications.open_all();
-        let engine = Arc::downgrade(inner.engine.shared());
+        let engine = Arc::downgrade(inner.engine.runner());
         let _first = cluster.client.set((inner.notifications.clone(), engine));
         let adjusting = cluster.clone();
         let adjust_options = Box::new(move |resources: &Resources, options: crate::Options| {
@@ -176,7 +176,7 @@ struct Cluster {
     nodes: Vec<Mutex<redlatch_node::Node>>,
     behavior: Mutex<Behavior>,
     /// The client, once it exists.
-    client: OnceLock<(Arc<Notifications>, Weak<engine::Shared>)>,
+    client: OnceLock<(Arc<Notifications>, Weak<engine::Runner>)>,
 }
 
 /// How the nodes differ from Redis.

@@ -97,6 +97,7 @@ mod recorder;
 mod renamed;
 mod revoke;
 mod semaphore;
+mod stream;
 mod sync;
 mod trace;
 

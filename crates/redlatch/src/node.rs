@@ -16,7 +16,6 @@ mod shards;
 mod shared_settings;
 mod silence;
 mod socket;
-pub(crate) mod stream;
 #[cfg(feature = "tls")]
 mod tls;
 mod url;

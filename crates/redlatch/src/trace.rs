@@ -2,13 +2,13 @@
 //! resources and nodes, but never tokens or credentials.
 #![cfg_attr(not(feature = "tracing"), expect(unused_variables, reason = "nothing is logged"))]
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use redlatch_core::Event;
 use redlatch_types::{Resources, Votes};
 
 use crate::diagnostic::Diagnostic;
-use crate::node::NodeError;
 
 /// The span of one lock, within the span of the caller.
 pub(crate) struct Span {
@@ -66,7 +66,7 @@ pub(crate) fn connected(node: &str) {
     tracing::debug!(target: "redlatch", node, "connected");
 }
 
-pub(crate) fn not_connected(node: &str, error: &NodeError) {
+pub(crate) fn not_connected(node: &str, error: &dyn Display) {
     #[cfg(feature = "tracing")]
     tracing::warn!(target: "redlatch", node, %error, "not connected");
 }

@@ -21,9 +21,9 @@ use super::error::NodeError;
 use super::inbox::Inbox;
 use super::resolve::Resolver;
 use super::socket::{Channel, Limited, MAX_IN_FLIGHT, Multiplexed, Socket};
-use super::stream::Stream;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
+use crate::stream::Stream;
 use crate::sync::lock;
 
 /// A user and a password. `Debug` shows neither.

@@ -35,3 +35,4 @@ pub(crate) enum Progress {
 /// The queue of the engine. It is bounded by what the messages are about: each command has one
 /// answer, and each waiter one unread notification per node.
 pub(crate) type Inbox = mpsc::UnboundedSender<Message>;
+pub(crate) type Messages = mpsc::UnboundedReceiver<Message>;

@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use super::batch::{Batcher, Parts};
 use super::inbox::{Inbox, LockId, Message, Progress};
 use super::resp::{self, frame_len, unexpected};
-use super::stream::Stream;
+use crate::stream::Stream;
 use crate::sync::lock;
 
 /// The most commands that may wait for the answers of one node, so that they cannot fill the

@@ -10,7 +10,7 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::stream::Stream;
+use crate::stream::Stream;
 use crate::sync::lock;
 
 /// Reads the certificates of the system when it is first used.

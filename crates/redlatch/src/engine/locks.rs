@@ -1,0 +1,210 @@
+//! All locks of a client, with their timers and the calls that wait for room. A
+//! [turn](Locks::turn) carries out what their sessions ask for.
+
+use std::collections::BTreeSet;
+
+use redlatch_core::Instant;
+use rustc_hash::FxHashMap;
+
+use super::backlog::{Backlog, Load};
+use super::lock::ManagedLock;
+use super::request::Outbox;
+use crate::clock;
+use crate::node::Socket;
+use crate::node::inbox::{LockId, Message};
+
+/// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond
+/// that, the keys on silent nodes expire.
+const MAX_LINGERING: usize = 4_096;
+/// After a turn with more locks, their callers come back together, and should share one write.
+const SMALL_TURN: usize = 4;
+
+pub(super) struct Locks {
+    /// Boxed, because a growing map moves its values, and keeps room for many more.
+    locks: FxHashMap<LockId, Box<ManagedLock>>,
+    last_id: LockId,
+    /// Locks that have changed since the last turn.
+    changed: Vec<LockId>,
+    timers: BTreeSet<(Instant, LockId)>,
+    outbox: Outbox,
+    /// Locks that are not lingering.
+    active: usize,
+    lingering: usize,
+    backlog: Backlog,
+    /// How many locks the latest turn has settled, unless it had none.
+    last_turn: usize,
+}
+
+impl Locks {
+    pub(super) fn new(outbox: Outbox) -> Self {
+        Self {
+            locks: FxHashMap::default(),
+            last_id: 0,
+            changed: Vec::new(),
+            timers: BTreeSet::new(),
+            outbox,
+            active: 0,
+            lingering: 0,
+            backlog: Backlog::default(),
+            last_turn: 0,
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ManagedLock> {
+        self.locks.values().map(Box::as_ref)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.locks.is_empty()
+    }
+
+    /// Whether all locks are over, or only wait for late replies.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.active == 0
+    }
+
+    /// Whether more calls are likely to follow at once, so that a write should wait for them.
+    pub(super) fn is_busy(&self) -> bool {
+        self.backlog.is_busy() || self.last_turn > SMALL_TURN
+    }
+
+    pub(super) fn next_timer(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub(super) fn add(&mut self, create: impl FnOnce(LockId) -> ManagedLock) -> LockId {
+        self.last_id += 1;
+        self.active += 1;
+        let id = self.last_id;
+        let lock = Box::new(create(id));
+        self.backlog.join(lock.line, id);
+        self.locks.insert(id, lock);
+        self.changed.push(id);
+        id
+    }
+
+    /// Changes one lock. Returns `None` if it is gone.
+    pub(super) fn change<T>(
+        &mut self,
+        id: LockId,
+        change: impl FnOnce(&mut ManagedLock) -> T,
+    ) -> Option<T> {
+        let result = change(self.locks.get_mut(&id)?);
+        self.backlog.push(id);
+        self.changed.push(id);
+        Some(result)
+    }
+
+    /// Changes each lock. `change` returns whether it has left a call that has to be started.
+    pub(super) fn change_all(&mut self, mut change: impl FnMut(&mut ManagedLock) -> bool) {
+        for (id, lock) in &mut self.locks {
+            if change(lock) {
+                self.backlog.push(*id);
+            }
+            self.changed.push(*id);
+        }
+    }
+
+    /// Drops all locks, which tells their callers and guards that the client is closed.
+    pub(super) fn clear(&mut self) {
+        self.active = 0;
+        self.locks.clear();
+    }
+
+    /// Returns the sockets with commands that were not written yet.
+    pub(super) fn take_unsent(&mut self) -> Vec<Socket> {
+        std::mem::take(&mut self.outbox.unsent)
+    }
+
+    pub(super) fn handle(&mut self, message: Message) {
+        let id = match message {
+            Message::Request(lock, id, progress) => {
+                let Some(managed) = self.locks.get_mut(&lock) else { return };
+                managed.handle_progress(&id, progress, &mut self.outbox);
+                lock
+            }
+            Message::Notified { lock, node } => {
+                let Some(managed) = self.locks.get_mut(&lock) else { return };
+                managed.handle_notified(node);
+                lock
+            }
+            Message::Subscribed => {
+                self.locks.values_mut().for_each(|lock| lock.handle_subscribed());
+                return self.changed.extend(self.locks.keys());
+            }
+        };
+        self.changed.push(id);
+    }
+
+    pub(super) fn handle_timers(&mut self, now: Instant) {
+        let due = self.timers.iter().take_while(|(at, _)| *at <= now);
+        let due: Vec<_> = due.map(|(_, id)| *id).collect();
+        for id in due {
+            if let Some(lock) = self.locks.get_mut(&id) {
+                lock.handle_timeout(now);
+            }
+            self.changed.push(id);
+        }
+    }
+
+    /// Starts the calls for which there is room, settles all locks that have changed, and queues
+    /// their commands for the next write.
+    pub(super) fn turn(&mut self) {
+        self.start_calls();
+        let mut changed = std::mem::take(&mut self.changed);
+        changed.sort_unstable();
+        changed.dedup();
+        if !changed.is_empty() {
+            self.last_turn = changed.len();
+        }
+        changed.drain(..).for_each(|id| self.settle(id));
+        // Keeps the allocation.
+        self.changed = changed;
+        // Answers have made room.
+        self.start_calls();
+    }
+
+    fn start_calls(&mut self) {
+        while let Some(id) = self.backlog.pop() {
+            if let Some(lock) = self.locks.get_mut(&id) {
+                // A session keeps one event, which the call would replace.
+                lock.drain(self.active, &mut self.outbox);
+                lock.start(clock::now());
+                self.settle(id);
+            }
+        }
+    }
+
+    /// Carries out what the session of a lock asks for, and removes the lock if it is over.
+    fn settle(&mut self, id: LockId) {
+        let Some(lock) = self.locks.get_mut(&id) else { return };
+        lock.drain(self.active, &mut self.outbox);
+        if !lock.is_acquiring()
+            && let Some(line) = lock.line.take()
+        {
+            self.backlog.leave(line, id);
+        }
+        let is_quiet = lock.is_quiet();
+        let mut is_over = is_quiet && lock.session.is_over();
+        if is_quiet && !lock.is_lingering {
+            lock.is_lingering = true;
+            // A lock whose release no majority has confirmed stays, so that shutdown can name it.
+            is_over |= self.lingering >= MAX_LINGERING && !lock.is_unreleased();
+            self.lingering += 1;
+            self.active -= 1;
+        }
+        let (timer, load) =
+            if is_over { (None, Load::None) } else { (lock.timeout(), lock.load()) };
+        if timer != lock.timer {
+            if let Some(old) = std::mem::replace(&mut lock.timer, timer) {
+                self.timers.remove(&(old, id));
+            }
+            self.timers.extend(timer.map(|at| (at, id)));
+        }
+        self.backlog.change_load(std::mem::replace(&mut lock.counted, load), load);
+        if is_over {
+            self.lingering -= 1;
+            self.locks.remove(&id);
+        }
+    }
+}
