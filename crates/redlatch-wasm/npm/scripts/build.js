@@ -82,14 +82,16 @@ for (const name of readdirSync(dist, { recursive: true })) {
 
 // Zopfli deflates better than Node does. It has a process of its own, because loading it changes
 // how errors are printed.
-const zopfli = `require("@gfx/zopfli").deflate(require("fs").readFileSync("dist/core.wasm"), {}, (_, out) => console.log(Buffer.from(out).toString("base64")))`;
+const zopfli = `require("@gfx/zopfli").deflate(require("fs").readFileSync("dist/core.wasm"), { numiterations: 60 }, (_, out) => console.log(Buffer.from(out).toString("base64")))`;
 const deflated = execFileSync(process.execPath, ["-e", zopfli], { cwd: here, encoding: "utf8" }).trim();
 writeFileSync(join(dist, "core_deflated.js"), `export default "${deflated}";\n`);
 
 /** Gives what the module imports and exports short names, and returns them by the old ones. */
 function minifyModule() {
     const features = ["bulk-memory", "bulk-memory-opt", "multivalue", "mutable-globals", "nontrapping-float-to-int", "reference-types", "sign-ext"];
-    const options = [...features.map((feature) => `--enable-${feature}`), "--minify-imports-and-exports-and-modules"];
+    // Without these levels, wasm-opt writes the same code in a longer form than it has read.
+    const compact = ["--optimize-level=2", "--shrink-level=2", "--reorder-locals", "--reorder-globals"];
+    const options = [...features.map((feature) => `--enable-${feature}`), ...compact, "--minify-imports-and-exports-and-modules"];
     const renamed = execFileSync(bin("wasm-opt"), [...options, join(made, "core.wasm"), "-o", join(dist, "core.wasm")]);
     const { imports, exports } = JSON.parse(renamed);
     return Object.fromEntries([...imports.map(([, name, short]) => [name, short]), ...exports]);
@@ -132,7 +134,8 @@ function bundle(runtime, options) {
     return build({
         absWorkingDir: here, outdir: "dist", entryNames: `[name]${suffix}`, bundle: true, splitting: true, chunkNames: "[name]-[hash]", format: "esm",
         target: "es2022", charset: "utf8", sourcemap: true, external: ["events"], plugins: [loader], logLevel: "warning",
-        mangleProps: internalNames,
+        // The minifier of an application cannot inline constants: in a bundle they are variables.
+        mangleProps: internalNames, minifySyntax: true,
         ...options,
     });
 }

@@ -398,7 +398,7 @@ function isIterable(value: unknown): value is Iterable<unknown> {
 const MAX_NODES = 16;
 
 function listOf(nodes: Iterable<Node>): readonly Node[] {
-    if (typeof nodes !== "object" || !(Symbol.iterator in nodes)) {
+    if (!isIterable(nodes)) {
         throw new InvalidRequestError(
             "the nodes must be a list, such as `[upstash({ url, token })]`",
         );
