@@ -13,7 +13,7 @@ const names = [
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
     "afterHold answered asked distrust enter hasMore hasQueue isHeld listen notHeld notify onLost onSent recorder remove subscribed",
     // `Sender`, `KeepAlive` and the rest of src/loop.
-    "after detach forget latest lock op round start unwatch watch",
+    "after detach forget hadKey latest lock onVerdict op round start unwatch watch",
     // The listeners of a signal.
     "callbacks stop",
     // The proxy of a node behind HTTP.

@@ -23,7 +23,7 @@ import { nameAll } from "./look.js";
 import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
 import { proofOfLoss } from "./loop/check.js";
 import { KeepAlive } from "./loop/keepalive.js";
-import type { VoteObserver } from "./loop/round.js";
+import type { Round, VoteObserver } from "./loop/round.js";
 import { Sender } from "./loop/sender.js";
 import { deadlineExceeded, mayHaveKey, noQuorum, voteOf, warnOfOtherList } from "./loop/votes.js";
 import type { Signal } from "./node.js";
@@ -90,6 +90,8 @@ export class LockLoop {
     #extensions: Promised[] = [];
     #releasing: Promised | undefined;
     #release: Promise<void> | undefined;
+    /** The first commands of the application's release. */
+    #releaseRound: Round | undefined;
     #onCleanedUp: (() => void) | undefined;
     #onLost: ((loss: LostError) => void)[] = [];
     #onSettled: (() => void)[] = [];
@@ -224,7 +226,7 @@ export class LockLoop {
     onLost(listener: (loss: LostError) => void): void {
         // The lease may have ended before its timer has fired. The getter reads the clock.
         const { loss } = this;
-        if (loss !== undefined) return listener(loss);
+        if (loss) return listener(loss);
         this.#onLost.push(listener);
         this.#stay();
     }
@@ -281,7 +283,7 @@ export class LockLoop {
         }
         const remaining = this.remaining();
         // The application would wait for a loss that never comes.
-        if (remaining === 0 && this.#loss === undefined) throw this.notHeld();
+        if (remaining === 0 && !this.#loss) throw this.notHeld();
         return remaining;
     }
 
@@ -360,7 +362,7 @@ export class LockLoop {
      * no reason.
      */
     #stay(): void {
-        if (this.#timer === undefined) return;
+        if (!this.#timer) return;
         const isAwaited = this.isHeld
             ? this.#isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
             : !this.#isBackground;
@@ -377,6 +379,7 @@ export class LockLoop {
 
     send(id: number, node: number, op: Op, timeout: number): void {
         this.#sender.send(id, node, op, timeout);
+        if (this.#releasing) this.#releaseRound ??= this.#sender.round;
     }
 
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
@@ -452,7 +455,7 @@ export class LockLoop {
             case EventKind.Unconfirmed:
                 this.#publish("released");
                 this.#enterBackground();
-                return this.#releasing?.reject(new UnconfirmedError(names, votes, time));
+                return this.#confirmLate(votes, time);
         }
     }
 
@@ -470,7 +473,7 @@ export class LockLoop {
     rest(isQuiet: boolean, isOver: boolean): void {
         this.#sender.round = undefined;
         const done = this.#onCleanedUp;
-        if (isQuiet && done !== undefined) {
+        if (isQuiet && done) {
             // Every node has answered, or did not in time.
             this.#onCleanedUp = undefined;
             this.#enterBackground();
@@ -505,14 +508,26 @@ export class LockLoop {
         const done = (): void => this.#acquiring?.reject(error);
         const { cleansUpFirst, waitUntil } = this.#options;
         // A function may be frozen as soon as it has answered, before its requests are sent.
-        const mayLeaveKeys =
-            this.#context.isHttp && waitUntil === undefined && error.votes.some(mayHaveKey);
+        const mayLeaveKeys = this.#context.isHttp && !waitUntil && error.votes.some(mayHaveKey);
         if (cleansUpFirst || mayLeaveKeys) {
             this.#onCleanedUp = done;
         } else {
             this.#enterBackground();
             done();
         }
+    }
+
+    /**
+     * The module gives up on a release by the clock, even if the process was too busy to read the
+     * answers. A majority that has deleted the key still confirms it, and rules out a loss.
+     */
+    #confirmLate(votes: readonly Vote[], expiresIn: number): void {
+        const settle = (isConfirmed: boolean): void =>
+            isConfirmed
+                ? this.#releasing?.resolve()
+                : this.#releasing?.reject(new UnconfirmedError(this.#names(), votes, expiresIn));
+        if (!this.#releaseRound) return settle(false);
+        this.#releaseRound.onVerdict(Math.floor(votes.length / 2) + 1, settle);
     }
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {

@@ -1,8 +1,8 @@
 // The deadline and the votes of commands that a lock sends together.
-import { type Timer, inBackground, wakeAfter } from "../clock.js";
+import { type Timer, inBackground, inForeground, wakeAfter } from "../clock.js";
 import { type NodeError, overdue } from "../error.js";
 import type { Signal } from "../node.js";
-import type { Vote as Answer, Op } from "../shared.js";
+import { type Vote as Answer, Op } from "../shared.js";
 
 /** Follows how each node votes, for statistics. @internal */
 export interface VoteObserver {
@@ -18,6 +18,12 @@ export interface VoteRecorder {
     end(): void;
 }
 
+/**
+ * The timeout of a release passes in this many timers, one after the other. However long the
+ * process is busy, that costs one of them, and it can read the answers during the others.
+ */
+const RELEASE_STEPS = 8;
+
 /** Commands that are sent together. */
 export class Round {
     readonly op: Op;
@@ -27,10 +33,15 @@ export class Round {
      * every transport does.
      */
     readonly options: { readonly signal: Signal };
+    /** How many nodes have answered a release by deleting the key. */
+    hadKey = 0;
     readonly #timeout: number;
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
+    #isOver = false;
+    /** Set while the application waits for the verdict. */
+    #onChange: (() => void) | undefined;
 
     constructor(op: Op, timeout: number, recorder: VoteRecorder | undefined) {
         this.op = op;
@@ -44,7 +55,7 @@ export class Round {
                 return round.#controller.signal as Signal;
             },
         };
-        if (recorder !== undefined) this.#start();
+        if (recorder || op === Op.Release) this.#start();
     }
 
     asked(node: number): void {
@@ -56,14 +67,35 @@ export class Round {
         this.#pending -= 1;
         if (this.#pending === 0) clearTimeout(this.#timer);
         this.recorder?.vote(node, vote, error);
+        this.#onChange?.();
+    }
+
+    /** Calls back as soon as it is clear whether `needed` nodes delete the key in time. */
+    onVerdict(needed: number, callback: (isDeleted: boolean) => void): void {
+        inForeground(this.#timer as Timer);
+        this.#onChange = () => {
+            const missing = needed - this.hadKey;
+            if (missing > 0 && missing <= this.#pending && !this.#isOver) return;
+            this.#onChange = undefined;
+            inBackground(this.#timer as Timer);
+            callback(missing <= 0);
+        };
+        this.#onChange();
     }
 
     #start(): void {
-        if (this.#timer !== undefined) return;
-        this.#timer = wakeAfter(this.#timeout, () => {
+        const steps = this.op === Op.Release ? RELEASE_STEPS : 1;
+        if (!this.#timer) this.#wait(steps, Math.ceil(this.#timeout / steps));
+    }
+
+    #wait(steps: number, ms: number): void {
+        this.#timer = wakeAfter(ms, () => {
+            if (steps > 1) return this.#wait(steps - 1, ms);
+            this.#isOver = true;
             this.#controller?.abort(overdue());
             this.recorder?.end();
+            this.#onChange?.();
         });
-        inBackground(this.#timer);
+        if (!this.#onChange) inBackground(this.#timer);
     }
 }

@@ -76,6 +76,8 @@ export class Sender {
         const { lock } = this;
         const vote =
             lock === undefined ? Answer.Pending : this.#context.core.reply(lock, id, numbers);
+        // The vote does not show it: a node without the key accepts a release, too.
+        if (vote === Answer.Accepted && numbers[1] === 1) round.hadKey += 1;
         round.answered(node, vote, vote === Answer.Failed ? unexpected() : undefined);
     }
 

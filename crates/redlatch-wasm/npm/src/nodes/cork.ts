@@ -1,6 +1,11 @@
 // Joins the writes of commands that are ready at the same moment. ioredis makes a system call for
 // each command, which takes longer than everything else about a lock.
 
+/**
+ * So many writes go out at once. A few callers then wait for nothing, and their releases are sent
+ * even if a signal ends the process in the same tick.
+ */
+const UNCORKED = 8;
 /** The node begins to work on so many commands while the next are written. */
 const MAX_CORKED = 64;
 
@@ -9,27 +14,48 @@ interface Corkable {
     uncork(): void;
 }
 
+interface Runtime {
+    process?: { on?(event: "exit", listener: () => void): void };
+}
+
+/** The sockets that hold writes back. One listener for `exit` serves all clients. */
+let held: Set<Corkable> | undefined;
+let isExiting = false;
+
 /**
- * Returns a function to call before each write to the client's socket. The first write goes out at
- * once, so a single caller waits for nothing. The others follow after the pending microtasks.
+ * Returns a function to call before each write to the client's socket. The first writes go out at
+ * once. The others follow after the pending microtasks, or when the process exits.
  */
 export function corkOf(client: object): () => void {
     let writes = 0;
-    let corked: Corkable | undefined;
-    /** Sends what was held back, and holds back the next writes to `stream`. */
-    const flush = (stream?: Corkable): void => {
-        corked?.uncork();
-        corked = stream;
-        corked?.cork();
-    };
     return () => {
+        const { stream } = client as { stream?: Corkable };
+        // No microtask runs after the listeners for `exit`, which may release locks, too.
+        if (!stream || isExiting) return;
+        // With the first write: a listener that is added during `exit` would not be called.
+        held ??= flushedAtExit();
         if (writes === 0) {
             // A promise, because fake timers of tests may replace `queueMicrotask`.
             void Promise.resolve().then(() => {
                 writes = 0;
-                flush();
+                held?.forEach(flush);
             });
         }
-        if (writes++ % MAX_CORKED === 1) flush((client as { stream?: Corkable }).stream);
+        if (writes++ % MAX_CORKED !== UNCORKED) return;
+        flush(stream);
+        held.add(stream);
+        stream.cork();
     };
+}
+
+function flush(stream: Corkable): void {
+    if (held?.delete(stream)) stream.uncork();
+}
+
+function flushedAtExit(): Set<Corkable> {
+    (globalThis as Runtime).process?.on?.("exit", () => {
+        isExiting = true;
+        held?.forEach(flush);
+    });
+    return new Set();
 }
