@@ -1,179 +1,357 @@
-//! A driver for a transport of your own, with renewal, loss and cancellation. Copy it and replace
-//! [`ask`].
+//! A driver for tokio, with renewal, fencing tokens and cancellation. Copy it, and replace [`ask`]
+//! by your transport. `docs/embedding.md` shows how to test the result.
 //!
 //! `cargo run -p redlatch-core --example custom_transport IP:PORT …`
-#![cfg_attr(not(test), expect(clippy::disallowed_types, reason = "drivers read clocks"))]
 
-use std::future::pending;
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
 use redlatch_core::{
-    Command, Config, Event, Hints, Instant, Lease, NodeList, Quorum, Renewal, Reply, Retry,
-    Session, Ttl,
+    Cause, Command, CommandId, Config, Event, Fence, Hints, Instant, Lease, Loss, NodeList, Op,
+    Proposal, Quorum, Renewal, Reply, Retry, Session, Ttl,
 };
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A lock that is renewed for up to an hour. Dropping the guard releases it.
-#[derive(Debug)]
-pub(crate) struct Guard {
-    lease: watch::Receiver<Option<Lease>>,
-    held: oneshot::Sender<()>,
-}
-
-impl Guard {
-    /// Whether the lock is still held. Check this before each step that must not happen twice.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.lease.borrow().is_some_and(|lease| now() < lease.valid_until)
-    }
-
-    /// Waits until the lock is lost. Stop working then.
-    pub(crate) async fn lost(&self) {
-        let _ = self.lease.clone().wait_for(Option::is_none).await;
-    }
-
-    /// Releases the lock, and waits until nothing of it is left on any node that answers.
-    pub(crate) async fn release(self) {
-        let Self { mut lease, held } = self;
-        drop(held);
-        while lease.changed().await.is_ok() {}
-    }
-}
-
-/// Takes the lock on `resource`. Dropping the future gives up.
-pub(crate) async fn acquire(nodes: &[SocketAddr], resource: &str) -> Result<Guard, Error> {
-    let config = Config::new(Quorum::of(nodes.len())?, Ttl::from_millis(10_000)?)?
-        .with_retry(Retry::within(Duration::from_secs(5)))
-        .with_renewal(Renewal::up_to(Duration::from_secs(3_600)));
-    let mut session = Session::new(config);
-    let mut nonce = [0; 16];
-    std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut nonce)?;
-    // A client that takes many locks keeps its list, which learns where other clients lock.
-    let addresses: Vec<_> = nodes.iter().map(SocketAddr::to_string).collect();
-    let list = NodeList::new(config.quorum(), addresses.iter().map(String::as_bytes));
-    session.acquire_on(now(), &list, nonce, None)?;
-    let (outcome, decided) = oneshot::channel();
-    let (show, lease) = watch::channel(None);
-    let (held, dropped) = oneshot::channel();
-    tokio::spawn(drive(session, list, nodes.into(), resource.into(), outcome, show, dropped));
-    decided.await??;
-    Ok(Guard { lease, held })
-}
-
-/// Drives one lock. It reports the outcome at once, and goes on until nothing of the lock is left
-/// on any node.
-async fn drive(
-    mut session: Session<Error>,
-    mut list: NodeList,
-    nodes: Arc<[SocketAddr]>,
-    resource: Arc<str>,
-    outcome: oneshot::Sender<Result<(), Error>>,
-    lease: watch::Sender<Option<Lease>>,
-    mut dropped: oneshot::Receiver<()>,
-) {
-    let (mut outcome, mut is_wanted) = (Some(outcome), true);
-    let mut requests = JoinSet::new();
-    while !session.is_over() {
-        while let Some(command) = session.poll_command() {
-            let node = nodes[command.id.node().index()];
-            // A late reply is still useful, but not after the ttl.
-            let reply =
-                timeout(session.config().ttl().as_duration(), ask(node, resource.clone(), command));
-            requests.spawn(async move { (command.id, reply.await) });
-        }
-        lease.send_replace(session.lease()); // its end can move without an event
-        while let Some(event) = session.poll_event() {
-            let decided = match event {
-                Event::Granted(_) => Ok(()),
-                Event::Failed { cause, .. } => {
-                    let responses: Vec<_> = session.responses().collect();
-                    Err(format!("{cause:?}: {responses:?}").into())
-                }
-                Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. } => continue,
-                Event::Lost { .. } | Event::Released(_) => continue,
-            };
-            if let Some(outcome) = outcome.take() {
-                let _ = outcome.send(decided);
-            }
-        }
-        let wake = session.poll_timeout().map(|at| at.saturating_duration_since(now()));
-        tokio::select! {
-            _ = &mut dropped, if is_wanted => {
-                is_wanted = false;
-                session.release(now()).unwrap_or_default(); // it may have been lost already
-            }
-            Some(Ok((id, reply))) = requests.join_next() => match reply {
-                Ok(Ok((reply, hints))) => session.handle_answer(now(), &mut list, id, reply, hints),
-                Ok(Err(error)) => session.handle_failure(now(), id, error, false),
-                Err(late) => session.handle_failure(now(), id, late.into(), false),
-            },
-            () = async { match wake { Some(wake) => sleep(wake).await, None => pending().await } } => {
-                session.handle_timeout(now());
-            }
-        }
-    }
-}
-
-/// Sends a command to a node. Fails if it cannot be known what the node did.
-async fn ask(
-    node: SocketAddr,
-    resource: Arc<str>,
-    command: Command,
-) -> Result<(Reply, Hints), Error> {
-    let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, Dialect::SCRIPTS)?.with_hints();
-    let mut buffer = vec![0; wire.buffer_len()];
-    let args = wire.encode(&command.op, Form::Text, &mut buffer)?; // or try `Form::Sha1` first
-    let mut request = format!("*{}\r\n", args.as_slice().len()).into_bytes();
-    for arg in args.as_slice() {
-        request.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
-    }
-    let mut stream = BufReader::new(TcpStream::connect(node).await?);
-    stream.write_all(&request).await?;
-    // Scripts answer with an array of integers, such as `*2\r\n:1\r\n:0\r\n`.
-    let mut lines = stream.lines();
-    let mut number = async |prefix| {
-        let line = lines.next_line().await?.unwrap_or_default();
-        let number = line.strip_prefix(prefix).and_then(|number| number.parse().ok());
-        number.ok_or_else(|| Error::from(line))
-    };
-    let mut items = Vec::new();
-    for _ in 0..number('*').await? {
-        items.push(Value::Int(number(':').await?));
-    }
-    let value = Value::Array(&items);
-    match wire.decode(&command.op, &value) {
-        Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err("unexpected answer".into()),
-        Answer::Reply(reply) => Ok((reply, Dialect::SCRIPTS.hints(&command.op, &value))),
-    }
-}
-
-/// On Linux, use `rustix::time::clock_gettime(ClockId::Boottime)` instead: this clock stops while
-/// the machine sleeps.
-fn now() -> Instant {
-    static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
-    Instant::from_duration(START.elapsed())
-}
+/// Timers stop while the machine is suspended. Waking up this often finds a loss soon afterwards.
+const MAX_SLEEP: Duration = Duration::from_millis(100);
+/// A longer response comes from a server that is not Redis.
+const MAX_RESPONSE_BYTES: u64 = 1_024;
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let nodes: Result<Vec<_>, _> = std::env::args().skip(1).map(|node| node.parse()).collect();
-    let guard = acquire(&nodes?, "report").await?;
+    let nodes = nodes.map_err(|_| "give each node as IP:PORT, such as 127.0.0.1:7101")?;
+    let config = Config::new(Quorum::of(nodes.len())?, Ttl::from_millis(10_000)?)?
+        .with_retry(Retry::within(Duration::from_secs(5)))
+        .with_renewal(Renewal::up_to(Duration::from_secs(3_600)));
+    let guard = acquire(&nodes, "report", config, None).await?;
     let work = async {
         for step in 1..=10 {
-            println!("step {step} of 10");
+            println!("step {step} of 10, with fence {}", guard.fence.map_or(0, Fence::get));
             sleep(Duration::from_secs(1)).await;
+            // After a pause of the process, this task may run before `lost` completes.
+            if guard.remaining().is_zero() {
+                return false;
+            }
         }
-        guard.is_valid()
+        true
     };
     let is_done = tokio::select! { is_done = work => is_done, () = guard.lost() => false };
     guard.release().await;
     if is_done { Ok(()) } else { Err("the lock was lost".into()) }
+}
+
+/// Acquires the lock on `resource`. Dropping the future gives up.
+///
+/// `restart_guard` is the longest ttl of any client. If it is set, a node that may have lost its
+/// keys does not vote for that long.
+pub(crate) async fn acquire(
+    nodes: &[SocketAddr],
+    resource: &str,
+    config: Config,
+    restart_guard: Option<Ttl>,
+) -> Result<Guard, Error> {
+    if nodes.len() != config.quorum().nodes().len() {
+        return Err("the quorum must be made for the number of nodes".into());
+    }
+    if restart_guard.is_some_and(|max_ttl| config.ttl() > max_ttl) {
+        return Err("the ttl must not be longer than the restart guard".into());
+    }
+    // With a nonce that was used before, one client could release the lock of another.
+    let mut nonce = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut nonce)?;
+    // The wall clock only proposes a fencing token. The nodes keep the numbers in order.
+    let proposal = Proposal::from_unix_micros(UNIX_EPOCH.elapsed()?.as_micros().try_into()?)?;
+    // A client that takes many locks can keep its list, which learns where other clients lock.
+    let addresses: Vec<_> = nodes.iter().map(SocketAddr::to_string).collect();
+    let list = NodeList::new(config.quorum(), addresses.iter().map(String::as_bytes));
+    let mut session = Session::new(config);
+    session.acquire_on(now(), &list, nonce, Some(proposal))?;
+
+    let (inputs, received) = mpsc::unbounded_channel();
+    let (outcome, decided) = oneshot::channel();
+    let (published, status) = watch::channel(Status::default());
+    let driver = Driver {
+        session,
+        list,
+        nodes: nodes.into(),
+        resource: resource.into(),
+        dialect: Dialect::Scripts { restart_guard, fence_retention: Dialect::FENCE_RETENTION },
+        inputs: inputs.clone(),
+        outcome: Some(outcome),
+    };
+    tokio::spawn(driver.run(received, published));
+    // The guard exists before the wait, so that dropping the future releases what was acquired.
+    let mut guard = Guard { fence: None, status, inputs };
+    match decided.await? {
+        Ok(lease) => guard.fence = lease.fence,
+        Err(error) => {
+            // The program may exit on this error, before the nodes that accepted are released.
+            guard.release().await;
+            return Err(error.into());
+        }
+    }
+    Ok(guard)
+}
+
+/// A lock that was acquired. Dropping the guard releases it in the background.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    /// The fencing token. Send it with each write, so that the resource can reject late ones.
+    pub(crate) fence: Option<Fence>,
+    status: watch::Receiver<Status>,
+    inputs: mpsc::UnboundedSender<Input>,
+}
+
+impl Guard {
+    /// Returns how long the lock is still held, which is zero once it is lost. Check this before
+    /// each step that must not happen twice.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.status.borrow().remaining()
+    }
+
+    /// Waits until the lock is lost or released. Stop working then.
+    pub(crate) async fn lost(&self) {
+        let _ = self.status.clone().wait_for(|status| status.remaining().is_zero()).await;
+    }
+
+    /// Releases the lock, and waits until each node has responded or timed out.
+    pub(crate) async fn release(&self) {
+        let _ = self.inputs.send(Input::Release);
+        let _ = self.status.clone().wait_for(|status| status.is_quiet).await;
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let _ = self.inputs.send(Input::Release);
+    }
+}
+
+/// The reason why a lock was not acquired, with the response of each node.
+#[derive(Debug)]
+pub(crate) struct NotAcquired {
+    pub(crate) cause: Cause,
+    responses: String,
+}
+
+impl fmt::Display for NotAcquired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the lock was not acquired: {:?}; the nodes: {}", self.cause, self.responses)
+    }
+}
+
+impl std::error::Error for NotAcquired {}
+
+/// The part of the driver's state that the guard reads.
+#[derive(Debug, Default)]
+struct Status {
+    lease: Option<Lease>,
+    /// Whether the lock has ended, and each node has responded or timed out.
+    is_quiet: bool,
+}
+
+impl Status {
+    fn remaining(&self) -> Duration {
+        // Asks the clock, because the driver may not have run since the process was paused.
+        self.lease.map_or(Duration::ZERO, |it| it.valid_until.saturating_duration_since(now()))
+    }
+}
+
+enum Input {
+    Release,
+    Response(CommandId, Result<(Reply, Hints), Error>),
+}
+
+/// Drives the state machine of one lock.
+struct Driver {
+    session: Session<Error>,
+    list: NodeList,
+    nodes: Vec<SocketAddr>,
+    resource: String,
+    dialect: Dialect,
+    inputs: mpsc::UnboundedSender<Input>,
+    outcome: Option<oneshot::Sender<Result<Lease, NotAcquired>>>,
+}
+
+impl Driver {
+    async fn run(
+        mut self,
+        mut inputs: mpsc::UnboundedReceiver<Input>,
+        status: watch::Sender<Status>,
+    ) {
+        loop {
+            status.send_modify(|status| self.update(status));
+            // The loop goes on after the outcome: a node that accepts the lock too late must still
+            // release it, or its key blocks other clients until it expires.
+            if self.session.is_over() {
+                return;
+            }
+            let wake_at = self.session.poll_timeout().unwrap_or(Instant::MAX);
+            let delay = wake_at.saturating_duration_since(now()).min(MAX_SLEEP);
+            self.handle(timeout(delay, inputs.recv()).await.ok().flatten());
+        }
+    }
+
+    /// Passes on the outputs of the state machine. The guard cannot read `status` meanwhile.
+    fn update(&mut self, status: &mut Status) {
+        // The application may have seen the lease end just after an extension arrived, and stopped
+        // its work. A lock that was lost must not come back.
+        if status.lease.is_some() && status.remaining().is_zero() {
+            self.session.lose(now(), Loss::Expired);
+        }
+        // Copied after every input, because the end of the lease can move without an event.
+        status.lease = self.session.lease();
+        while let Some(command) = self.session.poll_command() {
+            self.send(command);
+        }
+        while let Some(event) = self.session.poll_event() {
+            let outcome = match event {
+                Event::Granted(lease) => Ok(lease),
+                Event::Failed { cause, .. } => {
+                    let responses = format!("{:?}", self.session.responses().collect::<Vec<_>>());
+                    Err(NotAcquired { cause, responses })
+                }
+                Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. } => continue,
+                Event::Lost { .. } | Event::Released(_) => continue,
+            };
+            if let Some(sender) = self.outcome.take() {
+                let _ = sender.send(outcome);
+            }
+        }
+        status.is_quiet = self.session.is_quiet();
+    }
+
+    /// Passes an input to the state machine. `None` means that the timer fired.
+    fn handle(&mut self, input: Option<Input>) {
+        match input {
+            // It fails if the lock is lost or released already, and then nothing is left to do.
+            Some(Input::Release) => self.session.release(now()).unwrap_or_default(),
+            Some(Input::Response(id, Ok((reply, hints)))) => {
+                self.session.handle_answer(now(), &mut self.list, id, reply, hints);
+            }
+            // An error is not a rejection: the node may have set the key, and must release it.
+            Some(Input::Response(id, Err(error))) => {
+                self.session.handle_failure(now(), id, error, false);
+            }
+            None => self.session.handle_timeout(now()),
+        }
+    }
+
+    /// Sends a command in a new task, so that a node that hangs does not delay the others.
+    fn send(&self, Command { id, op, .. }: Command) {
+        let node = self.nodes[id.node().index()];
+        let (resource, dialect, inputs) =
+            (self.resource.clone(), self.dialect, self.inputs.clone());
+        let ttl = self.session.config().ttl().as_duration();
+        // A delayed acquire can reach the node after its release, on another connection. Only its
+        // reply shows that it left a key, so wait for that reply until the session is over.
+        let may_leave_key = matches!(op, Op::Acquire { .. });
+        tokio::spawn(async move {
+            let give_up = async {
+                sleep(ttl).await;
+                if may_leave_key {
+                    inputs.closed().await;
+                }
+            };
+            let response = tokio::select! {
+                response = execute(node, &resource, dialect, &op) => response,
+                () = give_up => Err("timed out".into()),
+            };
+            let _ = inputs.send(Input::Response(id, response));
+        });
+    }
+}
+
+/// Runs an operation on a node. Fails if it is unknown what the node did.
+async fn execute(
+    node: SocketAddr,
+    resource: &str,
+    dialect: Dialect,
+    op: &Op,
+) -> Result<(Reply, Hints), Error> {
+    let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, dialect)?.with_hints();
+    let mut buffer = vec![0; wire.buffer_len()];
+    // The text of a script also works after a restart. `Form::Sha1` is shorter, but needs a second
+    // try after `Answer::ScriptMissing`.
+    let args = wire.encode(op, Form::Text, &mut buffer)?;
+    let items = ask(node, args.as_slice()).await?;
+    let value = Value::Array(&items);
+    match wire.decode(op, &value) {
+        Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err("unexpected response".into()),
+        Answer::Reply(reply) => Ok((reply, dialect.hints(op, &value))),
+    }
+}
+
+/// The transport: sends one Redis command, and returns the integers of its response.
+async fn ask(node: SocketAddr, args: &[&[u8]]) -> Result<Vec<Value<'static>>, Error> {
+    let mut request = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        request.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
+    }
+    // Each command has its own connection, so a late response cannot be taken for the next one.
+    let mut stream = TcpStream::connect(node).await?;
+    stream.write_all(&request).await?;
+    let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
+    let mut read_number = async |prefix| {
+        let mut line = String::new();
+        response.read_line(&mut line).await?;
+        parse_line(&line, prefix)
+    };
+    let mut items = Vec::new();
+    for _ in 0..read_number('*').await? {
+        items.push(Value::Int(read_number(':').await?));
+    }
+    Ok(items)
+}
+
+/// Parses a line of a response. Scripts return arrays of integers, such as `*2\r\n:1\r\n:0\r\n`.
+fn parse_line(line: &str, prefix: char) -> Result<i64, Error> {
+    // Without its end, `:17` may be the beginning of `:1700`.
+    let line = line.strip_suffix("\r\n").ok_or("the response is incomplete")?;
+    let Some(number) = line.strip_prefix(prefix) else {
+        // Only the code of an error: its text may quote the command, and with it the lock's token.
+        let code = line.split(' ').next().unwrap_or_default();
+        return Err(format!("the node responded with {code}").into());
+    };
+    Ok(number.parse()?)
+}
+
+/// Reads a clock that counts suspended time. `std::time::Instant` does not on these systems: after
+/// a laptop wakes up, a lease would look valid although another client has the lock.
+///
+/// If you can add a dependency, `rustix::time::clock_gettime` does this without `unsafe`.
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+fn now() -> Instant {
+    use std::ffi::{c_int, c_long};
+    /// `CLOCK_MONOTONIC` on Apple's systems, `CLOCK_BOOTTIME` on Linux.
+    const CLOCK: c_int = if cfg!(target_vendor = "apple") { 6 } else { 7 };
+    #[cfg(any(target_arch = "riscv32", target_abi = "x32"))]
+    compile_error!("a timespec is not two longs on this target; read the clock with rustix");
+    unsafe extern "C" {
+        fn clock_gettime(clock: c_int, timespec: &mut [c_long; 2]) -> c_int;
+    }
+    let mut time = [0; 2];
+    // SAFETY: the call only writes a `timespec`, which is two longs: seconds and nanoseconds.
+    if unsafe { clock_gettime(CLOCK, &mut time) } != 0 {
+        return Instant::MAX; // without a clock, no lease is valid
+    }
+    Instant::from_duration(Duration::new(time[0] as u64, time[1] as u32))
+}
+
+/// Reads the monotonic clock. Check that it counts suspended time on your system.
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+#[expect(clippy::disallowed_types, reason = "drivers read clocks")]
+fn now() -> Instant {
+    static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    Instant::from_duration(START.get_or_init(std::time::Instant::now).elapsed())
 }

@@ -1,17 +1,35 @@
-//! The example of `redlatch-core`, a driver for a transport of your own, on real servers.
+//! The examples of `redlatch-core`, two drivers for a transport of your own, on real servers.
 
 use super::*;
 
+use std::net::SocketAddr;
+
+use redlatch_core::{Cause, Config, Quorum, Renewal, Retry};
 use redlatch_tests::{Cluster, eventually};
 
 #[expect(dead_code, reason = "it has a `main`, for people")]
 #[path = "../../../crates/redlatch-core/examples/custom_transport.rs"]
 mod example;
 
+#[expect(dead_code, reason = "it has a `main`, for people")]
+#[path = "../../../crates/redlatch-core/examples/blocking_transport.rs"]
+mod blocking;
+
 const RESOURCE: &str = "report";
 
-fn addresses(cluster: &Cluster) -> Vec<std::net::SocketAddr> {
+fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.iter().map(RedisServer::addr).collect()
+}
+
+fn config(nodes: usize) -> Config {
+    Config::new(Quorum::of(nodes).expect("a quorum"), ttl(10_000))
+        .expect("a legal ttl")
+        .with_retry(Retry::within(Duration::from_secs(5)))
+        .with_renewal(Renewal::up_to(Duration::from_secs(3_600)))
+}
+
+async fn acquire(nodes: &[SocketAddr]) -> Result<example::Guard, example::Error> {
+    example::acquire(nodes, RESOURCE, config(nodes.len()), None).await
 }
 
 async fn nothing_is_left(cluster: &Cluster) {
@@ -23,9 +41,9 @@ async fn nothing_is_left(cluster: &Cluster) {
 async fn one_client_waits_while_another_holds_the_lock() {
     let cluster = Cluster::start(3);
     let nodes = addresses(&cluster);
-    let first = example::acquire(&nodes, RESOURCE).await.expect("a free lock");
-    assert!(first.is_valid());
-    let second = tokio::spawn(async move { example::acquire(&nodes, RESOURCE).await });
+    let first = acquire(&nodes).await.expect("a free lock");
+    assert!(!first.remaining().is_zero());
+    let second = tokio::spawn(async move { acquire(&nodes).await });
     // Its first attempt is over when it has begun another one.
     let scripts = async || -> usize {
         let stats: String = cluster[0].query(&["INFO", "commandstats"]);
@@ -46,8 +64,7 @@ async fn nodes_that_were_hung_are_released_as_well() {
     let cluster = Cluster::start(5);
     cluster[0].pause();
     cluster[1].pause();
-    let guard =
-        example::acquire(&addresses(&cluster), RESOURCE).await.expect("three of five agree");
+    let guard = acquire(&addresses(&cluster)).await.expect("three of five agree");
     drop(guard);
     cluster[0].resume();
     cluster[1].resume();
@@ -59,8 +76,8 @@ async fn an_acquire_that_is_dropped_leaves_nothing() {
     let cluster = Cluster::start(3);
     cluster.iter().for_each(RedisServer::pause);
     let nodes = addresses(&cluster);
-    let acquire = example::acquire(&nodes, RESOURCE);
-    tokio::time::timeout(Duration::from_millis(1), acquire).await.expect_err("no node answers");
+    let pending = acquire(&nodes);
+    tokio::time::timeout(Duration::from_millis(1), pending).await.expect_err("no node answers");
     cluster.iter().for_each(RedisServer::resume);
     nothing_is_left(&cluster).await;
 }
@@ -68,11 +85,51 @@ async fn an_acquire_that_is_dropped_leaves_nothing() {
 #[tokio::test]
 async fn a_lock_whose_keys_were_deleted_is_lost() {
     let cluster = Cluster::start(3);
-    let guard = example::acquire(&addresses(&cluster), RESOURCE).await.expect("a free lock");
+    let guard = acquire(&addresses(&cluster)).await.expect("a free lock");
     for node in &cluster.iter().collect::<Vec<_>>()[..2] {
         eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
         node.command(&["DEL", RESOURCE]);
     }
     guard.lost().await;
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
+}
+
+#[tokio::test]
+async fn the_blocking_driver_releases_a_guard_that_is_dropped() {
+    let cluster = Cluster::start(3);
+    let nodes = addresses(&cluster);
+    let guard = blocking::acquire(&nodes, RESOURCE, config(3), None).expect("a free lock");
+    let once = config(3).with_retry(Retry::never());
+    let error = blocking::acquire(&nodes, RESOURCE, once, None).expect_err("it is locked");
+    let error: &blocking::NotAcquired = error.downcast_ref().expect("a cause");
+    assert!(matches!(error.cause, Cause::Contended { .. }), "{error}");
+    drop(guard);
+    nothing_is_left(&cluster).await;
+}
+
+/// Only a renewal can notice this before the ttl has passed.
+#[tokio::test]
+async fn the_blocking_driver_loses_a_lock_whose_keys_were_deleted() {
+    let cluster = Cluster::start(3);
+    let nodes = addresses(&cluster);
+    let guard = blocking::acquire(&nodes, RESOURCE, config(3), None).expect("a free lock");
+    assert!(!guard.is_lost_within(Duration::ZERO));
+    for node in &cluster.iter().collect::<Vec<_>>()[..2] {
+        eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
+        node.command(&["DEL", RESOURCE]);
+    }
+    assert!(guard.is_lost_within(Duration::from_secs(8)));
+}
+
+#[tokio::test]
+async fn both_drivers_refuse_settings_that_are_unsafe() {
+    let cluster = Cluster::start(3);
+    let nodes = addresses(&cluster);
+    for (config, guard, word) in [(config(5), None, "quorum"), (config(3), Some(ttl(1)), "guard")] {
+        let of_tokio = example::acquire(&nodes, RESOURCE, config, guard).await.map(drop);
+        let of_blocking = blocking::acquire(&nodes, RESOURCE, config, guard).map(drop);
+        for result in [of_tokio, of_blocking] {
+            assert!(result.expect_err(word).to_string().contains(word));
+        }
+    }
 }
