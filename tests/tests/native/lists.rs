@@ -106,14 +106,17 @@ async fn clients_outlive_servers_that_restart_empty_one_by_one() {
 #[tokio::test]
 async fn the_first_lock_waits_for_nothing_but_its_acquire() {
     let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    // On one thread: the client's own could finish both rounds while the test's is not scheduled.
+    let builder = Redlatch::builder().runtime(tokio::runtime::Handle::current());
+    let urls = nodes.proxies.iter().map(|proxy| proxy.url());
+    let redlatch = client(urls.fold(builder, Builder::node)).await;
     // A lock that waited for the first round of the comparison would come after the second.
     let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
     for proxy in &nodes.proxies {
         eventually("all is sent", async || (count(proxy, LISTS), count(proxy, ACQUIRE)) == (2, 1))
             .await;
         let last = |script| proxy.log().iter().rposition(|command| is_run(command, script));
-        assert!(last(ACQUIRE) < last(LISTS));
+        assert!(last(ACQUIRE) < last(LISTS), "{:#?}", proxy.log());
     }
 }
 

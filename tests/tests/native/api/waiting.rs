@@ -4,7 +4,10 @@ use super::*;
 use std::time::Instant;
 
 use redlatch::{Guard, Vote};
+use redlatch_core::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::unique_resource;
+
+use crate::support::{Nodes, count, take};
 
 #[tokio::test]
 async fn a_free_lock_is_acquired_on_every_node() {
@@ -108,23 +111,20 @@ async fn an_acquire_waits_until_the_holders_key_expires() {
 /// R13.
 #[tokio::test]
 async fn attempts_are_bounded_by_their_number() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let settings = || format!("{:?}", cluster[0].command(&["GET", "redlatch:settings"]));
-    eventually("the list of nodes is registered", async || settings().contains("list=")).await;
-    let asked = stat_calls(&cluster[0], "evalsha");
+    let nodes = Nodes::start(1);
+    let redlatch = nodes.connect().await;
+    take(&nodes.servers[0], "job");
     let few = options()
         .max_attempts(3.try_into().expect("not zero"))
         .retry_delay(Duration::from_millis(1), Duration::from_millis(2));
     let error = redlatch.acquire("job", few).await.expect_err("it is taken");
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    drop(guard);
     redlatch.shutdown().await;
-    // Three acquires, or four if the client began to listen for notifications meanwhile, and a
-    // release after each (R4); then the release of the first lock.
-    let asked = stat_calls(&cluster[0], "evalsha") - asked;
-    assert!(asked == 7 || asked == 9, "{asked}");
+    assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
+    // One after each acquire (R4), and one more for each change of its place: when the client begins
+    // to listen for notifications, and when it leaves.
+    let releases = count(&nodes.proxies[0], RELEASE);
+    assert!((3..=5).contains(&releases), "{releases}");
 }
 
 /// R13: no node is asked after the time that the caller gave.
