@@ -9,22 +9,46 @@ default:
 
 # Install what the tests need, or say exactly what is missing
 [group('test')]
-setup:
-    @scripts/setup.sh
+setup *WHAT:
+    @scripts/setup.sh {{ WHAT }}
 
-# Everything that CI runs: all checks, all tests, the npm package in every runtime, the harness
+# The core, both drivers, the command, the simulator and a run on real servers; sets the machine up first
 [group('test')]
-test: setup fmt-check lint prove build-tests \
-    (beside "cargo-test" "clippy doc-check bare build-modules") \
-    (beside "live edge-test npm-test conformance promises site-test" "harness")
+test: (setup "basic") (build-tests "basic") (beside "basic-tests smoke" "wasm") (beside "basic-edge" "simulate")
+
+# All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
+[group('test')]
+test-rest: setup fmt-check lint prove (build-tests "rest") \
+    (beside "other-tests live" "clippy doc-check bare build-modules") \
+    (beside "edge-test other-npm conformance promises site-test" "harness")
 
 [private]
 beside RECIPES OTHERS:
     @scripts/beside.sh "{{ just_executable() }}" "{{ RECIPES }}" "{{ OTHERS }}"
 
 [private]
-build-tests:
-    cargo test --locked --quiet --workspace --all-features --no-run
+build-tests PART:
+    cargo test --locked --quiet --workspace --all-features --no-run $(python3 scripts/targets.py {{ PART }})
+
+[private]
+basic-tests: (cargo-test "--workspace $(python3 scripts/targets.py basic)")
+
+[private]
+other-tests: (cargo-test "--workspace $(python3 scripts/targets.py rest)") (cargo-test "--workspace --doc")
+
+[private]
+smoke: (run "live --smoke --seed 1")
+
+[private]
+simulate: (run "sim --seeds 500")
+
+# The edge driver in workerd.
+[private]
+basic-edge:
+    node crates/redlatch-wasm/npm/scripts/test.js edge.test.js
+
+[private]
+other-npm: (npm-test "$(cd crates/redlatch-wasm/npm/test && printf '%s\n' *.test.js | grep -vx edge.test.js)")
 
 [private]
 build-modules: wasm
@@ -51,11 +75,11 @@ harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --se
 prove:
     target/tools/python/bin/python harness/proof.py
 
-# Our two drivers on real servers that fail, and a minute of stress
+# The edge driver, the example drivers and random plans on real servers that fail, and a minute of stress
 [group('test')]
 live: (run "stress --for 1m --seed 1 --clients 40") \
-    (run "live --smoke --seed 1") \
     (run "live --smoke --seed 1 --adapter wasm") \
+    (run "live --smoke --seed 1 -- target/debug/examples/fred_adapter") \
     (run "live --random 10 --seed 1") \
     (run "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (run "scripted mixed-answers --adapter wasm") \

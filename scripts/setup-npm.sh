@@ -21,5 +21,4 @@ setup_npm_folder() {
 if has_node; then
     setup_npm_folder "$npm_package"
     setup_npm_folder "$npm_package/test"
-    setup_npm_folder docs/site
 fi

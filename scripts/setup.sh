@@ -1,8 +1,12 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
+# With the argument `basic`, only what `just test` needs.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+
+what=${1:-all}
+wants_all() { [ "$what" = all ]; }
 
 missing=0
 miss() { # miss WHAT WHY HOW
@@ -75,6 +79,7 @@ setup_rust() {
         miss "Rust $(msrv) or newer" "to build anything" "see rust-lang.org/tools/install, or: rustup update stable"
         return
     fi
+    wants_all || return 0
     cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt >&2 ||
         miss rustfmt "for the format check" "rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || rustup component add clippy >&2 ||
@@ -86,12 +91,14 @@ setup_packages() {
     has redis-server || packages="$packages redis-server"
     has cc || packages="$packages gcc libc6-dev"
     has_python || packages="$packages python3 python3-venv"
-    has_chromium || packages="$packages chromium"
-    has chromedriver || packages="$packages chromium-driver"
     has_faketime || packages="$packages libfaketime"
-    has prometheus || packages="$packages prometheus"
-    has_postgres || packages="$packages postgresql"
-    has musl-gcc || packages="$packages musl-tools" # only for `just release-test`
+    if wants_all; then
+        has_chromium || packages="$packages chromium"
+        has chromedriver || packages="$packages chromium-driver"
+        has prometheus || packages="$packages prometheus"
+        has_postgres || packages="$packages postgresql"
+        has musl-gcc || packages="$packages musl-tools" # only for `just release-test`
+    fi
     if [ -n "$packages" ] && can_install_packages; then
         # shellcheck disable=SC2086 # a list of words
         apt_install $packages || say "setup: apt-get failed"
@@ -102,18 +109,19 @@ setup_packages() {
         "$(hint 'gcc libc6-dev' gcc gcc)"
     has_python || miss "python3 with venv" "a lock of another language takes part in the tests" \
         "$(hint 'python3 python3-venv' python3 python)"
+    has_faketime || miss libfaketime "the live harness gives each server a wall clock of its own" \
+        "$(hint libfaketime libfaketime libfaketime)"
+    has_node || miss "Node.js $node_min or newer, with npm" "it builds and runs the npm package, and drives the browser" \
+        "see nodejs.org (Debian 12 has an older one)"
+    wants_all || return 0
     has_chromium || miss Chromium "the tests open the timeline, and lock from a page" \
         "$(hint chromium chromium '--cask chromium') (or set CHROMIUM to one that is there)"
     has chromedriver || miss ChromeDriver "it runs Rust's tests for wasm in Chromium" \
         "$(hint chromium-driver chromedriver '--cask chromedriver')"
-    has_faketime || miss libfaketime "the live harness gives each server a wall clock of its own" \
-        "$(hint libfaketime libfaketime libfaketime)"
     has prometheus || miss prometheus "the tests ask it what the dashboard asks; no service is needed" \
         "$(hint prometheus golang-github-prometheus prometheus)"
     has_postgres || miss PostgreSQL "the example service stores its orders there; no service is needed" \
         "$(hint postgresql postgresql-server postgresql)"
-    has_node || miss "Node.js $node_min or newer, with npm" "it builds and runs the npm package, and drives the browser" \
-        "see nodejs.org (Debian 12 has an older one)"
 }
 
 # The core is built for a machine without an operating system: scripts/bare.sh.
@@ -227,32 +235,41 @@ setup_npm() {
 setup_newer_servers() {
     scripts/newer-servers.sh || miss "another version of Redis, Valkey or Webdis" "the tests need what only that one does" \
         "the message above says which, and where to put them"
+    wants_all || return 0
     scripts/oldest-server.sh || miss "Redis 6.2" "the tests try the oldest supported server" \
         "the message above says why it could not be installed"
 }
 
 setup_rust
 setup_packages
-# The adapters need the harness. It is built while the rest is downloaded; they report its errors.
-if has cargo && has cc && has_python && ! has_adapters; then scripts/commands.sh >/dev/null 2>&1 & fi
-setup_newer_servers
-if has cargo && has cc; then
-    setup_bare_target
-    setup_wasm_target
-    setup_wasm_runner
+# The commands are built while the rest is downloaded. Those who need them report the errors.
+if has cargo && has cc && ! [ -x target/debug/redlatch-harness ]; then
+    scripts/commands.sh >/dev/null 2>&1 &
 fi
+setup_newer_servers
+if has cargo && has cc; then setup_wasm_target; fi
 if has_python; then
     setup_python python scripts/python.txt redlock,z3 \
         "a lock of another language takes part in the tests, and a solver checks the proof"
-    setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
-fi
-if has_node; then
-    setup_npm browser harness/simulator/tests/browser playwright-core "they drive the browser"
-    setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
 fi
 . scripts/setup-npm.sh
-. scripts/setup-docker.sh
-if has cargo && has cc && has_python; then setup_adapters; fi
+if wants_all; then
+    if has cargo && has cc; then
+        setup_bare_target
+        setup_wasm_runner
+    fi
+    if has_python; then
+        setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
+    fi
+    if has_node; then
+        setup_npm_folder docs/site
+        setup_npm browser harness/simulator/tests/browser playwright-core "they drive the browser"
+        setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
+    fi
+    . scripts/setup-docker.sh
+    if has cargo && has cc && has_python; then setup_adapters; fi
+fi
+wait
 if [ "$missing" -gt 0 ]; then
     say "setup: install the above and run it again"
     exit 1
