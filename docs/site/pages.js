@@ -7,7 +7,8 @@ export const sections = [
             { text: "JavaScript", file: "docs/quick-start-javascript.md" },
             { text: "Rust", file: "docs/quick-start-rust.md" },
             { text: "Rust on edge workers", file: "docs/quick-start-edge.md" },
-            { text: "Your own transport", file: "docs/embedding.md" },
+            { text: "Your own transport", file: "docs/transports.md" },
+            { text: "Embed the state machine", file: "docs/embedding.md" },
         ],
     },
     {

@@ -20,6 +20,13 @@ export const clients = {
         return outcomeOf(lines.at(-1));
     },
 
+    /** The native client with a transport of the user's. */
+    async fred(call, nodes, work) {
+        const args = argumentsOf({ ...call, fred: nodes.map(({ redis }) => redis) });
+        const { lines } = await runProgram("redlatch-conformance", args, work);
+        return outcomeOf(lines.at(-1));
+    },
+
     async edge(call, nodes, work) {
         const args = argumentsOf({ ...call, node: nodes.map(({ url }) => url), token: nodes[0].token });
         return outcomeOf(await edge.run(args, work));

@@ -18,6 +18,7 @@ use crate::node::{
 };
 use crate::notify::Notifications;
 use crate::recorder::ClientMetrics;
+use crate::transport::Transport;
 
 impl Redlatch {
     /// Creates a client for the nodes at these URLs with default settings.
@@ -143,10 +144,15 @@ impl Builder {
         self.add(name.into(), Endpoint::Function(node::connect_fn(connect)))
     }
 
+    /// Adds a node that the client reaches through `transport`. Errors and logs name it `name`.
+    pub fn transport(self, name: impl Into<Arc<str>>, transport: impl Transport) -> Self {
+        self.add(name.into(), Endpoint::Connection(Box::new(node::Custom::new(transport))))
+    }
+
     /// Sets a function that returns the credentials for each new connection, for passwords and
     /// tokens that change. It gets the name of the node, and overrides the login in the node's URL.
     /// Existing connections stay open, as they do when a password is changed in Redis. It is not
-    /// called for nodes that were added with a connection or a connector.
+    /// called for nodes that were added with a connection, a connector or a transport.
     ///
     /// Its time counts towards the connect timeout. Its error appears in error messages, so it must
     /// not contain a secret.

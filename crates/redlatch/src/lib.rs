@@ -29,7 +29,8 @@
 //! # }
 //! ```
 //!
-//! For programs without async, use [`blocking`].
+//! For programs without async, use [`blocking`]. To reach the nodes with another Redis client, a
+//! pool or a tunnel, see [`transport`].
 //!
 //! # Fencing tokens
 //!
@@ -100,6 +101,7 @@ mod semaphore;
 mod stream;
 mod sync;
 mod trace;
+pub mod transport;
 
 pub use builder::Builder;
 pub use client::Redlatch;

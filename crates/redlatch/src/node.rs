@@ -3,6 +3,7 @@
 
 mod batch;
 mod connect;
+mod custom;
 mod endpoint;
 mod error;
 pub(crate) mod inbox;
@@ -16,6 +17,7 @@ mod shards;
 mod shared_settings;
 mod silence;
 mod socket;
+mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
 mod url;
@@ -28,17 +30,15 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, join};
-use redis::PushInfo;
-use redis::aio::MultiplexedConnection;
+use futures_util::future::{BoxFuture, Shared};
 use redlatch_core::Instant;
-use redlatch_core::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
 use redlatch_core::wire::{Compare, ScriptCall};
 
 pub(crate) use self::batch::Parts;
 pub(crate) use self::connect::Connector;
 pub use self::connect::Credentials;
 use self::connect::{Connected, FailoverWatch};
+pub(crate) use self::custom::Custom;
 #[cfg(feature = "tls")]
 pub(crate) use self::endpoint::choose_crypto_provider;
 pub(crate) use self::endpoint::{Endpoint, connect_fn, display};
@@ -195,40 +195,6 @@ impl Node {
     /// The generation of the current connection.
     pub(crate) fn generation(&self) -> Option<u64> {
         self.connection_if_up().map(|connection| connection.generation)
-    }
-
-    /// Whether the client can subscribe to notifications of the node. In a Redis Cluster, a server
-    /// does not count the subscribers of the others.
-    pub(crate) const fn can_notify(&self) -> bool {
-        matches!(self.endpoint, Endpoint::Client(_) | Endpoint::Sentinels(_))
-    }
-
-    /// Subscribes to `channel` on one more connection to the server of `connection`.
-    ///
-    /// It has to be the same server, because that one has the locks and notifies their waiters. For
-    /// some seconds after a failover, a sentinel may still name the old primary.
-    pub(crate) async fn subscribe(
-        &self,
-        connection: &Connection,
-        channel: &str,
-        on_push: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
-    ) -> Result<MultiplexedConnection, NodeError> {
-        let no_server = || NodeError::new("has no server of its own to subscribe to");
-        let server = connection.server.as_deref().ok_or_else(no_server)?;
-        self.within_connect_timeout(async {
-            let connector = &self.client.connector;
-            let on_push = Arc::new(on_push);
-            let mut subscription =
-                connector.connect_for_pushes(&self.name, server, on_push).await?;
-            // Clients of commit c9ff9eb notify on another channel. It has a command of its own,
-            // because the user may lack the right to either.
-            let (mut same, other) =
-                (subscription.clone(), channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL));
-            let (old, new) = join(same.subscribe(other), subscription.subscribe(channel)).await;
-            new.or(old)?;
-            Ok(subscription)
-        })
-        .await
     }
 
     /// Returns the connection. Waits while it is being made, for a limited time; fails at once for

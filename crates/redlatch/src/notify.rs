@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use redis::{PushInfo, PushKind, Value};
 use redlatch_core::names::NOTIFY_CHANNEL;
 use redlatch_core::{Instant, NodeId, NodeList, NodeSet};
 use tokio::sync::Notify;
@@ -281,19 +280,28 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
     loop {
         let channel = notifications.upgrade().and_then(|notifications| notifications.channel());
         let Some(channel) = channel else { return };
-        let end = Arc::new(Notify::new());
-        let on_push = on_push(notifications.clone(), id, end.clone());
+        let receiver = notifications.clone();
+        let on_message = move |message: &[u8]| {
+            receiver.upgrade().inspect(|notifications| _ = notifications.notify(id, message));
+        };
         // The other connection comes first: it shows which server the node is.
         if let Ok(connection) = node.connection().await
-            && let Ok(_subscription) = node.subscribe(&connection, &channel, on_push).await
+            && let Ok(listening) = node.subscribe(&connection, &channel, on_message).await
         {
+            let end = Arc::new(Notify::new());
             let _open = OpenSubscription::new(&notifications, id, connection.generation, &end);
             // It may be replaced in the meantime, and must not stay open because of this.
             drop(connection);
             delay = min;
-            until_useless(&notifications, &end).await;
+            tokio::select! {
+                biased;
+                () = listening => {}
+                () = until_useless(&notifications, &end) => {}
+            }
         }
-        if notifications.upgrade().is_none_or(|notifications| notifications.end_task(id)) {
+        if !node.can_notify()
+            || notifications.upgrade().is_none_or(|notifications| notifications.end_task(id))
+        {
             return;
         }
         clock::sleep(delay).await;
@@ -301,26 +309,7 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
     }
 }
 
-/// Handles the messages on the connection of a subscription.
-fn on_push(
-    notifications: Weak<Notifications>,
-    id: NodeId,
-    end: Arc<Notify>,
-) -> impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static {
-    move |push| {
-        if push.kind == PushKind::Disconnection {
-            end.notify_one();
-        }
-        if let (PushKind::Message, [_, Value::BulkString(message)]) = (push.kind, &*push.data)
-            && let Some(notifications) = notifications.upgrade()
-        {
-            notifications.notify(id, message);
-        }
-        Ok(())
-    }
-}
-
-/// Returns when the connection has ended, or no lock has waited for a while.
+/// Returns when the subscription is outdated, or no lock has waited for a while.
 async fn until_useless(notifications: &Weak<Notifications>, end: &Notify) {
     loop {
         tokio::select! {

@@ -24,5 +24,6 @@ mod runtime;
 mod security;
 mod shared;
 mod support;
+mod transports;
 mod uses;
 mod uses_faults;

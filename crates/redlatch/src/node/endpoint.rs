@@ -19,7 +19,7 @@ pub(crate) enum Endpoint {
     Cluster(Vec<ConnectionInfo>),
     /// A function of the application that makes connections.
     Function(ConnectFn),
-    /// A connection that the application made and keeps alive.
+    /// A connection or a transport that the application keeps alive.
     Connection(Box<dyn Channel>),
 }
 

@@ -21,10 +21,12 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use super::batch::{Batcher, Parts};
+use super::error::NodeError;
 use super::inbox::{Inbox, LockId, Message, Progress};
 use super::resp::{self, frame_len, unexpected};
 use crate::stream::Stream;
 use crate::sync::lock;
+use crate::transport::Messages;
 
 /// The most commands that may wait for the answers of one node, so that they cannot fill the
 /// memory.
@@ -46,6 +48,15 @@ pub(crate) trait Channel: Send + Sync {
     fn socket(&self) -> Option<&Socket> {
         None
     }
+
+    /// Its own way to subscribe, if it has one.
+    fn subscriber(&self) -> Option<&dyn Subscriber> {
+        None
+    }
+}
+
+pub(crate) trait Subscriber: Sync {
+    fn subscribe<'a>(&'a self, channel: &'a str) -> BoxFuture<'a, Result<Messages, NodeError>>;
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Channel for C {

@@ -18,6 +18,12 @@ fn main() {
     let arguments = operation::Arguments(std::env::args().skip(1).collect());
     let builder = api::Redlatch::builder().connect_timeout(std::time::Duration::from_secs(60));
     let builder = arguments.all("node").fold(builder, |builder, url| builder.node(url));
+    // For the tasks of fred.
+    let runtime = std::cell::LazyCell::new(|| tokio::runtime::Runtime::new().expect("a runtime"));
+    let builder = arguments.all("fred").fold(builder, |builder, url| {
+        let _context = runtime.enter();
+        builder.transport(url, url.parse::<redlatch_example_fred::Fred>().expect("a URL"))
+    });
     let work = async || {
         println!("working");
         std::io::stdin().lines().next().is_some_and(|line| line.is_ok_and(|line| line == "0"))

@@ -1,0 +1,80 @@
+//! Makes a [`Channel`] of the application's [`Transport`].
+
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use redis::{RedisResult, Value};
+
+use super::error::NodeError;
+use super::script::args;
+use super::socket::{Channel, Subscriber};
+use crate::transport::{Messages, Reply, Transport};
+
+pub(crate) struct Custom<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    transport: T,
+    /// Until the transport says that it cannot.
+    may_subscribe: AtomicBool,
+}
+
+impl<T: Transport> Custom<T> {
+    pub(crate) fn new(transport: T) -> Self {
+        Self(Arc::new(Shared { transport, may_subscribe: AtomicBool::new(true) }))
+    }
+}
+
+impl<T: Transport> Channel for Custom<T> {
+    fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
+        let shared = self.0.clone();
+        Box::pin(async move {
+            // A panic would end the task, and the lock would wait for its deadline without a cause.
+            let send = AssertUnwindSafe(async { shared.transport.send(&args(&command)).await });
+            let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
+            // Like a broken connection: the command may have run, and the server may have restarted.
+            value_of(
+                reply.map_err(|error| io::Error::new(io::ErrorKind::ConnectionAborted, error))?,
+            )
+        })
+    }
+
+    fn boxed_clone(&self) -> Box<dyn Channel> {
+        Box::new(Self(self.0.clone()))
+    }
+
+    fn subscriber(&self) -> Option<&dyn Subscriber> {
+        self.0.may_subscribe.load(Ordering::Relaxed).then_some(self)
+    }
+}
+
+impl<T: Transport> Subscriber for Custom<T> {
+    fn subscribe<'a>(&'a self, channel: &'a str) -> BoxFuture<'a, Result<Messages, NodeError>> {
+        Box::pin(async move {
+            let messages = self.0.transport.subscribe(channel).await.map_err(NodeError::new)?;
+            messages.ok_or_else(|| {
+                self.0.may_subscribe.store(false, Ordering::Relaxed);
+                NodeError::new("its transport cannot subscribe")
+            })
+        })
+    }
+}
+
+fn value_of(reply: Reply) -> RedisResult<Value> {
+    Ok(match reply {
+        Reply::Nil => Value::Nil,
+        Reply::Int(int) => Value::Int(int),
+        Reply::Bytes(bytes) => Value::BulkString(bytes),
+        Reply::Array(items) => {
+            Value::Array(items.into_iter().map(value_of).collect::<Result<_, _>>()?)
+        }
+        // Only its parser makes the errors of redis-rs that have a code.
+        Reply::Error(text) => {
+            let line = text.trim_start_matches('-').trim_end().replace(['\r', '\n'], " ");
+            redis::parse_redis_value(format!("-{line}\r\n").as_bytes())?
+        }
+    })
+}

@@ -1,0 +1,97 @@
+//! Subscribes to the notifications of a node.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join};
+use futures_util::{FutureExt, StreamExt, stream};
+use redis::{PushInfo, PushKind, Value};
+use redlatch_core::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
+use tokio::sync::Notify;
+
+use super::socket::Subscriber;
+use super::{Connection, Endpoint, Node, NodeError};
+
+/// Delivers messages while it is polled, and completes when the subscription is lost. Dropping it
+/// unsubscribes.
+pub(crate) type Listening = BoxFuture<'static, ()>;
+
+impl Node {
+    /// Whether the client can subscribe to notifications of the node. In a Redis Cluster, a server
+    /// does not count the subscribers of the others.
+    pub(crate) fn can_notify(&self) -> bool {
+        matches!(self.endpoint, Endpoint::Client(_) | Endpoint::Sentinels(_))
+            || matches!(&self.endpoint, Endpoint::Connection(it) if it.subscriber().is_some())
+    }
+
+    /// Subscribes to `channel` on the server of `connection`.
+    ///
+    /// It has to be the same server, because that one has the locks and notifies their waiters. For
+    /// some seconds after a failover, a sentinel may still name the old primary.
+    pub(crate) async fn subscribe(
+        &self,
+        connection: &Connection,
+        channel: &str,
+        on_message: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) -> Result<Listening, NodeError> {
+        // Clients of commit c9ff9eb notify on another channel. Each has a separate command, because
+        // the user may lack the right to either.
+        let channels = [channel, &channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL)];
+        self.within_connect_timeout(async {
+            match (connection.channel.subscriber(), &connection.server) {
+                (Some(subscriber), _) => by_transport(subscriber, channels, on_message).await,
+                (None, Some(server)) => self.by_connection(server, channels, on_message).await,
+                (None, None) => Err(NodeError::new("has no server to subscribe to")),
+            }
+        })
+        .await
+    }
+
+    async fn by_connection(
+        &self,
+        server: &redis::Client,
+        [new, old]: [&str; 2],
+        on_message: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) -> Result<Listening, NodeError> {
+        let lost = Arc::new(Notify::new());
+        let on_push = {
+            let lost = lost.clone();
+            move |push: PushInfo| {
+                match (push.kind, &*push.data) {
+                    (PushKind::Message, [_, Value::BulkString(message)]) => on_message(message),
+                    (PushKind::Disconnection, _) => lost.notify_one(),
+                    (_, _) => {}
+                }
+                Ok::<(), ()>(())
+            }
+        };
+        let connector = &self.client.connector;
+        let mut connection =
+            connector.connect_for_pushes(&self.name, server, Arc::new(on_push)).await?;
+        let (old, new) = join(connection.clone().subscribe(old), connection.subscribe(new)).await;
+        new.or(old)?;
+        Ok(Box::pin(async move {
+            lost.notified().await;
+            drop(connection);
+        }))
+    }
+}
+
+async fn by_transport(
+    subscriber: &dyn Subscriber,
+    [new, old]: [&str; 2],
+    on_message: impl Fn(&[u8]) + Send + Sync + 'static,
+) -> Result<Listening, NodeError> {
+    let streams = match join(subscriber.subscribe(new), subscriber.subscribe(old)).await {
+        (Err(error), Err(_)) => return Err(error),
+        (new, old) => new.into_iter().chain(old),
+    };
+    // The end of either stream ends both. Otherwise waiters would rely on a channel that is gone.
+    let with_end = streams.map(|messages| messages.map(Some).chain(stream::iter([None])));
+    let mut messages = stream::select_all(with_end);
+    let listen = async move {
+        while let Some(Some(message)) = messages.next().await {
+            on_message(&message);
+        }
+    };
+    Ok(listen.boxed())
+}

@@ -1,0 +1,103 @@
+//! Nodes that you reach in your own way: with another Redis client, a pool, or a tunnel.
+//!
+//! Implement [`Transport`] for a handle to one node, and add each node with
+//! [`Builder::transport`](crate::Builder::transport). Guards, renewal, queues and recipes work as
+//! they do with URLs.
+//!
+//! ```no_run
+//! use redlatch::Redlatch;
+//! use redlatch::transport::{Error, Reply, Transport};
+//!
+//! struct Tunnel(/* … */);
+//!
+//! impl Transport for Tunnel {
+//!     async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+//!         // Pass the command to the server, and convert its answer.
+//! #       Ok(Reply::Nil)
+//!     }
+//! }
+//!
+//! let redlatch = Redlatch::builder()
+//!     .transport("a", Tunnel())
+//!     .transport("b", Tunnel())
+//!     .transport("c", Tunnel())
+//!     .build()?;
+//! # Ok::<(), redlatch::Error>(())
+//! ```
+
+use std::fmt;
+use std::pin::Pin;
+
+use futures_util::Stream;
+
+/// Sends commands to one node.
+///
+/// The client polls these futures on its own thread, within a tokio runtime, or on the one given to
+/// [`Builder::runtime`](crate::Builder::runtime). They must not block. It sets deadlines itself,
+/// and may drop a future at any point: a connection that still owes an answer then must not go back
+/// to a pool, unless it matches answers to commands.
+pub trait Transport: Send + Sync + 'static {
+    /// Sends a command, given as its name and arguments, and returns the answer of the server.
+    ///
+    /// Many calls run at once, and may reach the server in any order. All must reach the same
+    /// primary. Reconnect when the connection breaks; the client only calls `send` again.
+    ///
+    /// # Errors
+    /// If no answer has come. The client then repeats the command once. An error that the server
+    /// has answered is a [`Reply::Error`].
+    fn send(&self, command: &[&[u8]]) -> impl Future<Output = Result<Reply, Error>> + Send;
+
+    /// Subscribes to `channel` on the same server, and returns when the server has confirmed that.
+    ///
+    /// With a subscription, a waiter learns at once that it is its turn. The default returns `None`,
+    /// and waiters poll instead; they keep their queue positions either way. The client subscribes
+    /// to two channels when it first has to wait, and drops the streams when it needs them no more.
+    ///
+    /// # Errors
+    /// If that fails. Waiters poll, and the client tries again later.
+    fn subscribe(
+        &self,
+        channel: &str,
+    ) -> impl Future<Output = Result<Option<Messages>, Error>> + Send {
+        let _ = channel;
+        async { Ok(None) }
+    }
+}
+
+/// The answer of a server, as in RESP2.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// No value.
+    Nil,
+    /// An integer.
+    Int(i64),
+    /// A bulk string, or a simple one such as `OK`.
+    Bytes(Vec<u8>),
+    /// An array.
+    Array(Vec<Reply>),
+    /// An error, beginning with its code: `NOSCRIPT No matching script`. The client acts on the code.
+    Error(String),
+}
+
+/// Hides texts, which may be lock tokens.
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nil => f.write_str("Nil"),
+            Self::Int(int) => f.debug_tuple("Int").field(int).finish(),
+            Self::Bytes(bytes) => write!(f, "Bytes({} bytes)", bytes.len()),
+            Self::Array(items) => f.debug_tuple("Array").field(items).finish(),
+            Self::Error(text) => {
+                f.debug_tuple("Error").field(&redlatch_types::redact(text)).finish()
+            }
+        }
+    }
+}
+
+/// Why a command has no answer. Its text appears in errors and logs, so it must not contain a
+/// password.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The payloads of the messages on a channel. The stream ends when the subscription is lost, and
+/// dropping it unsubscribes.
+pub type Messages = Pin<Box<dyn Stream<Item = Vec<u8>> + Send>>;

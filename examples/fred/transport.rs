@@ -1,0 +1,78 @@
+//! A transport for Redlatch on the connections of fred.
+
+use std::str::FromStr;
+
+use fred::prelude::{Builder, Client, ClientLike, Config, EventInterface, PubsubInterface};
+use fred::types::config::ReconnectPolicy;
+use fred::types::{ClusterHash, CustomCommand, Resp3Frame};
+use futures_util::{StreamExt, stream};
+use redlatch::transport::{Error, Messages, Reply, Transport};
+
+/// One node, with a client that is connected or will be.
+pub struct Fred(pub Client);
+
+impl Transport for Fred {
+    async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        let [name, args @ ..] = command else { return Err("an empty command".into()) };
+        let command = CustomCommand::new(str::from_utf8(name)?, ClusterHash::FirstKey, false);
+        // Unlike `custom`, this keeps the errors of the server apart from those of the connection.
+        reply_of(self.0.custom_raw(command, args.to_vec()).await?)
+    }
+
+    async fn subscribe(&self, channel: &str) -> Result<Option<Messages>, Error> {
+        // A connection that has subscribed runs no other commands. This one must not reconnect by
+        // itself: Redlatch has to learn that it may have missed a message, and subscribes again.
+        let config = Config { fail_fast: true, ..self.0.client_config() };
+        let client = Subscriber(Builder::from_config(config).build()?);
+        let receiver = client.0.message_rx();
+        let connection = client.0.init().await?;
+        client.0.subscribe(channel).await?;
+        let messages = stream::unfold((client, receiver), async |(client, mut receiver)| {
+            let message = receiver.recv().await.ok()?.value.as_bytes()?.to_vec();
+            Some((message, (client, receiver)))
+        });
+        Ok(Some(messages.take_until(connection).boxed()))
+    }
+}
+
+/// Closes its connection when it is dropped. A client of fred does not.
+struct Subscriber(Client);
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        let client = self.0.clone();
+        tokio::spawn(async move { client.quit().await });
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no command of Redlatch gets the others")]
+fn reply_of(frame: Resp3Frame) -> Result<Reply, Error> {
+    Ok(match frame {
+        Resp3Frame::Null => Reply::Nil,
+        Resp3Frame::Number { data, .. } => Reply::Int(data),
+        Resp3Frame::BlobString { data, .. }
+        | Resp3Frame::SimpleString { data, .. }
+        | Resp3Frame::VerbatimString { data, .. } => Reply::Bytes(data.into()),
+        Resp3Frame::Array { data, .. } => {
+            Reply::Array(data.into_iter().map(reply_of).collect::<Result<_, _>>()?)
+        }
+        Resp3Frame::SimpleError { data, .. } => Reply::Error(data.to_string()),
+        _ => return Err("an unexpected kind of answer".into()),
+    })
+}
+
+/// Creates a client for a URL, within a tokio runtime. It connects in the background and never gives
+/// up, because locks have to work while a minority of the nodes is down.
+impl FromStr for Fred {
+    type Err = fred::error::Error;
+
+    fn from_str(url: &str) -> Result<Self, Self::Err> {
+        let config = Config { fail_fast: false, ..Config::from_url(url)? };
+        let client = Builder::from_config(config)
+            .set_policy(ReconnectPolicy::new_constant(0, 50))
+            .with_connection_config(|config| config.tcp.nodelay = Some(true))
+            .build()?;
+        client.connect();
+        Ok(Self(client))
+    }
+}

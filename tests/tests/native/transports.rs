@@ -1,0 +1,108 @@
+//! Nodes behind a transport of the application's: here the example with fred.
+
+use std::time::Duration;
+
+use redlatch::transport::{Error, Reply, Transport};
+use redlatch::{Options, Redlatch};
+use redlatch_example_fred::Fred;
+use redlatch_tests::{RedisServer, eventually};
+
+use super::support::{FOREVER, endless, ends};
+
+fn fred(server: &RedisServer) -> Fred {
+    server.url().parse().expect("a URL")
+}
+
+fn client(transport: impl Transport) -> Redlatch {
+    let builder = Redlatch::builder().connect_timeout(FOREVER);
+    builder.transport("a", transport).build().expect("a client")
+}
+
+/// Implements only what it has to.
+struct SendOnly(Fred);
+
+impl Transport for SendOnly {
+    async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        self.0.send(command).await
+    }
+}
+
+fn channels(server: &RedisServer) -> Vec<String> {
+    server.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
+}
+
+/// Lets `waiter` wait for a lock, and releases that when the queue `is_ready`.
+async fn hand_over(
+    server: &RedisServer,
+    waiter: &Redlatch,
+    options: Options,
+    is_ready: impl Fn(&[String]) -> bool,
+) {
+    let holder = Redlatch::new([server.url()]).expect("a client");
+    let held = ends(holder.acquire("job", endless())).await.expect("it is free");
+    let fence = held.fence();
+    let release = async {
+        let queue = || server.query::<Vec<String>>(&["ZRANGE", "redlatch:queue:{job}", "0", "-1"]);
+        eventually("it waits", async || is_ready(&queue())).await;
+        held.release().await.expect("it is held");
+    };
+    let (next, ()) = ends(async { tokio::join!(waiter.acquire("job", options), release) }).await;
+    let next = next.expect("its turn");
+    assert!(next.fence() > fence);
+    ends(next.release()).await.expect("it is held");
+}
+
+#[tokio::test]
+async fn a_waiter_is_notified_through_its_transport_also_after_the_subscription_was_lost() {
+    let server = RedisServer::start();
+    let waiter = client(fred(&server));
+    // The place of a waiter that listens is its nonce alone. It does not try again by itself.
+    let listens = |queue: &[String]| queue.iter().any(|place| place.len() == 32);
+    let options = endless().wait(10 * FOREVER).retry_delay(FOREVER, FOREVER);
+    hand_over(&server, &waiter, options.clone(), listens).await;
+
+    server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    eventually("it subscribes again", async || channels(&server).len() == 1).await;
+    hand_over(&server, &waiter, options, listens).await;
+
+    ends(waiter.shutdown()).await;
+    eventually("it unsubscribes", async || channels(&server).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_waiter_whose_transport_cannot_subscribe_has_a_place_in_the_queue() {
+    let server = RedisServer::start();
+    let waiter = client(SendOnly(fred(&server)));
+    hand_over(&server, &waiter, endless().wait(FOREVER), |queue| !queue.is_empty()).await;
+    assert_eq!(channels(&server), [""; 0]);
+}
+
+/// Answers `INFO` with nothing, and all other commands like this.
+struct Broken(fn() -> Result<Reply, Error>);
+
+impl Transport for Broken {
+    async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        if command[0] == b"INFO" { Ok(Reply::Nil) } else { self.0() }
+    }
+}
+
+#[tokio::test]
+async fn the_error_of_a_lock_says_what_the_transport_has_done() {
+    for (transport, cause) in [
+        (Broken(|| Err("the tunnel is closed".into())), "a: the tunnel is closed"),
+        (Broken(|| Ok(Reply::Error("-OOM no\r\nmemory\r\n".into()))), "a: OOM no  memory"),
+        (Broken(|| panic!("a bug")), "a: the transport panicked"),
+    ] {
+        let options = endless().wait(Duration::ZERO);
+        let error = ends(client(transport).acquire("job", options)).await.expect_err("no vote");
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn the_page_shows_the_code_of_the_example() {
+    let code = include_str!("../../../examples/fred/transport.rs");
+    let (_, block) = include_str!("../../../docs/transports.md").split_once("```rust\n").unwrap();
+    let (block, _) = block.split_once("}\n```").unwrap();
+    assert!(code.contains(block), "copy this from the example:\n{block}");
+}
