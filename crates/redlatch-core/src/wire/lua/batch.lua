@@ -46,17 +46,20 @@ local function is_let_in_by_guard()
 end
 
 local function acquire()
-  if try('GET', LOCK) then return ALONE end
   local proposal = tonumber(PROPOSAL)
   if proposal > 0 then
     local fence = tonumber(try('GET', FENCE) or 0)
     if not (fence and fence < proposal and (now or clock())) then return ALONE end
     --@include is_clock_off
     if is_clock_off then return ALONE end
-    -- Before the key, so that a script which fails half-way leaves no lock with an old fence.
-    call('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY)
   end
-  call('SET', LOCK, TOKEN, 'PX', TTL)
+  -- NX saves the GET, and also refuses a key of another type.
+  if not call('SET', LOCK, TOKEN, 'NX', 'PX', TTL) then return ALONE end
+  -- If the key stayed without its fence, acquire.lua would grant it with the previous holder's.
+  if proposal > 0 and try('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY).err then
+    call('DEL', LOCK)
+    return ALONE
+  end
   return ACCEPTED
 end
 
