@@ -170,8 +170,8 @@ impl Lock {
         lock.now = now;
         lock.attempts = lease.token.attempt();
         lock.request.nonce = Nonce(lease.token.nonce());
-        // The last command of the other `Lock` may be carried out just now; or it was long ago,
-        // with a longer ttl.
+        // Releases are repeated until the keys have expired (R12). A node may run the last command
+        // of the other `Lock` only now, or may have run it long ago with a longer ttl.
         let expiry_nanos = config.drift().expiry_nanos(config.ttl());
         let margin_nanos = expiry_nanos.saturating_sub(config.validity_nanos());
         let expires_at =
@@ -222,6 +222,7 @@ impl Lock {
             position,
             largest_fence: 0,
         };
+        // `attempts` is not reset, so that tokens differ even if the caller repeats a nonce (R3).
         self.tries = 0;
         self.free_tries = 0;
         self.notifications.take();
@@ -252,12 +253,14 @@ impl Lock {
     /// # Errors
     /// [`WrongPhase::Idle`] if nothing is held or being acquired, as after [`Event::Lost`].
     pub fn release(&mut self, now: Instant) -> Result<(), WrongPhase> {
-        // A wait that is given up does not begin the attempt that is due: it would forget which
-        // nodes to release.
+        // Not `advance`: an attempt that is due would replace the list of nodes that may still have
+        // a key. It has asked no node yet, so cancelling it would release nothing (R4).
         let _is_due = self.catch_up(now);
         match self.phase {
             Phase::Idle | Phase::Releasing(_) => return Err(WrongPhase::Idle),
             Phase::Acquiring(attempt) => {
+                // A node that this attempt has not asked yet may still have the waiter in its
+                // queue, and would reserve the key for a client that is gone.
                 let nodes = attempt.asked().union(self.notifications.take().asked());
                 self.undo(attempt.token(), nodes, self.expiry(), Then::Nothing);
                 self.emit(Event::Failed { cause: Cause::Cancelled, tally: attempt.tally() });
@@ -270,6 +273,7 @@ impl Lock {
                 // The application has given the lease up, and is not interested in its latest
                 // extension.
                 self.event = None;
+                // Not only the nodes that accepted: one that gave no answer may have the key too.
                 self.undo(hold.token(), hold.asked(), hold.expires_at(), Then::Report);
             }
         }
@@ -287,8 +291,11 @@ impl Lock {
             return;
         }
         match &mut self.phase {
+            // The holder may release after a node has rejected this attempt, but before the attempt
+            // fails. The notification is kept, so that the next attempt can begin at once.
             Phase::Acquiring(_) => self.notifications.on_notified(node),
-            // A waiter that is in no queue does not wait for a release.
+            // Only a waiter in the queues waits for the holder's release. That release does not
+            // help an attempt that failed because nodes were silent or in quarantine.
             Phase::Waiting { cleanup, .. } if cleanup.queues() => {
                 self.notifications.on_notified(node);
                 if self.notifications.is_our_turn(quorum) {
@@ -324,7 +331,8 @@ impl Lock {
         if is_due {
             self.retry();
         }
-        // Where each attempt counts, the next one comes in its time.
+        // An exact retry policy has no free attempts, so this one would use up one that the
+        // application expects later.
         let is_free = !self.config.retry().is_exact();
         if began
             && is_free
@@ -337,11 +345,15 @@ impl Lock {
 
     /// Takes the reply to the command with this `id`.
     pub fn handle_reply(&mut self, now: Instant, id: CommandId, reply: Reply) {
+        // Deadlines come first. Otherwise a yes that arrives after `valid_until`, but before the
+        // timer, would revive a lease whose end the application may have seen (R11).
         self.advance(now);
         if !self.config.quorum().nodes().contains(id.node) {
             return;
         }
         match &mut self.phase {
+            // R3, R7: a yes to an earlier attempt is no vote. That attempt's release may have
+            // deleted the key since, and another client may have the node now.
             Phase::Acquiring(attempt) if attempt.token() == id.token => {
                 let largest = &mut self.request.largest_fence;
                 *largest = fence_of(&reply).max(*largest);
@@ -350,12 +362,16 @@ impl Lock {
             }
             Phase::Held(hold) if hold.token() == id.token => {
                 hold.on_reply(&self.config, self.now, &id, &reply);
+                // A node that rejects has lost the key and may vote for another client. Without a
+                // majority of promises the lock is lost now, not at the old `valid_until` (R10).
                 if hold.is_backed(&self.config, self.now) {
                     self.settle_extension();
                 } else {
                     self.lose(Loss::Rejected);
                 }
             }
+            // Only the answer to a release shows that a node is free of the token. A late yes to
+            // any other command means that it may have the key, and goes to the last arm.
             Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup)
                 if cleanup.token() == id.token && id.kind == Kind::Release =>
             {
@@ -368,6 +384,8 @@ impl Lock {
             | Phase::Waiting { .. }
             | Phase::Held(_)
             | Phase::Releasing(_) => {
+                // R6: the release may have overtaken this command and found nothing to delete. The
+                // key would then block other clients until it expires.
                 let accepted = matches!(reply, Reply::Accepted { .. });
                 if accepted && id.kind != Kind::Release {
                     self.release_late(id.node, id.token);
@@ -387,8 +405,8 @@ impl Lock {
         let (position, listening) = (self.request.position, self.listening);
         if let Some((node, token)) = self.late.take() {
             self.rounds = self.rounds.wrapping_add(1);
-            // Only the waiter of this request has a position; keys that an earlier one left are
-            // just released.
+            // The position belongs to the current acquire. With the token of an earlier one, the
+            // node would queue a nonce that no client waits with, and reserve the key for it.
             let is_ours = token.nonce() == self.request.nonce.0;
             let waits = match self.phase {
                 Phase::Acquiring(_) => true,
@@ -419,7 +437,8 @@ impl Lock {
     /// drained: there is one slot, and the next event overwrites it.
     pub fn poll_event(&mut self) -> Option<Event> {
         let mut event = self.event.take()?;
-        // The input that led to this event may then have changed the lease.
+        // A node may have withdrawn its promise since the event was stored. The application must
+        // not get a `valid_until` that a majority does not back any more.
         if let Some(current) = self.lease()
             && let Event::Granted(lease) | Event::Extended(lease) | Event::AtRisk { lease, .. } =
                 &mut event
@@ -488,6 +507,7 @@ impl Lock {
 
     /// Ends the deferral of a grant.
     pub(crate) fn allow_grant(&mut self, now: Instant) {
+        // The deferral has used up validity, so the attempt is decided again at this time (R2).
         self.now = self.now.max(now);
         if let Phase::Acquiring(attempt) = &mut self.phase {
             attempt.grant = Grant::AtOnce;
@@ -515,7 +535,8 @@ impl Lock {
         cleanup.queues().then_some(wait)
     }
 
-    /// Moves the next attempt. The end of the wait stands for none.
+    /// Moves the next attempt to `at`. If that is at or after the end of the wait, no attempt
+    /// follows, and the acquire fails when the wait ends.
     pub(crate) fn set_retry_at(&mut self, at: Instant) {
         let at = at.min(self.give_up_at());
         if let Phase::Waiting { retry_at, .. } = &mut self.phase {
@@ -537,6 +558,8 @@ impl Lock {
             cleanup.expires_at().max(self.expiry()),
             Then::Queue,
         );
+        // R7: these releases have the same token as the earlier ones. A late answer to one of those
+        // would count for the new release, which then might never be sent.
         again.start_over();
         if let Phase::Waiting { cleanup, .. } = &mut self.phase {
             *cleanup = again;
@@ -578,6 +601,8 @@ impl Lock {
                 return self.now >= *retry_at;
             }
             Phase::Held(hold) => {
+                // The loss comes first: an extension must not revive a lease that has ended,
+                // because another client may have held the lock since (R11).
                 if let Some(loss) = hold.timed_out(&self.config, self.now) {
                     self.lose(loss);
                 } else {
@@ -601,12 +626,16 @@ impl Lock {
         let Request { nonce, proposal, started, largest_fence, .. } = self.request;
         let elapsed = self.now.saturating_duration_since(started);
         let give_up_at = self.config.retry().attempt_ends_by(started, self.tries);
+        // R3: with one token for all attempts, a delayed release of an earlier attempt could delete
+        // a key that this one has counted as a vote.
         let token = Token::new(nonce.0, self.attempts);
         self.phase = Phase::Acquiring(Attempt::new(
             &self.config,
             self.now,
             self.rounds,
             if self.config.is_shared() { token.shared() } else { token },
+            // A node whose number is not below the proposal answers with a higher one. The nodes
+            // would then differ, and the grant would need a round of seals (R15).
             proposal.map(|proposal| proposal.advanced(elapsed, largest_fence)),
             give_up_at,
         ));
@@ -632,15 +661,19 @@ impl Lock {
         self.emit(Event::Granted(hold.lease(&self.config)));
     }
 
-    /// R4: whatever comes next, the attempt is undone first.
+    /// Undoes the attempt, then waits for the next one or gives up. Every node that was asked gets
+    /// a release, because one that gave no answer may have accepted (R4).
     fn fail_attempt(&mut self, cause: Cause) {
         let Phase::Acquiring(attempt) = self.phase else { return };
         let tally = attempt.tally();
         let useful = attempt.useful_after(self.config.quorum());
         self.notifications.on_failed(&tally);
+        // R8: after a split vote, possibly no client has the lock. If the attempt counted, clients
+        // that try only once could all fail on a free lock.
         if attempt.is_split(self.config.quorum()) {
             self.free_tries = self.free_tries.saturating_add(1);
         }
+        // A queue helps only against a holder: no release ends silence or a quarantine (R18).
         let is_contended = matches!(cause, Cause::Contended { .. });
         let queues = is_contended && self.request.position.is_some();
         let then = if queues { Then::Queue } else { Then::Nothing };
@@ -670,7 +703,8 @@ impl Lock {
     fn retry_at_once(&mut self) {
         let Phase::Waiting { retry_at, cleanup, .. } = &mut self.phase else { return };
         *retry_at = self.now;
-        // R4: not before what this very input lost is undone; then the timeout is due.
+        // R4: the next attempt would drop releases that were not handed out yet, and the keys of
+        // the failed one would reject it. If there are any, the next timeout begins the attempt.
         if !cleanup.has_commands() {
             self.retry();
         }
@@ -697,6 +731,8 @@ impl Lock {
             let nodes = cleanup.owed().union(queues);
             self.undo(cleanup.token(), nodes, cleanup.expires_at(), Then::Nothing);
             if let Phase::Releasing(cleanup) = &mut self.phase {
+                // R7: a late answer to the release that joined a queue must not count for the one
+                // that leaves it. The node would keep the waiter, and reserve the key for it.
                 cleanup.start_over();
             }
         }
@@ -715,6 +751,7 @@ impl Lock {
         let was_queued = self.notifications.is_queued(quorum);
         self.notifications.on_released(id.node);
         let is_queued = self.notifications.is_queued(quorum);
+        // A waiter that only some nodes have notified keeps its early retry: see `retry_soon`.
         if is_queued && !was_queued && !self.notifications.is_notified() {
             let retry = self.config.retry();
             let token = cleanup.token();
@@ -723,7 +760,7 @@ impl Lock {
     }
 
     fn retry_at(&self, token: &Token, useful: Option<Duration>, then: Then) -> Option<Instant> {
-        // Tokens are never repeated, not even after 2^28 attempts.
+        // The next number would be 1 again, and a token must never be repeated (R3).
         if self.attempts == Token::MAX_ATTEMPTS {
             return None;
         }
@@ -755,8 +792,8 @@ impl Lock {
         }
     }
 
-    /// R11: reported by the deadline, and final. The keys may outlive the lease, so they are
-    /// released.
+    /// Ends the lease for good (R11). Its keys may outlive it and would block other clients, so
+    /// they are released.
     fn lose(&mut self, loss: Loss) {
         let Phase::Held(hold) = self.phase else { return };
         let lease = hold.lease(&self.config);
@@ -764,8 +801,8 @@ impl Lock {
         self.emit(Event::Lost { lease, loss });
     }
 
-    /// Every way out of acquiring and holding leads through here. The phase changes first: when the
-    /// first release is handed out, the lock is not held any more (R12).
+    /// Releases `token` on these nodes. The phase changes before the first release is handed out:
+    /// once a node has run it, another client may get the lock (R12).
     fn undo(&mut self, token: Token, nodes: NodeSet, expires_at: Instant, then: Then) {
         let cleanup = self.cleanup(token, nodes, expires_at, then);
         self.phase = Phase::Releasing(cleanup);
@@ -800,6 +837,7 @@ impl Lock {
 
     /// R6: one more release for a node that accepted a command of a dead token.
     fn release_late(&mut self, node: NodeId, token: Token) {
+        // Counted from now, not from the sending: the node may have set the key just now.
         let expires_at = self.expiry();
         match &mut self.phase {
             Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup)
@@ -822,7 +860,8 @@ impl Lock {
         self.now.plus_nanos(self.config.drift().expiry_nanos(self.config.ttl()))
     }
 
-    /// An extension does not replace a grant that the application has not seen yet.
+    /// Stores the event. An extension does not replace a grant that the application has not seen
+    /// yet, or the application would never learn that it holds the lock.
     fn emit(&mut self, event: Event) {
         let update = matches!(event, Event::Extended(_) | Event::AtRisk { .. });
         if !(update && matches!(self.event, Some(Event::Granted(_)))) {

@@ -190,6 +190,8 @@ impl<E> Session<E> {
         proposal: Option<Proposal>,
     ) -> Result<(), WrongPhase> {
         self.lock.acquire(now, nonce, proposal)?;
+        // A position that the last acquire chose says since when that one waited. Keeping it would
+        // put this acquire ahead of clients that have waited longer.
         if self.waiter.take().is_some_and(|waiter| waiter.has_set_position) {
             self.lock.set_queue_position(None);
         }
@@ -251,12 +253,14 @@ impl<E> Session<E> {
     /// # Errors
     /// [`WrongPhase::Idle`] if nothing is held or being acquired.
     pub fn release(&mut self, now: Instant) -> Result<(), WrongPhase> {
+        // The lock still has the token, and would delete the keys that the new owner relies on.
         if self.stage == Stage::HandedOver {
             return Err(WrongPhase::Idle);
         }
         let lease = self.lock.lease();
         let released = self.lock.release(now);
-        // It fails if the lease has ended in the meantime.
+        // The release fails if the lease has ended since the last input. The application then gets
+        // `Lost`, and waits for no `Released`.
         if let (Ok(()), Some(lease)) = (&released, lease) {
             self.stage = Stage::Releasing(lease.token);
             self.deletions = Deletions::before(lease.valid_until);
@@ -284,6 +288,7 @@ impl<E> Session<E> {
     /// Takes the lease out, for another session to [adopt](Self::adopt). This one sends nothing
     /// more. Returns `None` if the lock is not held.
     pub fn hand_over(&mut self, now: Instant) -> Option<Lease> {
+        // A lease that has ended since the last input is lost, and must not be passed on (R11).
         self.handle_timeout(now);
         let lease = self.lease()?;
         self.stage = Stage::HandedOver;
@@ -317,11 +322,14 @@ impl<E> Session<E> {
             return;
         }
         if let Some(suspect) = list.observe(now, &id, &hints) {
-            // R20: that client may have a majority of nodes that we do not ask.
+            // R20: that client may have a majority of nodes that we do not ask. The veto comes
+            // before the reply, which may be the last one that a deferred grant waits for.
             self.lock.set_grant(id.token, Grant::Vetoed);
             self.caution.suspect = Some(suspect);
         }
         self.caution.awaited = list.suspect_nodes(now);
+        // Before the reply, too: it may fail the attempt, and the lock joins the queues only if it
+        // has a position by then.
         if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
             waiter.on_rejected(now, &mut self.lock, &id, &list.clock);
         }
@@ -341,14 +349,15 @@ impl<E> Session<E> {
     /// without a majority of others, the session gives up.
     pub fn handle_failure(&mut self, now: Instant, id: CommandId, error: E, is_denied: bool) {
         match (is_denied, id.kind) {
-            // A node that does not release may accept.
+            // A node that denies a release may still accept an acquire, so it still counts.
             (true, Kind::Release | Kind::Peek) => {}
             (true, Kind::Acquire | Kind::Seal | Kind::Extend) => self.denied.insert(id.node),
             (false, _) => self.denied.remove(id.node),
         }
         let is_hopeless = self.is_denied();
         if is_hopeless && self.lock.is_waiting() {
-            // The next attempt may be due, and would hide what the last one left.
+            // Before the answer, which would begin an attempt that is due. Cancelling that one
+            // would release nothing, and the keys of the last one would stay for their ttl.
             self.give_up(now, Cause::NoQuorum);
         }
         self.answer(now, id, Reply::Unknown, Response::Failed(error));
@@ -407,14 +416,16 @@ impl<E> Session<E> {
             if let Some(waiter) = self.waiter.as_mut().filter(|_| command.id.kind != Kind::Peek) {
                 waiter.describe(&mut command, &mut self.lock, &mut self.budget);
             }
-            // The lock takes a release that is held back for one without an answer.
+            // A release that the budget holds back is dropped here. To the lock it is a release
+            // without an answer, so the node does not count as released (R5).
             if self.budget.allows(&command.id, is_acquiring) {
                 break command;
             }
         };
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = self.due.max(command.deadline);
-        // With the first command of an attempt, before which no reply can come.
+        // R20: the grant is deferred with the first command of an attempt, before any reply can
+        // come. Later, a majority could have been granted already, or this could undo a veto.
         if command.id.kind == Kind::Acquire && command.id.node.index() == 0 && self.caution.begin()
         {
             self.lock.set_grant(command.id.token, Grant::Deferred);
@@ -445,6 +456,7 @@ impl<E> Session<E> {
             return None;
         }
         let Some(mut event) = self.lock.poll_event() else {
+            // No event is left that the responses to the previous question have to explain.
             self.poll.begin();
             return self.end_release();
         };
@@ -463,7 +475,8 @@ impl<E> Session<E> {
                 } else if let (Cause::DeadlineExceeded, Cause::Contended { .. }) =
                     (*cause, self.last_cause)
                 {
-                    // Whether a wait ends during an attempt or between two is chance.
+                    // It is chance whether a wait ends during an attempt or between two, so both
+                    // cases report that another client has the lock.
                     *cause = self.last_cause;
                 }
                 self.stage = Stage::Over;
@@ -471,7 +484,7 @@ impl<E> Session<E> {
             Event::Extended(_) => self.is_at_risk = false,
             Event::AtRisk { .. } => self.is_at_risk = true,
             Event::Lost { loss, .. } => self.stage = Stage::Lost(*loss),
-            // Nobody waits for it after a loss.
+            // `lose` releases the lock too, but the application has got `Lost` and expects no more.
             Event::Released(_) if !matches!(self.stage, Stage::Releasing(_)) => return None,
             Event::Released(Released::Confirmed) => {
                 self.stage = Stage::Confirmed;
@@ -495,6 +508,7 @@ impl<E> Session<E> {
         };
         let due = if self.stage == Stage::Confirmed { self.poll.due } else { self.due };
         let answers = [Some(due), self.linger_until].into_iter().flatten();
+        // A deadline that has passed would wake the driver again and again.
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
         let grant =
             self.lock.deferred().map(|majority| self.caution.grant_at(&majority).max(self.now));
@@ -591,11 +605,14 @@ impl<E> Session<E> {
     fn answer(&mut self, now: Instant, id: CommandId, reply: Reply, response: Response<E>) {
         self.unanswered = self.unanswered.saturating_sub(1);
         if self.stage == Stage::HandedOver {
-            // The lock is another session's.
+            // Another session owns the lease, so this one must neither lose nor release it.
         } else if id.kind == Kind::Peek {
+            // R18: the answer to a peek is only a hint. The lock would take its yes for a late
+            // vote, and send a release (R6).
             self.lock.handle_timeout(now);
         } else {
             self.lock.handle_reply(now, id, reply);
+            // Before `note`, which would drop the first response to a new question.
             self.poll.begin();
             self.poll.note(&id, response);
             if id.kind == Kind::Release && self.poll.question == Some(id.question()) {
@@ -623,7 +640,8 @@ impl<E> Session<E> {
 
     /// Ends an acquire that cannot succeed, or may not go on.
     fn give_up(&mut self, now: Instant, cause: Cause) {
-        // A driver may pass on many answers before it asks for events: the lock may be granted.
+        // The stage changes only in `poll_event`, and a driver may pass on many answers before it
+        // calls that. So the lock may be granted already, and must not be released here.
         let is_acquiring = self.stage == Stage::Acquiring && self.lock.lease().is_none();
         if is_acquiring && self.lock.release(now).is_ok() {
             self.stage = Stage::GivingUp(cause);
@@ -642,7 +660,11 @@ impl<E> Session<E> {
         if let Some(waiter) = &mut self.waiter {
             waiter.advance(self.now, &mut self.lock, &mut self.budget);
         }
+        // For drivers that poll events before commands. Otherwise an attempt that got no answer
+        // would be explained by the responses to the one before.
         self.poll.begin();
+        // Once the budget is used up, releases are not repeated, so there is no use in waiting for
+        // the lock to become idle.
         let is_clean = self.lock.is_idle() || self.is_quiet() && self.budget.is_used_up();
         if !is_clean {
             self.linger_until = None;

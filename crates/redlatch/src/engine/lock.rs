@@ -146,7 +146,8 @@ impl ManagedLock {
         acquirer: Caller<Lease>,
         waiter: Option<Waiter>,
     ) -> Self {
-        // One that counts its attempts makes them in its own time.
+        // An acquire with a number of attempts makes them at the times that its caller expects, so
+        // it does not wait behind other waiters.
         let shares = call.options.can_wait() && call.options.attempts().is_none();
         // Readers do not wait for each other.
         let line =
@@ -209,7 +210,8 @@ impl ManagedLock {
                 true
             }
             Some(Call::Extend) | None if self.session.lease().is_some() => true,
-            // An acquire must not be granted in the meantime.
+            // An acquire is cancelled at once. If this call waited in the backlog, the session
+            // could meanwhile get a lock that its caller has given up.
             Some(Call::Extend) | None => {
                 let was_acquiring = self.is_acquiring();
                 self.start(clock::now());
@@ -241,6 +243,7 @@ impl ManagedLock {
 
     fn start_acquire(&mut self, now: Instant, call: Acquire) -> Result<(), Error> {
         let Acquire { options, nonce, has_fence, since } = call;
+        // The time in the backlog is part of the caller's wait, which would otherwise be too long.
         let options = options.after(now.saturating_duration_since(since));
         let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));
         self.session = Session::new(options.config(self.session.config().quorum())?);
@@ -377,6 +380,7 @@ impl ManagedLock {
     /// that are not lingering.
     pub(crate) fn drain(&mut self, active: usize, outbox: &mut Outbox) {
         // R12: the guard shows the end of the lease before the first node is asked to release it.
+        // In the other order, another client could get the lock while the guard still shows it.
         self.handle_events(active);
         while let Some(command) = self.session.poll_command() {
             if let Some(due) = self.answer_due.get_mut(command.id.node().index()) {
@@ -391,6 +395,7 @@ impl ManagedLock {
         // Late answers move the end of the lease without an event (R1).
         self.update_status();
         while let Some(event) = self.session.poll_event() {
+            // Before the report: a caller that it wakes may look at the guard at once.
             self.update_status();
             self.span.in_scope(|| trace::event(&self.context.resources, &event));
             self.metrics.event(&event);
@@ -404,12 +409,14 @@ impl ManagedLock {
         let is_held = matches!(current, Status::Held { .. });
         let mut is_over = false;
         self.status.send_if_modified(|status| {
-            // No guard reads the status while this runs.
+            // A guard sets the flag while it borrows the status, which this closure excludes. So it
+            // cannot see the old lease end between this check and the change to the new one.
             is_over = is_held && self.was_seen_over.load(Ordering::SeqCst);
             !is_over && std::mem::replace(status, current) != current
         });
         if is_over {
-            // R11: the lease was extended after a guard had seen its end.
+            // R11: the lease was extended after a guard had seen its end. The application may have
+            // acted on that, so the lock stays lost.
             self.session.lose(clock::now(), Loss::Expired);
         }
     }
@@ -484,6 +491,8 @@ impl ManagedLock {
     fn report_release(&mut self, released: Released) {
         if let Some(caller) = self.releaser.take() {
             let result = match released {
+                // Before `Confirmed`: nodes without the key confirm a release too, but then another
+                // client may have held the lock while the caller relied on it.
                 _ if self.session.was_lost_before_release() => Err(self.lost(Loss::Rejected)),
                 Released::Confirmed => Ok(()),
                 Released::Unconfirmed { expires_at } => Err(Error::Unconfirmed {

@@ -167,8 +167,11 @@ impl Locks {
     fn start_calls(&mut self) {
         while let Some(id) = self.backlog.pop() {
             if let Some(lock) = self.locks.get_mut(&id) {
-                // A session keeps one event, which the call would replace.
+                // A session keeps only one event. The call could replace one that was not reported
+                // yet, and the caller that waits for it would get no result.
                 lock.drain(self.active, &mut self.outbox);
+                // R1: a lease counts from this instant, so it is read before the commands leave. It
+                // is read here, so that the time in the backlog does not use up their deadlines.
                 lock.start(clock::now());
                 self.settle(id);
             }

@@ -144,6 +144,8 @@ impl Requests {
         });
         let order = request.ordered_connection();
         request.is_last = order.is_some();
+        // Commands keep their order only on one connection. One that is pending on another
+        // connection, or still connects, may run after this one.
         for other in self.pending.iter_mut().filter(|it| it.command.id.node() == id.node()) {
             other.is_last = false;
             request.is_last &= other.ordered_connection() == order;
@@ -194,9 +196,10 @@ impl Requests {
 }
 
 impl Request {
-    /// The session repeats a release when a node answers the acquire late, in case the release has
-    /// overtaken it (R7). On one connection to one server it cannot have. A release that is overdue
-    /// is repeated for another reason.
+    /// Whether this pending release makes `command` unnecessary. The session repeats a release when
+    /// a node answers the acquire late, in case the release has overtaken it (R6, R7). On one
+    /// connection to one server it cannot have. An overdue release may be lost, so it is sent
+    /// again.
     fn stands_for(&self, command: &Command) -> bool {
         self.is_last
             && self.twin.is_none()
@@ -215,6 +218,8 @@ impl Request {
 impl Request {
     fn connected(&mut self, connection: Connection) -> Option<Outcome> {
         self.connection = Some(connection);
+        // After its deadline, an acquire would most likely only leave a key that blocks other
+        // clients. A release frees the node however late it comes.
         let is_useless =
             clock::now() >= self.command.deadline && !matches!(self.command.op, Op::Release { .. });
         is_useless.then(|| Err(NodeError::new("not connected in time")))
@@ -243,6 +248,8 @@ impl Request {
                     }
                 })
             }
+            // Sending it again is safe even if the node has run it. The command keeps its id, so a
+            // promise still counts from the first sending (R1).
             Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
                 (self.is_repeated, self.may_have_run) = (true, true);
                 (self.connection, self.call) = (None, None);
@@ -269,7 +276,8 @@ impl Request {
 
     fn go_alone(&mut self) -> Option<Outcome> {
         self.is_alone = true;
-        // Behind its own release, it would only leave a key.
+        // The release of this attempt may have been sent since. An acquire that ran after it would
+        // only leave a key.
         let is_overtaken = !self.is_last && matches!(self.command.op, Op::Acquire { .. });
         is_overtaken
             .then(|| Err(NodeError::new("the acquire had ended before the node could run it")))
@@ -280,9 +288,11 @@ impl Request {
     fn interpret(&self, dialect: ClientDialect, reply: Reply) -> Result<Reply, NodeError> {
         let is_doubtful = self.may_have_run && matches!(reply, Reply::Rejected { .. });
         match (dialect, self.command.op) {
+            // `SET NX` also rejects our own token, so this does not show another holder (R5).
             (ClientDialect::Plain, Op::Acquire { .. }) if is_doubtful => {
                 Err(NodeError::new("the connection broke"))
             }
+            // The session would take the missing key for a sign that the lock had been lost.
             (_, Op::Release { .. }) if is_doubtful => Ok(Reply::Accepted { fence: None }),
             (_, _) => Ok(reply),
         }

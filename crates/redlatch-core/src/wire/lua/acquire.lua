@@ -21,6 +21,7 @@ local held, proposal = redis.call('GET', LOCK), tonumber(PROPOSAL)
 -- Adding 0 raises an error if the stored fence is not a number.
 local fence = (proposal > 0 and redis.call('GET', FENCE) or 0) + 0
 --@include now
+-- Its own token is accepted: a client sends a command again if the answer was lost.
 if held and held ~= TOKEN then
   local left = redis.call('PTTL', LOCK)
   --@include is_taken

@@ -38,6 +38,8 @@ if holder or (own > 0 and own < count) then
   --@include reject
 end
 --@include is_clock_off
+-- A repeated command changes nothing, unless the numbers were evicted in between. They are written
+-- before the keys, so that a script which fails half-way leaves no lock.
 if proposal > 0 and (own == 0 or fence == 0) then
   --@include raise_fence
   for i = 1, count do redis.call('SET', FENCE, digits, 'PXAT', expiry) end

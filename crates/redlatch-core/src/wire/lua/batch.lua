@@ -49,11 +49,14 @@ local function acquire()
   local proposal = tonumber(PROPOSAL)
   if proposal > 0 then
     local fence = tonumber(try('GET', FENCE) or 0)
+    -- The answer has no room for a fence, so the proposal itself has to be above the stored number.
+    -- Otherwise this node could give one number to two tokens (R15).
     if not (fence and fence < proposal and (now or clock())) then return ALONE end
     --@include is_clock_off
     if is_clock_off then return ALONE end
   end
-  -- NX saves the GET, and also refuses a key of another type.
+  -- A key may hold this token or a reservation, which acquire.lua tells from another holder. NX
+  -- also refuses a key of another type.
   if not call('SET', LOCK, TOKEN, 'NX', 'PX', TTL) then return ALONE end
   -- If the key stayed without its fence, acquire.lua would grant it with the previous holder's.
   if proposal > 0 and try('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY).err then
@@ -72,7 +75,9 @@ local function delete_released()
 end
 
 local function release()
+  -- With a queue, the key has to go to the next waiter, which only release.lua does (R18).
   if try('PTTL', QUEUE) ~= NO_KEY then return ALONE end
+  -- A key in `released` is still there, but a second release must find it gone, as it would alone.
   local held = not released[LOCK] and try('GET', LOCK)
   if held == TOKEN then
     released[#released + 1], released[LOCK] = LOCK, true
@@ -93,6 +98,8 @@ local function extend()
 end
 
 for i, kind in ipairs({string.byte(KINDS, 1, -1)}) do
+  -- Any other command has to see the releases before it. An extension would otherwise be accepted
+  -- for a key that this script then deletes.
   if kind ~= IS_RELEASE and released[1] then delete_released() end
   if kind == IS_RELEASE then
     answers[i], key, at = release(), key + 2, at + 1

@@ -17,7 +17,9 @@
 -- deleted, or queued if that was asked; or {REJECTED}. A poller gets the answer of peek.lua.
 
 local held = redis.call('GET', LOCK)
--- The usual case: nobody waits, nor does this client. Redis would format numbers as floats.
+-- The usual case: no client waits, not even this one. The token is compared because the lease may
+-- have ended, and the key may be another client's. The range is given as strings, which Redis does
+-- not have to format as floats.
 if held == TOKEN and WAIT == '1' and not SINCE and not (QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1]) then
   return {redis.call('DEL', LOCK)}
 end
@@ -36,7 +38,9 @@ if not waits and (has_left or done == ACCEPTED) then
 elseif held == READERS_TOKEN and (waits or not kind and string.sub(TOKEN, ATTEMPT_AT) > '00000001') then
   keep_readers_out(tonumber(place_ms or PLACE_MS))
 end
--- A writer outside the queue would never find the key free if it went from reader to reader.
+-- The key is reserved in this script, or the client that released it would take it again before any
+-- waiter. It stays free if a writer waits only outside the queue: that writer would never get it if
+-- it went from reader to reader.
 if not held and (not wanted() or first_writer()) then
   --@include hand_over
 end

@@ -11,6 +11,8 @@
 
 -- Without the token, the number may belong to a later holder.
 if redis.call('GET', LOCK) ~= TOKEN then return {REJECTED} end
+-- A delayed seal must not lower the number, or a later holder could get a fence that was granted
+-- before. The answer has the number, because the node counts only for exactly that one.
 local fence = math.max(tonumber(AT_LEAST), tonumber(redis.call('GET', FENCE) or '0'))
 --@include store_fence
 return {ACCEPTED, fence}

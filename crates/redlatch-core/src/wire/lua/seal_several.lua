@@ -9,6 +9,7 @@
 
 local fence, count = tonumber(AT_LEAST), tonumber(COUNT)
 for i = 1, count do
+  -- Without the token, the number may belong to a later holder.
   if redis.call('GET', LOCK) ~= TOKEN then return {REJECTED} end
   fence = math.max(fence, tonumber(redis.call('GET', FENCE) or '0'))
 end

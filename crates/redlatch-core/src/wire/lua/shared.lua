@@ -35,8 +35,8 @@ local is_in = redis.call('ZSCORE', READERS, TOKEN)
 --@include queue_writes
 --@include may_read
 
--- The key lasts as long as its last reader. So does a `fence` that is given, which is stored as one
--- of readers: with a zero before it.
+-- Only the key keeps writers out, so it lasts as long as its last reader. A `fence` that is given
+-- lasts at least as long, and is stored with a zero before it, which marks it as that of readers.
 local function update_key(fence)
   local last = redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
   if last then
@@ -58,6 +58,7 @@ if COMMAND == 'release' then
   local done, attempts, own = REJECTED, tonumber(string.sub(TOKEN, ATTEMPT_AT + 1), 16), {reservation}
   for i = 1, math.min(attempts, 50) do own[i + 1] = string.format('%se%07x', nonce, i) end
   for _, reader in ipairs(attempts > 50 and redis.call('ZRANGE', READERS, 0, -1) or own) do
+    -- Not a later attempt: this release may be delayed, and that attempt may hold the lock (R4).
     if string.sub(reader, 1, NONCE_DIGITS) == nonce and reader <= TOKEN then
       done = math.max(done, redis.call('ZREM', READERS, reader))
     end
@@ -65,7 +66,7 @@ if COMMAND == 'release' then
   if held == reservation then done, held = ACCEPTED, READERS_TOKEN end
   if held == READERS_TOKEN then update_key() end
   --@include join
-  -- As in release.lua.
+  -- A writer outside the queue would never find the key free if it went from reader to reader.
   if not held and (not wanted() or first_writer()) then
     --@include hand_over
   end
@@ -76,6 +77,7 @@ end
 local stored = (number > 0 or COMMAND == 'extend') and redis.call('GET', FENCE) or ''
 -- Adding 0 raises an error if the stored fence is not a number.
 local fence, is_of_readers = ('0' .. stored) + 0, string.sub(stored, 1, 1) == '0'
+-- A reader that is gone is not added again: a writer may have held the lock since (R10).
 if COMMAND ~= 'acquire' and not is_in then return {REJECTED} end
 if COMMAND == 'seal' then
   fence = math.max(fence, number)
@@ -83,6 +85,7 @@ if COMMAND == 'seal' then
   return {ACCEPTED, fence}
 end
 if COMMAND == 'extend' then
+  -- GT, because an extension must never cut what an earlier answer has promised (R10).
   redis.call('ZADD', READERS, 'GT', now + TTL, TOKEN)
   -- If the node forgot their fence, the next reader would get a higher one.
   update_key(is_of_readers and fence)
@@ -110,6 +113,7 @@ local proposal = number
 if proposal > 0 and not is_of_readers then
   fence = fence > 0 and fence + 1 or is_clock_off and now * 1000 or proposal
 end
+-- NX, because a repeated acquire must not replace the expiry that an extension has set.
 redis.call('ZADD', READERS, 'NX', now + TTL, TOKEN)
 remove(nonce)
 redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))

@@ -19,6 +19,8 @@ for _ = 1, MAX_STEPS do
     if is_due then redis.call('ZREM', QUEUE, UNUSED .. client) end
   end
   if is_due then
+    -- No attempt has this number, so a reservation is no vote: the waiter still has to acquire. It
+    -- expires soon, because the waiter may have crashed.
     held = waiter .. RESERVED
     redis.call('SET', LOCK, held, 'PX', RESERVATION_MS)
     if not polls then redis.pcall('PUBLISH', channel, waiter) end

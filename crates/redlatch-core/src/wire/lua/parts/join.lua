@@ -12,7 +12,7 @@ elseif not kind and IS_LISTENER then
   kind, place_ms, since = LISTENS, PLACE_MS, SINCE
 end
 since = since and since + ROLE_SCORE
--- This client is at work, so it may get another reservation.
+-- A release shows that this client is not stopped, so it may get another reservation.
 redis.call('ZREM', QUEUE, UNUSED .. client)
 local has_left, is_queued = false, false
 if kind == LISTENS then

@@ -19,10 +19,11 @@ if held == nonce .. RESERVED then
 elseif IS_READER and is_read then
   if may_read() or redis.call('ZSCORE', READERS, nonce .. RESERVED) then standing = TURN end
 elseif is_read then
-  -- Its release keeps new readers out.
+  -- A peek writes nothing, so the writer has to join again to keep new readers out (R19).
   if not wanted() then standing = JOIN end
 elseif not held and not (IS_READER and not may_read()) then
-  -- The key has expired, so no release has handed it over. That of this poller will.
+  -- The key has expired, so no release has handed it over. If this poller is not the first, the
+  -- release with which it joins again reserves the key for the first waiter.
   standing = ahead == 0 and TURN or JOIN
 end
 return {ACCEPTED, standing, held and redis.call('PTTL', LOCK) or -1}
