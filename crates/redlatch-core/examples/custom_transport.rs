@@ -29,7 +29,7 @@ const MAX_RESPONSE_BYTES: u64 = 1_024;
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let nodes: Result<Vec<_>, _> = std::env::args().skip(1).map(|node| node.parse()).collect();
-    let nodes = nodes.map_err(|_| "give each node as IP:PORT, such as 127.0.0.1:7101")?;
+    let nodes = nodes.ok().filter(|nodes| !nodes.is_empty()).ok_or("give each node as IP:PORT")?;
     let config = Config::new(Quorum::of(nodes.len())?, Ttl::from_millis(10_000)?)?
         .with_retry(Retry::within(Duration::from_secs(5)))
         .with_renewal(Renewal::up_to(Duration::from_secs(3_600)));
