@@ -13,7 +13,7 @@ const waiting = new WeakMap<Signal, { readonly callbacks: Set<() => void>; stop(
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
     if (signal === undefined) return () => {};
     let all = waiting.get(signal);
-    if (all === undefined) {
+    if (!all) {
         const callbacks = new Set<() => void>();
         const abort = (): void => {
             for (const each of [...callbacks]) each();

@@ -171,7 +171,7 @@ export class Client {
             const output = await work(controller.signal as Signal, lock);
             // It may have kept the thread, so that no timer could fire.
             const { loss } = lock;
-            if (loss !== undefined) throw loss;
+            if (loss) throw loss;
             return output;
         } finally {
             done();
@@ -185,7 +185,7 @@ export class Client {
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
         const node = agreement(context, answers);
         const agreed = answers[node];
-        if (agreed === undefined) return { state: node === FREE ? "free" : "undecided", nodes };
+        if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };
         const flag = FLAGS[contentOf(context, agreed)];
         const { remaining = Infinity } = agreed;
         return { state: "held", ...(flag && { [flag]: true }), remaining, nodes };
@@ -293,7 +293,7 @@ export class Client {
      * anything. @internal
      */
     async ready(): Promise<Context> {
-        if (this.#context === undefined) {
+        if (!this.#context) {
             instantiate(await this.#loadModule());
             const {
                 restartGuard,
@@ -357,7 +357,7 @@ function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
 
 function sighted(node: string, answer: Sighting | undefined): NodeSighting {
     const { holder, remaining = Infinity, fence, error } = answer ?? {};
-    if (holder === undefined) return { node, state: "unknown", ...(error ? { error } : {}) };
+    if (holder === undefined) return { node, state: "unknown", ...(error && { error }) };
     const known = fence === undefined ? {} : { fence };
     return holder === null
         ? { node, state: "free", ...known }

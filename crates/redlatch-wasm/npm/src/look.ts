@@ -120,7 +120,7 @@ function sightingOf(reply: unknown): Sighting {
     return {
         holder: holder === null ? null : textOf(holder),
         remaining: left < 0 ? Infinity : Number(left),
-        ...(fence > 0 ? { fence: Number(fence) } : {}),
+        ...(fence > 0 && { fence: Number(fence) }),
     };
 }
 
@@ -147,5 +147,5 @@ export function ask(node: Peer, args: readonly string[], timeout = ASK_TIMEOUT):
 }
 
 export function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {
-    return answers.filter((one): one is Sighting => one !== undefined && one.error === undefined);
+    return answers.filter((one): one is Sighting => !!one && !one.error);
 }

@@ -111,11 +111,9 @@ export class LockLoop {
         const { waitUntil } = options;
         this.#keepAlive = waitUntil && new KeepAlive(() => waitUntil(this.settled()));
         forgetAbandoned();
-        // Holes become NaN.
-        const list = Float64Array.from(Object.assign([], settings));
         // No `await` before `open`: the module gives these names to the next lock that it opens.
         nameAll(context, names);
-        const lock = context.core.open(this, list);
+        const lock = context.core.open(this, settings);
         if (lock < 0) check(-lock, this.#sender.args[0]);
         this.#sender.lock = lock;
     }
@@ -256,7 +254,7 @@ export class LockLoop {
             // Before the first release is sent: from then on, another client can get the lock.
             this.isHeld = false;
             this.#releasing = { resolve, reject };
-            this.#rejectExtensions(this.notHeld());
+            this.#rejectExtensions();
             this.#input(Input.Release);
         });
         return this.#release;
@@ -265,7 +263,7 @@ export class LockLoop {
     /** Stops, and leaves the keys to the loop that takes the lease over. */
     detach(): void {
         this.isHeld = false;
-        this.#rejectExtensions(this.notHeld());
+        this.#rejectExtensions();
         this.#input(Input.Detach);
     }
 
@@ -330,13 +328,15 @@ export class LockLoop {
         const { resources } = this.#options;
         publish(event, () => ({
             resources,
-            ...(this.fence > 0 ? { fence: this.fence } : {}),
+            ...(this.fence > 0 && { fence: this.fence }),
             ...more,
         }));
     }
 
-    #rejectExtensions(error: Error): void {
-        for (const extension of this.#extensions.splice(0)) extension.reject(error);
+    /** Creates no error unless an extension is pending: its stack trace takes long. */
+    #rejectExtensions(error?: Error): void {
+        for (const extension of this.#extensions.splice(0))
+            extension.reject((error ??= this.notHeld()));
     }
 
     /** The application waits for nothing any more. */
@@ -537,7 +537,7 @@ export class LockLoop {
         // Only an extension that too few nodes accepted explains a loss.
         this.#loss ??= new LostError(this.#names(), this.#isAtRisk ? votes : [], why);
         this.#publish("lost", { loss: why });
-        this.#rejectExtensions(this.#loss);
+        this.#rejectExtensions();
         this.#releasing?.reject(this.#loss);
         for (const listener of this.#onLost.splice(0)) listener(this.#loss);
     }

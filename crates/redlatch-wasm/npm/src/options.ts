@@ -123,8 +123,8 @@ export interface Request {
     readonly otherRequests?: number;
 }
 
-/** @internal */
-export type Settings = { [setting in Setting]?: number };
+/** Indexed by `Setting`. The module reads a hole as NaN, which stands for the default. @internal */
+export type Settings = number[];
 
 /** @internal */
 export function settingsOf(
@@ -146,7 +146,8 @@ export function settingsOf(
     ]);
     if (lock.releaseInBackground && !lock.waitUntil)
         throw new InvalidRequestError("`releaseInBackground` needs `waitUntil`");
-    const settings: Settings = { [Setting.Ttl]: number("the ttl", ttl, 1) };
+    const settings: Settings = [];
+    settings[Setting.Ttl] = number("the ttl", ttl, 1);
     if (isRenewed) settings[Setting.MaxHold] = MAX_HOLD;
     for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
         const [setting, min, max] = numbers[key];

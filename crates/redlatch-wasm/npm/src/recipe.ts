@@ -15,8 +15,8 @@ import type { LockOptions } from "./options.js";
 import type { Peer } from "./scripts.js";
 import { ASK_TIMEOUT, Failure, NOT_SHARED, SUSPENSIONS, WRONG_TYPE } from "./shared.js";
 
-/** Without a limit, in ms. */
-export const ALWAYS = 2 ** 52;
+/** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
+export const ALWAYS = 0x10_0000_0000_0000;
 
 export function refuseShared({ shared }: LockOptions): void {
     if (shared) throw new InvalidRequestError(NOT_SHARED);

@@ -294,7 +294,7 @@ export default class Redlock extends EventEmitter {
         }
         // The routine may have kept timers from firing, or the release may have found the loss.
         if (loop.loss) lost(loop.loss);
-        if (signal.error !== undefined) throw signal.error;
+        if (signal.error) throw signal.error;
         return output;
     }
 
@@ -342,7 +342,7 @@ export default class Redlock extends EventEmitter {
         if (known?.duration === duration) return known;
         const remaining = known?.loop.remaining() ?? Math.max(lock.expiration - Date.now(), 0);
         // What is over stays with the loop that knows why.
-        if (remaining === 0 && known !== undefined) return known;
+        if (remaining === 0 && known) return known;
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
         const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_DURATION_MS);
         const options = lockOptions(settings, false);
@@ -407,7 +407,7 @@ class Statistics implements VoteObserver {
 
     onSent(op: Op): VoteRecorder | undefined {
         const kind = kindOf(op);
-        if (kind === undefined) return undefined;
+        if (!kind) return undefined;
         const clients = [...this.#redlock.clients];
         const stats: ExecutionStats = {
             membershipSize: clients.length,
@@ -475,7 +475,7 @@ function lockOptions(settings: Settings, renewed: boolean): LockOptions {
             ? {}
             : { maxAttempts: retryCount + 1 }),
         retryDelay: [min, retryDelay + retryJitter],
-        ...(renewed ? { renewUpTo: ENDLESS_MS } : {}),
+        ...(renewed && { renewUpTo: ENDLESS_MS }),
     };
 }
 

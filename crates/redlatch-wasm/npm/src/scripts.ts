@@ -41,19 +41,20 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
         ...node,
         retries: 0,
         async send(args, options, isWanted) {
-            const [command, sha1 = "", ...rest] = args;
+            const [command, sha1 = ""] = args;
             if (command !== "EVALSHA") return node.send([...args], options);
             const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
             for (let call = first; ; peer.retries += 1) {
                 try {
-                    let head = headOf(core, call, sha1);
+                    let head = call === HASH ? [command, sha1] : headOf(core, call, sha1);
                     if (scriptHeader && head[1] === sha1) {
                         head = heads[scriptHeader + sha1] ??= [
                             command,
                             await hashOf(scriptHeader + headOf(core, TEXT, sha1)[1]),
                         ];
                     }
-                    const reply = await node.send([...head, ...rest], options);
+                    // Spreading would allocate several times as much, for each command.
+                    const reply = await node.send(head.concat(args.slice(2)), options);
                     if (call !== first) {
                         remembered = core.script_remembered(call);
                         // It differs from the call only if the text has replaced a missing hash.

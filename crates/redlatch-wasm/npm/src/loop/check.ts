@@ -28,8 +28,8 @@ export async function proofOfLoss(
 }
 
 function holderVote(node: string, answer: Sighting | undefined, token: string): Vote {
-    if (answer === undefined) return { node, vote: "silent" };
+    if (!answer) return { node, vote: "silent" };
     const { holder, error } = answer;
-    if (error !== undefined) return { node, vote: "failed", error };
+    if (error) return { node, vote: "failed", error };
     return { node, vote: holder === token ? "accepted" : "rejected" };
 }

@@ -8,6 +8,9 @@ import { Vote as Answer, Op, Shape } from "../shared.js";
 import { Round, type VoteObserver } from "./round.js";
 import { isDenied } from "./votes.js";
 
+/** No reply to a command of a lock is longer. */
+const MAX_ITEMS = 8;
+
 interface SentRelease {
     readonly args: string[];
     readonly reply: Promise<Reply>;
@@ -60,10 +63,10 @@ export class Sender {
         // And it could follow the application's QUIT, which fails then. But an acquire that was
         // retried with the text of its script may have run after the first release.
         const isRepeated = release?.args === args && release.retries === retries;
-        const send = (): Promise<Reply> => target.send(args, options);
         // An extension that overtook the acquire of an adopted lease would find no key.
+        const send = (): Promise<Reply> => target.send(args, options);
         const reply = isRepeated ? release.reply : (this.after[node]?.then(send, send) ?? send());
-        this.after[node] = undefined;
+        this.after[node] &&= undefined;
         this.latest[node] = reply;
         this.#releases[node] =
             target.isOrdered && op === Op.Release ? { args, reply, retries } : undefined;
@@ -72,7 +75,7 @@ export class Sender {
 
     #answered(id: number, node: number, round: Round, reply: Reply): void {
         const numbers = numbersOf(reply);
-        if (numbers === undefined) return this.#failed(id, node, round, unexpected());
+        if (!numbers) return this.#failed(id, node, round, unexpected());
         const { lock } = this;
         const vote =
             lock === undefined ? Answer.Pending : this.#context.core.reply(lock, id, numbers);
@@ -98,9 +101,10 @@ function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];
     if (typeof reply === "string" || ArrayBuffer.isView(reply))
         return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
-    const items = Array.isArray(reply) ? reply : [reply];
-    if (items.length > 8) return undefined;
-    const numbers = items.map((item: unknown) => (typeof item === "bigint" ? Number(item) : item));
-    if (!numbers.every(Number.isSafeInteger)) return undefined;
-    return [Array.isArray(reply) ? Shape.Array : Shape.Int, ...(numbers as number[])];
+    const numbers = [Array.isArray(reply) ? Shape.Array : Shape.Int]
+        .concat(reply as number[])
+        .map((item) => (typeof item === "bigint" ? Number(item) : item));
+    return numbers.length <= 1 + MAX_ITEMS && numbers.every(Number.isSafeInteger)
+        ? numbers
+        : undefined;
 }

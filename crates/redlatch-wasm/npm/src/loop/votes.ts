@@ -14,6 +14,15 @@ import { warn } from "../events.js";
 import type { Peer } from "../scripts.js";
 import { Vote as Answer } from "../shared.js";
 
+const VOTES: Record<Answer, Vote["vote"]> = {
+    [Answer.Pending]: "silent",
+    [Answer.Accepted]: "accepted",
+    [Answer.Rejected]: "rejected",
+    [Answer.Quarantined]: "quarantined",
+    [Answer.Failed]: "failed",
+    [Answer.Overdue]: "failed",
+};
+
 /** Returns the vote of a node. `remaining` is negative if the node did not say it. */
 export function voteOf(
     peer: Peer,
@@ -21,22 +30,14 @@ export function voteOf(
     remaining: number,
     error: NodeError | undefined,
 ): Vote {
-    const node = peer.name;
-    const time = remaining < 0 ? {} : { remaining };
-    switch (answer) {
-        case Answer.Accepted:
-            return { node, vote: "accepted" };
-        case Answer.Rejected:
-            return { node, vote: "rejected", ...time };
-        case Answer.Quarantined:
-            return { node, vote: "quarantined", ...time };
-        case Answer.Failed:
-            return { node, vote: "failed", error: error ?? unexpected() };
-        case Answer.Overdue:
-            return { node, vote: "failed", error: (peer.overdue ??= overdue(peer.timeoutHint)) };
-        case Answer.Pending:
-            return { node, vote: "silent" };
-    }
+    const vote = VOTES[answer];
+    if (answer === Answer.Overdue) error = peer.overdue ??= overdue(peer.timeoutHint);
+    return {
+        node: peer.name,
+        vote,
+        ...(vote === "failed" && { error: error ?? unexpected() }),
+        ...(remaining >= 0 && { remaining }),
+    };
 }
 
 /** Whether a node would answer the same again. @internal */

@@ -77,11 +77,13 @@ export function commands(client: IoredisLike, name?: string): Node {
             cork();
             const reply = call(client, args);
             watchdog?.watch(args, reply);
-            return reply.then(hasStringNumbers ? withNumbers : undefined, (error) =>
-                rethrowWithAdvice(error, "if this lasts, set `reconnectOnError` of ioredis"),
-            );
+            return reply.then(hasStringNumbers ? withNumbers : undefined, rethrowForIoredis);
         },
     };
+}
+
+function rethrowForIoredis(error: unknown): never {
+    return rethrowWithAdvice(error, "if this lasts, set `reconnectOnError` of ioredis");
 }
 
 /** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */
@@ -90,10 +92,11 @@ export function isMock(client: object): boolean {
     return call === undefined && "options" in client && typeof defineCommand === "function";
 }
 
-function call(client: any, [command = "", ...args]: readonly string[]): Promise<Reply> {
+function call(client: any, command: readonly string[]): Promise<Reply> {
+    const args = command.slice(1);
     // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without them it
     // adds no prefix, and asks the wrong node of a cluster.
-    const name = command.toLowerCase();
+    const name = (command[0] as string).toLowerCase();
     if (isMock(client)) return client[name](...args);
     if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
     // An automatic pipeline of a cluster takes the hash of a script for its key, and then fails

@@ -7,7 +7,7 @@
  */
 const UNCORKED = 8;
 /** The node begins to work on so many commands while the next are written. */
-const MAX_CORKED = 64;
+const MAX_CORKED = 256;
 
 interface Corkable {
     cork(): void;
