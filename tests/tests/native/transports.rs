@@ -1,11 +1,15 @@
 //! Nodes behind a transport of the application's: here the example with fred.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use redlatch::transport::{Error, Reply, Transport};
 use redlatch::{Options, Redlatch};
 use redlatch_example_fred::Fred;
 use redlatch_tests::{RedisServer, eventually};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::support::{FOREVER, endless, ends};
 
@@ -97,6 +101,47 @@ async fn the_error_of_a_lock_says_what_the_transport_has_done() {
         let error = ends(client(transport).acquire("job", options)).await.expect_err("no vote");
         assert!(error.to_string().contains(cause), "{error}");
     }
+}
+
+/// Rejects the first acquire and accepts the second. A late one does the opposite, and answers the
+/// first only when the test says so.
+struct Scripted {
+    is_late: bool,
+    may_answer: watch::Receiver<bool>,
+    acquires: AtomicUsize,
+    late_releases: Arc<AtomicUsize>,
+}
+
+impl Transport for Scripted {
+    async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        if command[0] != b"SET" {
+            self.late_releases.fetch_add((*self.may_answer.borrow()).into(), Ordering::Relaxed);
+            return Ok(Reply::Array(vec![Reply::Int(0)]));
+        }
+        let is_first = self.acquires.fetch_add(1, Ordering::Relaxed) == 0;
+        if is_first && self.is_late {
+            self.may_answer.clone().wait_for(|may| *may).await?;
+        }
+        Ok(if is_first == self.is_late { Reply::Bytes("OK".into()) } else { Reply::Nil })
+    }
+}
+
+/// R6. On the test's thread, so that the client finds both answers when it looks the next time.
+#[tokio::test]
+async fn late_acquires_that_are_answered_together_are_all_released() {
+    let (gate, may_answer) = watch::channel(false);
+    let late_releases = Arc::new(AtomicUsize::new(0));
+    let builder = Redlatch::builder().plain().accept_other_nodes().anonymous();
+    let builder = (0..5).fold(builder.runtime(Handle::current()), |builder, node| {
+        let (may_answer, late_releases) = (may_answer.clone(), late_releases.clone());
+        let acquires = AtomicUsize::new(0);
+        let transport = Scripted { is_late: node >= 3, may_answer, acquires, late_releases };
+        builder.transport(node.to_string(), transport)
+    });
+    let redlatch = builder.build().expect("a client");
+    let _held = ends(redlatch.acquire("job", endless().wait(FOREVER))).await.expect("attempt 2");
+    gate.send_replace(true);
+    eventually("both are released", async || late_releases.load(Ordering::Relaxed) == 2).await;
 }
 
 #[test]

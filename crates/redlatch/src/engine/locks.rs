@@ -121,6 +121,9 @@ impl Locks {
             Message::Request(lock, id, progress) => {
                 let Some(managed) = self.locks.get_mut(&lock) else { return };
                 managed.handle_progress(&id, progress, &mut self.outbox);
+                // A session has room for the output of one input: a second late answer would
+                // replace the release that the first has caused (R6). The write still comes later.
+                managed.drain(self.active, &mut self.outbox);
                 lock
             }
             Message::Notified { lock, node } => {
