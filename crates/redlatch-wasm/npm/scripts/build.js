@@ -4,7 +4,7 @@ import { execFileSync } from "node:child_process";
 import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
-import { sharedSource } from "./shared.js";
+import { constantsSource } from "./constants.js";
 import { internalNames } from "./internal.js";
 
 const here = join(import.meta.dirname, "..");
@@ -62,7 +62,7 @@ const needless = [
 
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
-writeFileSync(join(here, "src/shared.ts"), sharedSource());
+writeFileSync(join(here, "src/constants.ts"), constantsSource());
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
 

@@ -21,7 +21,7 @@ import {
 } from "./options.js";
 import { hasIsolatedRequests } from "./runtime.js";
 import { peerOf } from "./scripts.js";
-import { ASK_TIMEOUT, Content, WAIT } from "./shared.js";
+import { ASK_TIMEOUT, Content, WAIT } from "./constants.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {

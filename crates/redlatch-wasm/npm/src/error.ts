@@ -1,4 +1,4 @@
-import { Problem } from "./shared.js";
+import { Problem } from "./constants.js";
 
 /** What one node answered. */
 export interface Vote {

@@ -2,7 +2,7 @@
 import { type Client, namesOf } from "./client.js";
 import { hex } from "./core.js";
 import { agreement, askAll, contentOf, look } from "./look.js";
-import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./shared.js";
+import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./constants.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */
 const NAME_RETENTION_S = 2_592_000;

@@ -4,7 +4,7 @@ import { inBackground, wakeAfter } from "./clock.js";
 import { decode, encode, textOf } from "./core.js";
 import { InvalidRequestError } from "./error.js";
 import type { Context } from "./context.js";
-import { SETTINGS_KEY } from "./shared.js";
+import { SETTINGS_KEY } from "./constants.js";
 
 /** `lists::TIMEOUT` and `lists::GRACE`. */
 const TIMEOUT_MS = 2000;

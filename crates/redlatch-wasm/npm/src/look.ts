@@ -5,7 +5,7 @@ import { decode, encode, textOf } from "./core.js";
 import { type NodeError, check, nodeError, overdue, unexpected } from "./error.js";
 import type { Reply, Signal } from "./node.js";
 import type { Peer } from "./scripts.js";
-import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./shared.js";
+import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./constants.js";
 
 /** The value of a lock key that readers hold. */
 export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");

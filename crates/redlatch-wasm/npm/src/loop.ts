@@ -29,7 +29,7 @@ import { deadlineExceeded, mayHaveKey, noQuorum, voteOf, warnOfOtherList } from 
 import type { Signal } from "./node.js";
 import type { Settings } from "./options.js";
 import type { Peer } from "./scripts.js";
-import { type Vote as Answer, EventKind, Input, type Op, Setting } from "./shared.js";
+import { type Vote as Answer, EventKind, Input, type Op, Setting } from "./constants.js";
 
 /** What one lock is about. @internal */
 export interface LoopOptions {

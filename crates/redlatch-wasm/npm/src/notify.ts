@@ -2,7 +2,7 @@
 // hints: without them, the waiter asks from time to time.
 import { type Timer, inBackground, wakeAfter } from "./clock.js";
 import type { Node } from "./node.js";
-import { NOTIFY_CHANNEL } from "./shared.js";
+import { NOTIFY_CHANNEL } from "./constants.js";
 
 /** How long connections stay open when no lock waits. Some clients keep their process alive. */
 const MAX_UNUSED_MS = 1000;

@@ -28,7 +28,7 @@ import {
     RUN_SEPARATOR,
     StepKind,
     WAIT_TOO_LONG,
-} from "./shared.js";
+} from "./constants.js";
 
 /**
  * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),

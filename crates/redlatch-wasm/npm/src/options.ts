@@ -1,5 +1,5 @@
 import { encode } from "./core.js";
-import { MAX_HOLD, Setting } from "./shared.js";
+import { MAX_HOLD, Setting } from "./constants.js";
 import { InvalidRequestError } from "./error.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";

@@ -13,7 +13,7 @@ import { isDenied } from "./loop/votes.js";
 import type { Signal } from "./node.js";
 import type { LockOptions } from "./options.js";
 import type { Peer } from "./scripts.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, SUSPENSIONS, WRONG_TYPE } from "./shared.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, SUSPENSIONS, WRONG_TYPE } from "./constants.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
 export const ALWAYS = 0x10_0000_0000_0000;

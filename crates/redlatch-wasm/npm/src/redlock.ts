@@ -1,7 +1,7 @@
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
 import { Client, type Extras, namesOf } from "./client.js";
-import { Op, QUEUE, Vote } from "./shared.js";
+import { Op, QUEUE, Vote } from "./constants.js";
 import { AtRiskError, InvalidRequestError, type LostError } from "./error.js";
 import type { Context } from "./context.js";
 import type { LockLoop } from "./loop.js";

@@ -17,7 +17,7 @@ import {
     REPLACE,
     REVOKED_MARK,
     TOKEN_DIGITS,
-} from "./shared.js";
+} from "./constants.js";
 
 /** Enough time to release a lock. */
 const RELEASE_MS = 10_000;

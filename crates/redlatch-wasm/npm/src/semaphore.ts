@@ -19,7 +19,7 @@ import {
     PERMIT_SEPARATOR,
     TURN_TTL,
     WAIT,
-} from "./shared.js";
+} from "./constants.js";
 
 /**
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All

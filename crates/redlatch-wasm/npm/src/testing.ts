@@ -6,7 +6,7 @@ import { READERS } from "./look.js";
 import type { LockLoop } from "./loop.js";
 import type { Node, Reply } from "./node.js";
 import type { LockOptions } from "./options.js";
-import { RUN_SEPARATOR, TOKEN_DIGITS } from "./shared.js";
+import { RUN_SEPARATOR, TOKEN_DIGITS } from "./constants.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {

@@ -2,7 +2,7 @@
 import type { Context } from "../context.js";
 import type { Vote } from "../error.js";
 import { READERS, type Sighting, look, understood } from "../look.js";
-import { READER_DIGIT } from "../shared.js";
+import { READER_DIGIT } from "../constants.js";
 
 /** Resolves to the votes if they prove that no majority has the token any more. */
 export async function proofOfLoss(

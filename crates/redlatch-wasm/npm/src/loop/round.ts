@@ -2,7 +2,7 @@
 import { type Timer, inBackground, inForeground, wakeAfter } from "../clock.js";
 import { type NodeError, overdue } from "../error.js";
 import type { Signal } from "../node.js";
-import { type Vote as Answer, Op } from "../shared.js";
+import { type Vote as Answer, Op } from "../constants.js";
 
 /** Follows how each node votes, for statistics. @internal */
 export interface VoteObserver {

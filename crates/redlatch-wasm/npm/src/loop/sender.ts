@@ -4,7 +4,7 @@ import { textOf } from "../core.js";
 import { type NodeError, nodeError, unexpected } from "../error.js";
 import type { Reply } from "../node.js";
 import type { Peer } from "../scripts.js";
-import { Vote as Answer, Op, Shape } from "../shared.js";
+import { Vote as Answer, Op, Shape } from "../constants.js";
 import { Round, type VoteObserver } from "./round.js";
 import { isDenied } from "./votes.js";
 

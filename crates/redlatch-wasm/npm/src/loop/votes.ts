@@ -12,7 +12,7 @@ import {
 } from "../error.js";
 import { warn } from "../events.js";
 import type { Peer } from "../scripts.js";
-import { Vote as Answer } from "../shared.js";
+import { Vote as Answer } from "../constants.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Pending]: "silent",

@@ -25,7 +25,7 @@ function constants() {
     });
 }
 
-/** The source of src/shared.ts. */
-export function sharedSource() {
-    return `// Made by scripts/shared.js from the Rust sources. Do not edit.\n\n${[...enums(), ...constants()].join("")}`;
+/** The source of src/constants.ts. */
+export function constantsSource() {
+    return `// Made by scripts/constants.js from the Rust sources. Do not edit.\n\n${[...enums(), ...constants()].join("")}`;
 }
