@@ -22,6 +22,8 @@ pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Timers stop while the machine is suspended. Waking up this often finds a loss soon afterwards.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
+/// Firewalls drop idle connections silently, so only recent ones are used again.
+const MAX_IDLE: Duration = Duration::from_secs(1);
 /// A longer response comes from a server that is not Redis.
 const MAX_RESPONSE_BYTES: u64 = 1_024;
 
@@ -271,7 +273,7 @@ impl Driver {
         let may_leave_key = matches!(op, Op::Acquire { .. });
         let driver = if may_leave_key { Arc::downgrade(&self.alive) } else { Weak::new() };
         let spawned = thread::Builder::new().spawn(move || {
-            let response = execute(node, &resource, dialect, &op, Deadline { at, driver });
+            let response = execute(node, &resource, dialect, &op, &Deadline { at, driver });
             let _ = inputs.send(Input::Response(id, response));
         });
         // The session expects a response to each command, even to one that was never sent.
@@ -287,14 +289,19 @@ fn execute(
     resource: &str,
     dialect: Dialect,
     op: &Op,
-    deadline: Deadline,
+    deadline: &Deadline,
 ) -> Result<(Reply, Hints), Error> {
     let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, dialect)?.with_hints();
     let mut buffer = vec![0; wire.buffer_len()];
-    // The text of a script also works after a restart. `Form::Sha1` is shorter, but needs a second
-    // try after `Answer::ScriptMissing`.
-    let args = wire.encode(op, Form::Text, &mut buffer)?;
-    let items = ask(node, args.as_slice(), deadline)?;
+    let args = wire.encode(op, Form::Sha1, &mut buffer)?;
+    let items = match ask(node, args.as_slice(), deadline) {
+        // A node forgets its scripts when it restarts. It has not run the command.
+        Err(error) if error.to_string().contains("NOSCRIPT") => {
+            let args = wire.encode(op, Form::Text, &mut buffer)?;
+            ask(node, args.as_slice(), deadline)?
+        }
+        result => result?,
+    };
     let value = Value::Array(&items);
     match wire.decode(op, &value) {
         Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err("unexpected response".into()),
@@ -303,24 +310,61 @@ fn execute(
 }
 
 /// The transport: sends one Redis command, and returns the integers of its response.
-fn ask(node: SocketAddr, args: &[&[u8]], deadline: Deadline) -> Result<Vec<Value<'static>>, Error> {
+fn ask(
+    node: SocketAddr,
+    args: &[&[u8]],
+    deadline: &Deadline,
+) -> Result<Vec<Value<'static>>, Error> {
     let mut request = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         request.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
     }
-    // Each command has its own connection, so a late response cannot be taken for the next one.
+    // The node may have closed an idle connection. Sending a command twice is safe.
+    if let Some(stream) = take_idle(node)
+        && let Ok(items) = exchange(node, stream, &request, deadline)
+    {
+        return Ok(items);
+    }
     let timeout = deadline.at.saturating_duration_since(now());
-    let mut stream = TcpStream::connect_timeout(&node, timeout)?;
+    let stream = TcpStream::connect_timeout(&node, timeout)?;
     stream.set_write_timeout(Some(timeout))?;
     stream.set_read_timeout(Some(MAX_SLEEP))?;
-    stream.write_all(&request)?;
-    let mut response = BufReader::new(Socket { stream, deadline }.take(MAX_RESPONSE_BYTES));
+    exchange(node, stream, &request, deadline)
+}
+
+fn exchange(
+    node: SocketAddr,
+    mut stream: TcpStream,
+    request: &[u8],
+    deadline: &Deadline,
+) -> Result<Vec<Value<'static>>, Error> {
+    stream.write_all(request)?;
+    let socket = Socket { stream: &stream, deadline };
+    let mut response = BufReader::new(socket.take(MAX_RESPONSE_BYTES));
     let mut read_number = |prefix| {
         let mut line = String::new();
         response.read_line(&mut line)?;
         parse_line(&line, prefix)
     };
-    (0..read_number('*')?).map(|_| read_number(':').map(Value::Int)).collect()
+    let mut items = Vec::new();
+    for _ in 0..read_number('*')? {
+        items.push(Value::Int(read_number(':')?));
+    }
+    // Only after a whole response, or the next command would take a late response for its own.
+    if let Ok(mut idle) = IDLE.lock() {
+        idle.push((node, now().saturating_add(MAX_IDLE), stream));
+    }
+    Ok(items)
+}
+
+/// The connections that no command uses, each with its node and the time at which it expires.
+static IDLE: Mutex<Vec<(SocketAddr, Instant, TcpStream)>> = Mutex::new(Vec::new());
+
+fn take_idle(node: SocketAddr) -> Option<TcpStream> {
+    let mut idle = IDLE.lock().ok()?;
+    idle.retain(|(_, expires_at, _)| now() < *expires_at);
+    let index = idle.iter().rposition(|(address, ..)| *address == node)?;
+    Some(idle.remove(index).2)
 }
 
 /// The end of the wait for a response: at `at`, or when `driver` ends if that is later.
@@ -330,12 +374,12 @@ struct Deadline {
 }
 
 /// A socket with a deadline. A plain timeout would start again with each byte of a slow node.
-struct Socket {
-    stream: TcpStream,
-    deadline: Deadline,
+struct Socket<'a> {
+    stream: &'a TcpStream,
+    deadline: &'a Deadline,
 }
 
-impl Read for Socket {
+impl Read for Socket<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while now() < self.deadline.at || self.deadline.driver.strong_count() > 0 {
             match self.stream.read(buffer) {

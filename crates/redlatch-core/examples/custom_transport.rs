@@ -7,6 +7,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::{Duration, UNIX_EPOCH};
 
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
@@ -23,6 +24,8 @@ pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Timers stop while the machine is suspended. Waking up this often finds a loss soon afterwards.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
+/// Firewalls drop idle connections silently, so only recent ones are used again.
+const MAX_IDLE: Duration = Duration::from_secs(1);
 /// A longer response comes from a server that is not Redis.
 const MAX_RESPONSE_BYTES: u64 = 1_024;
 
@@ -281,10 +284,15 @@ async fn execute(
 ) -> Result<(Reply, Hints), Error> {
     let wire = Wire::new(Keys::new(&[resource.as_bytes()])?, dialect)?.with_hints();
     let mut buffer = vec![0; wire.buffer_len()];
-    // The text of a script also works after a restart. `Form::Sha1` is shorter, but needs a second
-    // try after `Answer::ScriptMissing`.
-    let args = wire.encode(op, Form::Text, &mut buffer)?;
-    let items = ask(node, args.as_slice()).await?;
+    let args = wire.encode(op, Form::Sha1, &mut buffer)?;
+    let items = match ask(node, args.as_slice()).await {
+        // A node forgets its scripts when it restarts. It has not run the command.
+        Err(error) if error.to_string().contains("NOSCRIPT") => {
+            let args = wire.encode(op, Form::Text, &mut buffer)?;
+            ask(node, args.as_slice()).await?
+        }
+        result => result?,
+    };
     let value = Value::Array(&items);
     match wire.decode(op, &value) {
         Answer::Reply(Reply::Unknown) | Answer::ScriptMissing => Err("unexpected response".into()),
@@ -298,10 +306,22 @@ async fn ask(node: SocketAddr, args: &[&[u8]]) -> Result<Vec<Value<'static>>, Er
     for arg in args {
         request.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
     }
-    // Each command has its own connection, so a late response cannot be taken for the next one.
-    let mut stream = TcpStream::connect(node).await?;
-    stream.write_all(&request).await?;
-    let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
+    // The node may have closed an idle connection. Sending a command twice is safe.
+    if let Some(stream) = take_idle(node)
+        && let Ok(items) = exchange(node, stream, &request).await
+    {
+        return Ok(items);
+    }
+    exchange(node, TcpStream::connect(node).await?, &request).await
+}
+
+async fn exchange(
+    node: SocketAddr,
+    mut stream: TcpStream,
+    request: &[u8],
+) -> Result<Vec<Value<'static>>, Error> {
+    stream.write_all(request).await?;
+    let mut response = BufReader::new((&mut stream).take(MAX_RESPONSE_BYTES));
     let mut read_number = async |prefix| {
         let mut line = String::new();
         response.read_line(&mut line).await?;
@@ -311,7 +331,21 @@ async fn ask(node: SocketAddr, args: &[&[u8]]) -> Result<Vec<Value<'static>>, Er
     for _ in 0..read_number('*').await? {
         items.push(Value::Int(read_number(':').await?));
     }
+    // Only after a whole response, or the next command would take a late response for its own.
+    if let Ok(mut idle) = IDLE.lock() {
+        idle.push((node, now().saturating_add(MAX_IDLE), stream));
+    }
     Ok(items)
+}
+
+/// The connections that no command uses, each with its node and the time at which it expires.
+static IDLE: Mutex<Vec<(SocketAddr, Instant, TcpStream)>> = Mutex::new(Vec::new());
+
+fn take_idle(node: SocketAddr) -> Option<TcpStream> {
+    let mut idle = IDLE.lock().ok()?;
+    idle.retain(|(_, expires_at, _)| now() < *expires_at);
+    let index = idle.iter().rposition(|(address, ..)| *address == node)?;
+    Some(idle.remove(index).2)
 }
 
 /// Parses a line of a response. Scripts return arrays of integers, such as `*2\r\n:1\r\n:0\r\n`.

@@ -47,7 +47,7 @@ async fn one_client_waits_while_another_holds_the_lock() {
     // Its first attempt is over when it has begun another one.
     let scripts = async || -> usize {
         let stats: String = cluster[0].query(&["INFO", "commandstats"]);
-        let calls = stats.split("cmdstat_eval:calls=").nth(1).expect("a script ran");
+        let calls = stats.split("cmdstat_evalsha:calls=").nth(1).expect("a script ran");
         calls.split(',').next().and_then(|calls| calls.parse().ok()).expect("a number")
     };
     eventually("the second client has tried twice", async || scripts().await >= 4).await;
