@@ -8,7 +8,8 @@ import json
 import subprocess
 import sys
 
-# The core and the model of a node, the native driver, the command, and the clients in the simulator.
+# The core and the model of a node, the native driver, the command, and the clients in the
+# simulator.
 BASIC = {"rules", "wire", "verdict", "transcripts", "node", "native", "fake", "cli", "client"}
 
 

@@ -61,8 +61,8 @@ fn reply_of(frame: Resp3Frame) -> Result<Reply, Error> {
     })
 }
 
-/// Creates a client for a URL, within a tokio runtime. It connects in the background and never gives
-/// up, because locks have to work while a minority of the nodes is down.
+/// Creates a client for a URL, within a tokio runtime. It connects in the background and never
+/// gives up, because locks have to work while a minority of the nodes is down.
 impl FromStr for Fred {
     type Err = fred::error::Error;
 

@@ -3,7 +3,8 @@
 //! The way of one lock:
 //!
 //! 1. `Redlatch::acquire` [adds](Engine::add) a [`ManagedLock`], and awaits its [`Caller`]. The
-//!    call waits in the [`backlog`] while the nodes have too much load, or behind a line of waiters.
+//!    call waits in the [`backlog`] while the nodes have too much load, or behind a line of
+//!    waiters.
 //! 2. A turn of the [`locks`] hands the call to the lock's session, which decides everything.
 //!    [`ManagedLock::drain`] takes its commands, [`LockContext::encode`] makes bytes of them, and
 //!    the [`runner`] writes those, once for each node.

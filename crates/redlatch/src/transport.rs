@@ -49,9 +49,10 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Subscribes to `channel` on the same server, and returns when the server has confirmed that.
     ///
-    /// With a subscription, a waiter learns at once that it is its turn. The default returns `None`,
-    /// and waiters poll instead; they keep their queue positions either way. The client subscribes
-    /// to two channels when it first has to wait, and drops the streams when it needs them no more.
+    /// With a subscription, a waiter learns at once that it is its turn. The default returns
+    /// `None`, and waiters poll instead; they keep their queue positions either way. The client
+    /// subscribes to two channels when it first has to wait, and drops the streams when it needs
+    /// them no more.
     ///
     /// # Errors
     /// If that fails. Waiters poll, and the client tries again later.
@@ -75,7 +76,8 @@ pub enum Reply {
     Bytes(Vec<u8>),
     /// An array.
     Array(Vec<Reply>),
-    /// An error, beginning with its code: `NOSCRIPT No matching script`. The client acts on the code.
+    /// An error, beginning with its code: `NOSCRIPT No matching script`. The client acts on the
+    /// code.
     Error(String),
 }
 

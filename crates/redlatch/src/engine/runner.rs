@@ -1,7 +1,7 @@
 //! Decides who takes the turns of the locks: a caller, or the loop.
 //!
-//! A caller takes the turn itself if the loop sleeps and little is going on, which saves it a change
-//! of thread. Otherwise the loop does, which sends larger batches:
+//! A caller takes the turn itself if the loop sleeps and little is going on, which saves it a
+//! change of thread. Otherwise the loop does, which sends larger batches:
 //!
 //! ```text
 //!            a caller needs it              the runtime ends

@@ -35,7 +35,8 @@ impl<T: Transport> Channel for Custom<T> {
             // A panic would end the task, and the lock would wait for its deadline without a cause.
             let send = AssertUnwindSafe(async { shared.transport.send(&args(&command)).await });
             let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
-            // Like a broken connection: the command may have run, and the server may have restarted.
+            // Like a broken connection: the command may have run, and the server may have
+            // restarted.
             value_of(
                 reply.map_err(|error| io::Error::new(io::ErrorKind::ConnectionAborted, error))?,
             )

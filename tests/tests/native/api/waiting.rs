@@ -121,8 +121,8 @@ async fn attempts_are_bounded_by_their_number() {
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
     redlatch.shutdown().await;
     assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
-    // One after each acquire (R4), and one more for each change of its place: when the client begins
-    // to listen for notifications, and when it leaves.
+    // One after each acquire (R4), and one more for each change of its place: when the client
+    // begins to listen for notifications, and when it leaves.
     let releases = count(&nodes.proxies[0], RELEASE);
     assert!((3..=5).contains(&releases), "{releases}");
 }
