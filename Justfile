@@ -19,8 +19,8 @@ test: (setup "basic") (build-tests "basic") (beside "basic-tests smoke" "wasm") 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
 [group('test')]
 test-rest: setup fmt-check lint prove (build-tests "rest") \
-    (beside "other-tests live" "clippy doc-check bare build-modules") \
-    (beside "edge-test other-npm conformance promises site-test" "harness")
+    (beside "other-tests" "clippy doc-check bare build-modules") \
+    (beside "live edge-test other-npm conformance promises site-test" "harness")
 
 [private]
 beside RECIPES OTHERS:
@@ -80,6 +80,8 @@ prove:
 live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1 --adapter wasm") \
     (run "live --smoke --seed 1 -- target/debug/examples/fred_adapter") \
+    (run "live --smoke --seed 1 -- target/debug/examples/blocking_adapter") \
+    (run "live --smoke --seed 1 -- target/debug/examples/tokio_adapter") \
     (run "live --random 10 --seed 1") \
     (run "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (run "scripted mixed-answers --adapter wasm") \

@@ -61,7 +61,8 @@
 //! ```
 //!
 //! `examples/custom_transport.rs` is a complete driver for tokio, with renewal, loss and
-//! cancellation: copy it, and replace the function that talks to a node.
+//! cancellation, and `examples/blocking_transport.rs` is one with threads. Copy either, and replace
+//! the function that talks to a node.
 //!
 //! # What a driver has to get right
 //!
