@@ -1,7 +1,9 @@
 //! A transport for Redlatch on the connections of fred.
 
 use std::str::FromStr;
+use std::time::Duration;
 
+use fred::error::ErrorKind;
 use fred::prelude::{Builder, Client, ClientLike, Config, EventInterface, PubsubInterface};
 use fred::types::config::ReconnectPolicy;
 use fred::types::{ClusterHash, CustomCommand, Resp3Frame};
@@ -13,6 +15,13 @@ pub struct Fred(pub Client);
 
 impl Transport for Fred {
     async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        match self.connected().await {
+            // As an answer of the server, a wrong password ends the wait for a lock at once.
+            Err(error) if *error.kind() == ErrorKind::Auth => {
+                return Ok(Reply::Error(error.details().into()));
+            }
+            result => result?,
+        }
         let [name, args @ ..] = command else { return Err("an empty command".into()) };
         let command = CustomCommand::new(str::from_utf8(name)?, ClusterHash::FirstKey, false);
         // Unlike `custom`, this keeps the errors of the server apart from those of the connection.
@@ -32,6 +41,19 @@ impl Transport for Fred {
             Some((message, (client, receiver)))
         });
         Ok(Some(messages.take_until(connection).boxed()))
+    }
+}
+
+impl Fred {
+    /// Waits for the next attempt to connect, if there is no connection. fred would queue commands
+    /// meanwhile, without a limit, and flood the server with them when it is back.
+    async fn connected(&self) -> Result<(), fred::error::Error> {
+        let mut errors = self.0.error_rx();
+        tokio::select! {
+            biased;
+            result = self.0.wait_for_connect() => result,
+            Ok((error, _)) = errors.recv() => Err(error),
+        }
     }
 }
 
@@ -70,7 +92,14 @@ impl FromStr for Fred {
         let config = Config { fail_fast: false, ..Config::from_url(url)? };
         let client = Builder::from_config(config)
             .set_policy(ReconnectPolicy::new_constant(0, 50))
-            .with_connection_config(|config| config.tcp.nodelay = Some(true))
+            .with_connection_config(|config| {
+                // Otherwise a command can wait 40 ms for the acknowledgement of the one before.
+                config.tcp.nodelay = Some(true);
+                // Redlatch repeats the commands that it still needs.
+                config.max_command_attempts = 1;
+                // Closes the connection to a server that hangs, so that commands do not pile up.
+                config.unresponsive.max_timeout = Some(Duration::from_secs(2));
+            })
             .build()?;
         client.connect();
         Ok(Self(client))

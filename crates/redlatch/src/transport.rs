@@ -40,11 +40,12 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a command, given as its name and arguments, and returns the answer of the server.
     ///
     /// Many calls run at once, and may reach the server in any order. All must reach the same
-    /// primary. Reconnect when the connection breaks; the client only calls `send` again.
+    /// primary. Reconnect when the connection breaks; the client only calls `send` again. Do not
+    /// keep the commands of dropped calls for a node that is down: nothing would limit them.
     ///
     /// # Errors
     /// If no answer has come. The client then repeats the command once. An error that the server
-    /// has answered is a [`Reply::Error`].
+    /// has answered, also to the login, is a [`Reply::Error`].
     fn send(&self, command: &[&[u8]]) -> impl Future<Output = Result<Reply, Error>> + Send;
 
     /// Subscribes to `channel` on the same server, and returns when the server has confirmed that.

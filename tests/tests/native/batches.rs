@@ -167,6 +167,23 @@ async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_work
 }
 
 #[tokio::test]
+async fn a_user_who_may_not_send_scripts_gets_batches_whenever_the_script_is_loaded_again() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    server.command(&["ACL", "SETUSER", "default", "-eval"]);
+    let redlatch = client(Redlatch::builder(), server.url()).await;
+    for _ in 0..2 {
+        server.command(&["SCRIPT", "FLUSH"]);
+        for script in all_scripts().filter(|script| *script != BATCH) {
+            server.command(&["SCRIPT", "LOAD", script.text]);
+        }
+        use_all(&redlatch).await;
+        load_scripts(&server);
+        until_batches(&redlatch, &server).await;
+    }
+}
+
+#[tokio::test]
 async fn a_batch_whose_answer_is_lost_is_repeated() {
     let server = RedisServer::start();
     load_scripts(&server);

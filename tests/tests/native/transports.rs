@@ -81,6 +81,30 @@ async fn a_waiter_whose_transport_cannot_subscribe_has_a_place_in_the_queue() {
     assert_eq!(channels(&server), [""; 0]);
 }
 
+#[tokio::test]
+async fn a_wrong_password_ends_the_wait_and_is_not_shown() {
+    let server = RedisServer::start();
+    let url = format!("redis://nobody:s3cret@{}", server.addr());
+    let redlatch = client(url.parse::<Fred>().expect("a URL"));
+    let error = ends(redlatch.acquire("job", endless().wait(FOREVER))).await.expect_err("denied");
+    let text = error.to_string();
+    assert!(text.contains("WRONGPASS") && !text.contains("s3cret"), "{text}");
+}
+
+#[tokio::test]
+async fn a_node_that_is_down_is_named_and_gets_no_old_commands_when_it_is_back() {
+    let server = RedisServer::start();
+    server.kill();
+    let transport = fred(&server);
+    for _ in 0..3 {
+        let error = ends(transport.send(&[b"INCR", b"old"])).await.expect_err("it is down");
+        assert!(error.to_string().contains("refused"), "{error}");
+    }
+    server.restart();
+    let is_back = async || transport.send(&[b"GET", b"old"]).await.ok() == Some(Reply::Nil);
+    eventually("it answers, and has not counted", is_back).await;
+}
+
 /// Answers `INFO` with nothing, and all other commands like this.
 struct Broken(fn() -> Result<Reply, Error>);
 

@@ -495,6 +495,8 @@ impl ManagedLock {
                 // client may have held the lock while the caller relied on it.
                 _ if self.session.was_lost_before_release() => Err(self.lost(Loss::Rejected)),
                 Released::Confirmed => Ok(()),
+                // The answer that completes the majority has itself shown that the time is over.
+                Released::Unconfirmed { .. } if self.is_released && !self.is_unreleased() => Ok(()),
                 Released::Unconfirmed { expires_at } => Err(Error::Unconfirmed {
                     resources: self.resource_names(),
                     expires_in: clock::until(expires_at),

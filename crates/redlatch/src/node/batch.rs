@@ -138,11 +138,7 @@ impl Batcher {
                 };
                 return answers.iter().map(progress).collect();
             }
-            Value::ServerError(error) => {
-                // The user may not send the script, and the server lacks it.
-                self.is_allowed &= !error.details().is_some_and(|it| it.contains("'eval'"));
-                error.code()
-            }
+            Value::ServerError(error) => error.code(),
             _ => "",
         };
         // All batches of a burst fail together, which counts once.

@@ -5,6 +5,7 @@
 //! other locks on the servers where they belong.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use redlatch_core::wire::BATCH;
@@ -12,12 +13,14 @@ use tokio::sync::oneshot;
 
 use super::socket::Channel;
 use super::{Node, NodeError, Socket};
+use crate::clock;
 
 /// How many keys must lead to the same server. They miss a shard with a tenth of all keys once in
 /// 850 times, and one with a third of them practically never.
 const SAMPLES: u64 = 64;
-/// How often the check may fail on one connection, for instance because the server is busy.
-const MAX_TRIES: usize = 4;
+/// How long to wait after a check that has failed, at first and at most. The server may be busy, or
+/// lack the script until an operator loads it.
+const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
 
 /// Allows batches on the connection with this `generation` if its server has all keys. The check
 /// waits for the first `burst` of commands, so a client that needs no batch does not pay for it.
@@ -27,21 +30,27 @@ pub(super) async fn allow_batches(
     generation: u64,
     run_id: String,
     mut burst: oneshot::Receiver<Vec<u8>>,
-) {
-    for _ in 0..MAX_TRIES {
-        let (Ok(key), Some(node)) = (burst.await, node.upgrade()) else { return };
-        let connection = node.connection_if_up().filter(|it| it.generation == generation);
-        let Some(socket) = connection.as_ref().and_then(|it| it.socket()) else { return };
-        match node.within_connect_timeout(has_all_keys(socket, &run_id, &key)).await {
-            Ok(true) => return socket.allow_batches(),
-            Ok(false) => return,
-            Err(_) => burst = socket.next_burst(),
+) -> Option<()> {
+    // Looked up for each use, so that this task does not keep a replaced connection open.
+    let socket = || {
+        let connection = node.upgrade()?.connection_if_up()?;
+        connection.socket().filter(|_| connection.generation == generation).cloned()
+    };
+    let mut delay = RETRY_DELAY.0;
+    loop {
+        let key = burst.await.ok()?;
+        let check = has_all_keys(socket()?, &run_id, &key);
+        if let Ok(has_all) = node.upgrade()?.within_connect_timeout(check).await {
+            return socket().filter(|_| has_all).map(|socket| socket.allow_batches());
         }
+        clock::sleep(delay).await;
+        delay = delay.saturating_mul(2).min(RETRY_DELAY.1);
+        burst = socket()?.next_burst();
     }
 }
 
 /// Whether keys that resemble `key` all lead to the server with this `run_id`.
-async fn has_all_keys(socket: &Socket, run_id: &str, key: &[u8]) -> Result<bool, NodeError> {
+async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, NodeError> {
     let server_of = |head: [&str; 2], sample| {
         let mut command = redis::Cmd::new();
         command.arg(&head).arg(1).arg(variant(key, sample)).arg("");
