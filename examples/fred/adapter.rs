@@ -4,5 +4,5 @@ pub mod transport;
 
 #[tokio::main]
 async fn main() {
-    redlatch_harness::live::adapter::native::with_transport::<transport::Fred>().await;
+    redlatch_harness::live::adapter::with_transport::<transport::Fred>().await;
 }

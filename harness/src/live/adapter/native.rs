@@ -1,15 +1,11 @@
 //! The driver of this project as an adapter: `redlatch-harness adapter native`.
 
-use std::fmt::Display;
 use std::marker::PhantomData;
-use std::str::FromStr;
 use std::time::Duration;
 
-use redlatch::transport::Transport;
-use redlatch::{Builder, Error, Guard, Redlatch};
+use redlatch::{Error, Guard, Redlatch};
 
-use crate::live::adapter::CLIENT_RATE;
-
+use super::nodes::{Nodes, Urls};
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 
 /// Answers the harness until it says quit, or goes away.
@@ -17,39 +13,9 @@ pub async fn native() {
     serve_with::<Urls>().await;
 }
 
-/// Does the same with a client that reaches each node through a `T`, parsed from the node's URL.
-/// Call it from the `main` of a program, and give that program to `redlatch-harness live`.
-pub async fn with_transport<T: Transport + FromStr<Err: Display>>() {
-    serve_with::<T>().await;
-}
-
-async fn serve_with<N: Nodes>() {
-    if let Some(ppm) = std::env::var(CLIENT_RATE).ok().and_then(|ppm| ppm.parse().ok()) {
-        redlatch::clock_faults::run_at(ppm);
-    }
+pub(super) async fn serve_with<N: Nodes>() {
+    super::apply_client_rate();
     serve::<Native<N>>().await;
-}
-
-/// How the client reaches its nodes.
-trait Nodes {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure>;
-}
-
-struct Urls;
-
-impl Nodes for Urls {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure> {
-        Ok(builder.node(url))
-    }
-}
-
-impl<T: Transport + FromStr<Err: Display>> Nodes for T {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure> {
-        let transport: T = url.parse().map_err(|error| Failure::new("other", error))?;
-        // The name appears in errors, and the URL may have a password.
-        let name = url.rsplit_once('@').map_or(url, |(_, host)| host);
-        Ok(builder.transport(name, transport))
-    }
 }
 
 struct Native<N> {
@@ -69,15 +35,8 @@ impl<N: Nodes> Client for Native<N> {
     }
 
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure> {
-        let builder =
-            nodes.iter().try_fold(Redlatch::builder(), |builder, url| N::add(builder, url))?;
-        let builder = match options.restart_guard {
-            true => builder.restart_guard(Duration::from_millis(options.ttl_max_ms)),
-            false => builder,
-        };
-        let redlatch = builder.build().map_err(|error| Failure::new("other", error))?;
         let node_timeout = options.node_timeout_ms.map(Duration::from_millis);
-        Ok(Self { nodes: PhantomData, redlatch, node_timeout })
+        Ok(Self { nodes: PhantomData, redlatch: N::client(&nodes, options)?, node_timeout })
     }
 
     async fn acquire(
