@@ -20,6 +20,9 @@ use crate::port::listen;
 /// How long to wait when the system has no more sockets to give.
 const ACCEPT_RETRY: Duration = Duration::from_millis(10);
 
+/// How often to wait that long for a port that is in use.
+const LISTEN_RETRIES: u32 = 300;
+
 /// Where to send bytes to a client, as long as it is connected.
 pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
 
@@ -34,7 +37,15 @@ impl Server {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = {
             let _context = runtime.enter();
-            listen(address)?
+            listen_when_free(address)
+        };
+        let listener = match listener {
+            Ok(listener) => listener,
+            Err(error) => {
+                // Dropping the runtime would panic if the caller is async.
+                runtime.shutdown_background();
+                return Err(error);
+            }
         };
         let (stop, stopped) = oneshot::channel();
         let serve = move || {
@@ -59,6 +70,18 @@ impl Drop for Server {
             drop(thread.join());
         }
     }
+}
+
+/// After a restart, the old listener may still be open: a child process that another thread is
+/// starting has a copy of it until the child runs its program.
+fn listen_when_free(address: SocketAddr) -> io::Result<TcpListener> {
+    for _ in 0..LISTEN_RETRIES {
+        match listen(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(ACCEPT_RETRY),
+            result => return result,
+        }
+    }
+    listen(address)
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
