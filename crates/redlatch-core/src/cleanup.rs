@@ -75,6 +75,11 @@ impl Cleanup {
         self.token
     }
 
+    /// Whether this is a release of its token.
+    pub(crate) fn has_sent(&self, id: &CommandId) -> bool {
+        self.token == id.token && id.kind == Kind::Release
+    }
+
     /// Whether the releases put the waiter into the nodes' queues.
     pub(crate) const fn queues(&self) -> bool {
         matches!(self.then, Then::Queue)

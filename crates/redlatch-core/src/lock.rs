@@ -345,8 +345,14 @@ impl Lock {
 
     /// Takes the reply to the command with this `id`.
     pub fn handle_reply(&mut self, now: Instant, id: CommandId, reply: Reply) {
-        // Deadlines come first. Otherwise a yes that arrives after `valid_until`, but before the
-        // timer, would revive a lease whose end the application may have seen (R11).
+        // The deadline would report as unconfirmed a release that this very answer confirms (R12).
+        if let Phase::Releasing(cleanup) = &mut self.phase
+            && cleanup.has_sent(&id)
+        {
+            cleanup.on_reply(&id, &reply);
+        }
+        // For all else, deadlines come first. A yes that arrives after `valid_until`, but before
+        // the timer, would revive a lease whose end the application may have seen (R11).
         self.advance(now);
         if !self.config.quorum().nodes().contains(id.node) {
             return;
@@ -372,9 +378,7 @@ impl Lock {
             }
             // Only the answer to a release shows that a node is free of the token. A late yes to
             // any other command means that it may have the key, and goes to the last arm.
-            Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup)
-                if cleanup.token() == id.token && id.kind == Kind::Release =>
-            {
+            Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup) if cleanup.has_sent(&id) => {
                 cleanup.on_reply(&id, &reply);
                 self.note_queued(&id, &reply);
                 self.settle_cleanup();

@@ -169,6 +169,17 @@ fn a_late_confirmation_counts() {
     assert!(rig.lock.is_idle());
 }
 
+/// R12: a driver that was busy may pass an answer on before it handles the timer.
+#[test]
+fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
+    let mut rig = Rig::held(config(3));
+    rig.release().unwrap();
+    rig.answer(0, YES);
+    let (second, due) = (rig.last_to(1), rig.lock.poll_timeout().unwrap());
+    rig.lock.handle_reply(due, second.id, YES);
+    assert_eq!(rig.lock.poll_event(), Some(Event::Released(Released::Confirmed)));
+}
+
 /// R5, R7: an unknown that comes after the node's yes takes nothing back.
 #[test]
 fn a_confirmation_is_not_taken_back() {
