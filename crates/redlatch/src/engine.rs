@@ -10,7 +10,7 @@
 //!    the [`runner`] writes those, once for each node.
 //! 3. The task of each socket passes the answers to the runner's loop, as messages.
 //! 4. [`LockContext::decode`] makes replies of them for the session. In the next turn, `drain`
-//!    finds the grant, and sends it to the caller.
+//!    finds the grant, which the caller gets with the other [`results`] of that turn.
 
 mod backlog;
 mod context;
@@ -19,6 +19,7 @@ mod locks;
 mod packed;
 mod renewal;
 mod request;
+mod results;
 mod runner;
 
 use std::future::Future;
@@ -31,7 +32,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 pub(crate) use self::context::{ClientDialect, LockContext, command, unexpected};
-pub(crate) use self::lock::{Acquire, Caller, LockSession, ManagedLock, Status};
+pub(crate) use self::lock::{Acquire, LockSession, ManagedLock, Status};
+pub(crate) use self::results::Caller;
 pub(crate) use self::runner::Runner;
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Messages};

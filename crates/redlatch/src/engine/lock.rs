@@ -8,12 +8,13 @@ use redlatch_core::{
     Session, Tally,
 };
 use redlatch_types::{Error, Options, Resources, Votes};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::backlog::{self, Load};
 use super::context::LockContext;
 use super::renewal;
 use super::request::{Outbox, Outcome, Requests};
+use super::results::{Caller, Results, respond};
 use crate::clock;
 use crate::node::inbox::{LockId, Progress};
 use crate::node::{NodeError, NodeErrorKind};
@@ -54,9 +55,6 @@ impl Status {
 
 /// Decides everything about a lock. It keeps the errors of nodes as text.
 pub(crate) type LockSession = Session<Arc<str>>;
-
-/// Gets the result of a call.
-pub(crate) type Caller<T> = oneshot::Sender<Result<T, Error>>;
 
 pub(crate) struct ManagedLock {
     pub(crate) id: LockId,
@@ -206,7 +204,7 @@ impl ManagedLock {
                 self.call = None;
                 self.metrics
                     .event(&Event::Failed { cause: Cause::Cancelled, tally: Tally::default() });
-                self.end_acquire(Err(Error::Closed));
+                self.fail_acquire(Error::Closed);
                 true
             }
             Some(Call::Extend) | None if self.session.lease().is_some() => true,
@@ -226,7 +224,7 @@ impl ManagedLock {
             None => false,
             Some(Call::Acquire(call)) => {
                 if let Err(error) = self.start_acquire(now, call) {
-                    self.end_acquire(Err(error));
+                    self.fail_acquire(error);
                 }
                 false
             }
@@ -278,7 +276,7 @@ impl ManagedLock {
     /// Takes the lease out of the engine. Its next owner extends and releases it.
     pub(crate) fn hand_over(&mut self, now: Instant, end: End) -> Option<Lease> {
         let lease = self.session.hand_over(now);
-        self.handle_events(0);
+        self.handle_events(0, &mut Results::default());
         if lease.is_some() {
             self.metrics.ended(end);
         }
@@ -287,7 +285,7 @@ impl ManagedLock {
 
     fn lost_error(&mut self) -> Error {
         // The call may be what revealed the loss.
-        self.handle_events(0);
+        self.handle_events(0, &mut Results::default());
         let loss = self.status.borrow().loss();
         self.lost(loss)
     }
@@ -381,7 +379,7 @@ impl ManagedLock {
     pub(crate) fn drain(&mut self, active: usize, outbox: &mut Outbox) {
         // R12: the guard shows the end of the lease before the first node is asked to release it.
         // In the other order, another client could get the lock while the guard still shows it.
-        self.handle_events(active);
+        self.handle_events(active, &mut outbox.results);
         while let Some(command) = self.session.poll_command() {
             if let Some(due) = self.answer_due.get_mut(command.id.node().index()) {
                 due.get_or_insert(command.deadline);
@@ -391,7 +389,7 @@ impl ManagedLock {
         }
     }
 
-    fn handle_events(&mut self, active: usize) {
+    fn handle_events(&mut self, active: usize, results: &mut Results) {
         // Late answers move the end of the lease without an event (R1).
         self.update_status();
         while let Some(event) = self.session.poll_event() {
@@ -399,7 +397,7 @@ impl ManagedLock {
             self.update_status();
             self.span.in_scope(|| trace::event(&self.context.resources, &event));
             self.metrics.event(&event);
-            self.report(event, active);
+            self.report(event, active, results);
         }
     }
 
@@ -421,7 +419,7 @@ impl ManagedLock {
         }
     }
 
-    fn report(&mut self, event: Event, active: usize) {
+    fn report(&mut self, event: Event, active: usize, results: &mut Results) {
         // Also while it waits: the doctor has to see a standby that has never had the lock.
         if let Event::Granted(_) | Event::Extended(_) | Event::Retrying { .. } = event {
             self.context.settings.register(self.session.config().ttl().as_duration());
@@ -432,12 +430,14 @@ impl ManagedLock {
                     let config = self.session.config();
                     self.renew_at = renewal::first_renewal(config, clock::now(), &lease);
                 }
-                self.end_acquire(Ok(lease));
+                self.end_wait();
+                // A caller that is gone has abandoned the lock as well.
+                results.granted.extend(self.acquirer.take().map(|caller| (caller, lease)));
             }
             Event::Retrying { cause: Cause::Contended { .. }, .. } => self.wait(),
             Event::Retrying { .. } => {}
             Event::Failed { cause, .. } => {
-                self.end_acquire(Err(Error::of(cause, self.resource_names(), self.votes())));
+                self.fail_acquire(Error::of(cause, self.resource_names(), self.votes()));
             }
             Event::Extended(_) => {
                 for caller in self.extenders.drain(..) {
@@ -451,9 +451,9 @@ impl ManagedLock {
                     respond(caller, Err(self.lost(loss)));
                 }
                 // The lease may have ended before its grant was reported.
-                self.end_acquire(Err(self.lost(loss)));
+                self.fail_acquire(self.lost(loss));
             }
-            Event::Released(released) => self.report_release(released),
+            Event::Released(released) => self.report_release(released, results),
         }
     }
 
@@ -465,11 +465,10 @@ impl ManagedLock {
         self.session.handle_listening(clock::now(), subscribed);
     }
 
-    fn end_acquire(&mut self, result: Result<Lease, Error>) {
+    fn fail_acquire(&mut self, error: Error) {
         self.end_wait();
         if let Some(caller) = self.acquirer.take() {
-            // A caller that is gone has abandoned the lock as well.
-            respond(caller, result);
+            respond(caller, Err(error));
         }
     }
 
@@ -488,23 +487,20 @@ impl ManagedLock {
         }
     }
 
-    fn report_release(&mut self, released: Released) {
-        if let Some(caller) = self.releaser.take() {
-            let result = match released {
-                // Before `Confirmed`: nodes without the key confirm a release too, but then another
-                // client may have held the lock while the caller relied on it.
-                _ if self.session.was_lost_before_release() => Err(self.lost(Loss::Rejected)),
-                Released::Confirmed => Ok(()),
-                // The answer that completes the majority has itself shown that the time is over.
-                Released::Unconfirmed { .. } if self.is_released && !self.is_unreleased() => Ok(()),
-                Released::Unconfirmed { expires_at } => Err(Error::Unconfirmed {
-                    resources: self.resource_names(),
-                    expires_in: clock::until(expires_at),
-                    votes: self.votes(),
-                }),
-            };
-            respond(caller, result);
-        }
+    fn report_release(&mut self, released: Released, results: &mut Results) {
+        let Some(caller) = self.releaser.take() else { return };
+        let error = match released {
+            // Before `Confirmed`: nodes without the key confirm a release too, but then another
+            // client may have held the lock while the caller relied on it.
+            _ if self.session.was_lost_before_release() => self.lost(Loss::Rejected),
+            Released::Confirmed => return results.released.push(caller),
+            Released::Unconfirmed { expires_at } => Error::Unconfirmed {
+                resources: self.resource_names(),
+                expires_in: clock::until(expires_at),
+                votes: self.votes(),
+            },
+        };
+        respond(caller, Err(error));
     }
 
     fn lost(&self, loss: Loss) -> Error {
@@ -527,9 +523,4 @@ impl ManagedLock {
         let ttl = self.session.config().ttl().as_duration();
         self.handle_timeout(clock::now().saturating_add(ttl));
     }
-}
-
-/// Sends the result to a caller, which may be gone.
-fn respond<T>(caller: Caller<T>, result: Result<T, Error>) {
-    let _gone = caller.send(result);
 }

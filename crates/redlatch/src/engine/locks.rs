@@ -9,6 +9,7 @@ use rustc_hash::FxHashMap;
 use super::backlog::{Backlog, Load};
 use super::lock::ManagedLock;
 use super::request::Outbox;
+use super::results::Results;
 use crate::clock;
 use crate::node::Socket;
 use crate::node::inbox::{LockId, Message};
@@ -109,11 +110,13 @@ impl Locks {
     pub(super) fn clear(&mut self) {
         self.active = 0;
         self.locks.clear();
+        drop(self.take_output());
     }
 
-    /// Returns the sockets with commands that were not written yet.
-    pub(super) fn take_unsent(&mut self) -> Vec<Socket> {
-        std::mem::take(&mut self.outbox.unsent)
+    /// Returns the results that no caller has got yet, and the sockets with commands that were not
+    /// written yet.
+    pub(super) fn take_output(&mut self) -> (Results, Vec<Socket>) {
+        (std::mem::take(&mut self.outbox.results), std::mem::take(&mut self.outbox.unsent))
     }
 
     pub(super) fn handle(&mut self, message: Message) {

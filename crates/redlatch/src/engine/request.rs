@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 
 use super::context::{ClientDialect, LockContext, unexpected, without_queue};
 use super::packed::Packed;
+use super::results::Results;
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
 use crate::node::script::Call;
@@ -25,13 +26,14 @@ use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket};
 /// How a command has ended.
 pub(crate) type Outcome = Result<(Reply, Hints), NodeError>;
 
-/// Sends the commands of all locks.
+/// What leaves the engine: the commands of all locks, and the results of their calls.
 pub(crate) struct Outbox {
-    pub(crate) handle: Handle,
-    pub(crate) inbox: Inbox,
+    handle: Handle,
+    inbox: Inbox,
     /// Sockets with commands that were not written yet.
     pub(crate) unsent: Vec<Socket>,
-    pub(crate) packed: Packed,
+    pub(crate) results: Results,
+    packed: Packed,
 }
 
 /// The commands of one lock that have no answer yet.
@@ -300,6 +302,11 @@ impl Request {
 }
 
 impl Outbox {
+    pub(crate) fn new(handle: Handle, inbox: Inbox) -> Self {
+        let (results, packed) = Default::default();
+        Self { handle, inbox, unsent: Vec::new(), results, packed }
+    }
+
     fn spawn(
         &self,
         lock: LockId,

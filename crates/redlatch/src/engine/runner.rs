@@ -19,7 +19,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::locks::Locks;
-use super::packed::Packed;
 use super::request::Outbox;
 use crate::node::Socket;
 use crate::node::inbox::{Inbox, Messages};
@@ -62,8 +61,7 @@ enum Activity {
 impl Runner {
     /// Starts the loop on this runtime.
     pub(super) fn start(handle: Handle, inbox: Inbox, messages: Messages) -> Arc<Self> {
-        let outbox =
-            Outbox { handle: handle.clone(), inbox, unsent: Vec::new(), packed: Packed::default() };
+        let outbox = Outbox::new(handle.clone(), inbox);
         let state = State { locks: Locks::new(outbox), activity: Activity::Asleep { until: None } };
         let runner = Arc::new(Self {
             handle,
@@ -220,10 +218,12 @@ fn next_wake(locks: &Locks, was_used: bool) -> Option<Instant> {
     (was_used || !locks.is_empty()).then_some(next)
 }
 
-/// Writes the commands of a turn. That takes longer than the turn, so others need not wait for it.
+/// Wakes the callers of a turn, and writes its commands. That takes longer than the turn, so others
+/// need not wait for it.
 fn unlock_and_flush(mut state: MutexGuard<'_, State>) {
-    let sockets = state.locks.take_unsent();
+    let (results, sockets) = state.locks.take_output();
     drop(state);
+    drop(results);
     sockets.iter().for_each(Socket::flush);
 }
 
