@@ -6,12 +6,27 @@
 //! standalone server may get one. A batch with one key and no command returns the `run_id` of the
 //! server that has this key, which reveals a proxy that shards.
 
+use core::time::Duration;
+
 use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
 /// The most commands in a batch. They take a node less than half a millisecond.
 pub const MAX_LEN: usize = 64;
+/// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
+pub const MIN_LEN: usize = 4;
+/// The codes of errors that come before the script begins. After any other, a part of the batch may
+/// have run.
+pub const REFUSALS: &[&str] = &["NOSCRIPT", "NOPERM", "CROSSSLOT", "BUSY", "LOADING", "MASTERDOWN"];
+/// How many keys must lead to the same server before it gets a batch. They miss a shard with a
+/// tenth of all keys once in 850 times, and one with a third of them practically never.
+pub const SHARD_SAMPLES: u64 = 64;
+/// How long to wait after such a check has failed. It doubles each time. The server may be busy, or
+/// lack the script until an operator loads it.
+pub const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause between two checks.
+pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
 
 /// A form of command that can be in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,12 +34,12 @@ pub struct Kind {
     /// Its name in a batch.
     pub letter: u8,
     /// The script that runs it alone.
-    script: &'static Script,
+    pub script: &'static Script,
     /// How many keys it has.
     pub keys: usize,
     /// The arguments that follow them. A batch leaves out those that are always the same, because
-    /// each one costs a node as much as a fifth of a command.
-    args: &'static [&'static [u8]],
+    /// each one costs a node as much as a fifth of a command. One that varies is empty here.
+    pub args: &'static [&'static [u8]],
 }
 
 /// An argument that varies.
@@ -33,7 +48,7 @@ const UNGUARDED: &[&[u8]] = &[ANY, ANY, b"1", ANY, ANY, b"0", b"1"];
 
 /// An acquire without a fence, with one, and with a restart guard; a release that changes no queue;
 /// an extension.
-const KINDS: [Kind; 5] = [
+pub const KINDS: [Kind; 5] = [
     Kind { letter: b'u', script: &ACQUIRE, keys: 1, args: UNGUARDED },
     Kind { letter: b'f', script: &ACQUIRE, keys: 2, args: UNGUARDED },
     Kind { letter: b'g', script: &ACQUIRE, keys: 4, args: &[ANY, ANY, b"1", ANY, ANY, ANY, b"1"] },

@@ -2,11 +2,14 @@
 //! install.
 //!
 //! MODULE is a wasm module as cargo built it. FOLDER gets `core_bg.wasm`, `core.js`, `core.d.ts`
-//! and `core_bg.wasm.d.ts`.
+//! and `core_bg.wasm.d.ts`. It also gets `batch.ts`, with what Node needs for batches: in the
+//! module, edge workers would have to carry that, too.
 
 use std::error::Error;
 use std::path::PathBuf;
 
+use redlatch_core::wire::BATCH;
+use redlatch_core::wire::batch::{KINDS, Kind};
 use wasm_bindgen_cli_support::Bindgen;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -25,6 +28,22 @@ fn main() -> Result<(), Box<dyn Error>> {
         .typescript(true)
         .remove_name_section(true)
         .remove_producers_section(true)
-        .generate(folder)?;
+        .generate(&folder)?;
+    std::fs::write(folder.join("batch.ts"), batch_source())?;
     Ok(())
+}
+
+/// The scripts are ASCII, for which a string literal of Rust is also one of TypeScript.
+fn batch_source() -> String {
+    let kinds = KINDS.map(|Kind { letter, script, keys, args }| {
+        let (letter, sha1) = (char::from(letter), script.sha1);
+        let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+        format!("    {{ letter: {letter:?}, sha1: {sha1:?}, keys: {keys}, args: {args:?} }},\n")
+    });
+    format!(
+        "// Made by redlatch-glue from the core. Do not edit.\n\n\
+         export const BATCH_TEXT = {:?};\nexport const KINDS = [\n{}];\n",
+        BATCH.text,
+        kinds.concat()
+    )
 }

@@ -63,6 +63,7 @@ const needless = [
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
 writeFileSync(join(here, "src/constants.ts"), constantsSource());
+copyFileSync(join(made, "batch.ts"), join(here, "src/batch/script.ts"));
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
 
@@ -126,6 +127,7 @@ function bundle(runtime, options) {
         name: "module",
         setup({ onResolve }) {
             onResolve({ filter: /\/module\/inlined\.js$/ }, () => ({ path: join(here, "src/module", `${runtime}.ts`) }));
+            if (runtime === "node") onResolve({ filter: /\/batch\/none\.js$/ }, () => ({ path: join(here, "src/batch/batcher.ts") }));
             // Node's is one file; the others have the module beside them.
             onResolve({ filter: /\/core(.*\.wasm|_deflated\.js)/ }, ({ path }) =>
                 path.endsWith("?bytes") ? { path: join(dist, "core.wasm") } : { path: path.replace("../", "./"), external: true });

@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs";
 
 const ofModule = ["names", "problem", "settings"].map((name) => `../../src/npm/${name}.rs`);
-const ofCore = ["names", "settings", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script"]
+const ofCore = ["names", "settings", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script", "wire/batch"]
     .map((name) => `../../../redlatch-core/src/${name}.rs`);
 const text = [...ofModule, ...ofCore].map((path) => readFileSync(new URL(path, import.meta.url), "utf8")).join("\n");
 
@@ -20,8 +20,9 @@ function constants() {
             .replace(/^Duration::from_secs\((.*)\)$/, "$1_000")
             .replace(/^Duration::from_millis\((.*)\)$/, "$1")
             .replace(/^b"/, '"')
+            .replace(/^&\["/, '["')
             .replace(/^script!\(.*, (.*)\)$/, "$1");
-        return literal.test(value) && name !== "SCRIPTS" ? [`export const ${name} = ${value};\n`] : [];
+        return literal.test(value) && !["SCRIPTS", "KINDS"].includes(name) ? [`export const ${name} = ${value};\n`] : [];
     });
 }
 

@@ -3,7 +3,7 @@
 const names = [
     // `Core`, and what it calls.
     "agree compare content contest contest_failure contest_sighting contest_step input is_denied judge lead_pause look may_revoke",
-    "needs_server_check permit_pause poll_lists postpone_lists queue reply same_server script_after script_head script_remembered",
+    "needs_server_check open permit_pause poll_lists postpone_lists queue reply same_server script_after script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
     "acquireLock acquireLoop adoptLoop ready work workAndRelease",
@@ -19,7 +19,7 @@ const names = [
     // The proxy of a node behind HTTP.
     "post",
     // `Hold` of the drop-in, and its statistics.
-    "begin isReleased loop statistics",
+    "begin duration isReleased loop statistics",
 ];
 
 export const internalNames = new RegExp(`^(${names.join(" ").replaceAll(" ", "|")})$`);

@@ -1,4 +1,5 @@
 import { onAbort } from "./abort.js";
+import { expectRelease } from "./batch/none.js";
 import { systemTime } from "./clock.js";
 import type { Context } from "./context.js";
 import { createCore, encode, instantiate } from "./core.js";
@@ -146,9 +147,10 @@ export class Client {
     /** @internal */
     async workAndRelease<T>(lock: Lock, options: LockOptions, work: Work<T>): Promise<T> {
         // Whether a majority confirms the release changes nothing of what the work did.
-        const output = await this.work(lock, options.signal, work).finally(() =>
-            finish(lock.release(), options),
-        );
+        const output = await this.work(lock, options.signal, work).finally(() => {
+            expectRelease(lock, options);
+            return finish(lock.release(), options);
+        });
         // The release may be what finds the loss.
         if (lock.loss) throw lock.loss;
         return output;
@@ -157,18 +159,19 @@ export class Client {
     /** Does `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
     async work<T>(lock: Lock, signal: Signal | undefined, work: Work<T>): Promise<T> {
         const controller = new AbortController();
+        const own = controller.signal;
         const done = onAbort(signal, () => controller.abort(signal?.reason));
         if (signal?.aborted) controller.abort(signal.reason);
         lock.onLost((loss) => controller.abort(loss));
         // A process that was stopped for longer than the lock lasts may look at the signal before
         // any timer fires. Its own prototype: the global class may be another one, as in the edge
         // runtime of Next.js.
-        const prototype: object = Object.getPrototypeOf(controller.signal);
-        Object.defineProperty(controller.signal, "aborted", {
-            get: () => Reflect.get(prototype, "aborted", (lock.remaining(), controller.signal)),
+        const prototype: object = Object.getPrototypeOf(own);
+        Object.defineProperty(own, "aborted", {
+            get: () => Reflect.get(prototype, "aborted", (lock.remaining(), own)),
         });
         try {
-            const output = await work(controller.signal as Signal, lock);
+            const output = await work(own as Signal, lock);
             // It may have kept the thread, so that no timer could fire.
             const { loss } = lock;
             if (loss) throw loss;
@@ -213,7 +216,8 @@ export class Client {
         const { fence, signal, wait = WAIT, maxAttempts } = options;
         const hasFence = fence !== false && !this.#options.plain;
         const { clock } = context;
-        const [since, key] = [clock.performance(), names.join("\0")];
+        const since = clock.performance();
+        const key = names.join("\0");
         // The default is that of the core.
         const timeout = options.nodeTimeout ?? Math.min(Math.max(Number(ttl) / 10, 50), 500);
         if (needsServerCheck(context)) await checkServers(context, timeout);
@@ -422,19 +426,18 @@ function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        const { address, prefersHashes, scriptHeader, subscribe, timeoutHint } = node;
-        const { isHttp = false, isOrdered = false } = node;
         return {
             name,
-            address,
-            prefersHashes,
-            scriptHeader,
-            timeoutHint,
-            isHttp,
-            isOrdered,
+            address: node.address,
+            prefersHashes: node.prefersHashes,
+            scriptHeader: node.scriptHeader,
+            timeoutHint: node.timeoutHint,
+            isHttp: node.isHttp,
+            isOrdered: node.isOrdered,
+            allowsBatches: node.allowsBatches,
             send: (args, options) => node.send(args, options),
-            ...(subscribe && { subscribe: subscribe.bind(node) }),
-        };
+            subscribe: node.subscribe?.bind(node),
+        } as NamedNode;
     });
 }
 

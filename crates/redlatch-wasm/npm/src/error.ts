@@ -21,7 +21,7 @@ export interface Vote {
 export class RedlatchError extends Error {
     override readonly name: string = "RedlatchError";
     /** What each node answered last, in the order of the nodes; empty if none was asked. */
-    readonly votes: readonly Vote[];
+    declare readonly votes: readonly Vote[];
 
     constructor(message: string, votes: readonly Vote[] = []) {
         const cause = votes.find((vote) => vote.error)?.error;
@@ -47,7 +47,7 @@ export class AcquireError extends RedlatchError {
 export class ContendedError extends AcquireError {
     override readonly name = "ContendedError";
     /** After how many ms a majority may be free, as far as the nodes said. */
-    readonly retryAfter: number | undefined;
+    declare readonly retryAfter: number | undefined;
 
     constructor(
         resources: string,
@@ -91,7 +91,7 @@ export class TooLateError extends AcquireError {
 export class QuarantinedError extends AcquireError {
     override readonly name = "QuarantinedError";
     /** After how many ms the first of them votes again. */
-    readonly remaining: number;
+    declare readonly remaining: number;
 
     constructor(resources: string, votes: readonly Vote[], remaining: number) {
         super(
@@ -113,7 +113,7 @@ export class DeadlineExceededError extends AcquireError {
 export class AtRiskError extends RedlatchError {
     override readonly name = "AtRiskError";
     /** For how many ms the lock is still held. */
-    readonly remaining: number;
+    declare readonly remaining: number;
 
     constructor(resources: string, votes: readonly Vote[], remaining: number) {
         super(
@@ -128,7 +128,7 @@ export class AtRiskError extends RedlatchError {
 export class UnconfirmedError extends RedlatchError {
     override readonly name = "UnconfirmedError";
     /** After how many ms the last key has expired. */
-    readonly expiresIn: number;
+    declare readonly expiresIn: number;
 
     constructor(resources: string, votes: readonly Vote[], expiresIn: number) {
         super(
@@ -147,7 +147,7 @@ export class LostError extends RedlatchError {
      * allows. `gone`: most nodes do not have it any more, because it was deleted or another client
      * has taken it.
      */
-    readonly loss: "expired" | "maxHold" | "gone";
+    declare readonly loss: "expired" | "maxHold" | "gone";
 
     constructor(resources: string, votes: readonly Vote[], loss: LostError["loss"]) {
         super(`the lock on ${resources} was lost: ${lossText[loss]}`, votes);
@@ -168,7 +168,7 @@ const lossText = {
 export class NodeError extends Error {
     override readonly name = "NodeError";
     /** The code of the underlying error, such as `ECONNREFUSED`, `HTTP_401`, or `READONLY`. */
-    readonly code: string | undefined;
+    declare readonly code: string | undefined;
 
     constructor(message: string, code?: string) {
         super(message);

@@ -26,7 +26,7 @@ export type EventName =
 
 /** Publishes an event by `node:diagnostics_channel`, in runtimes that have it. */
 export function publish(event: EventName, message: () => object): void {
-    let channel: { hasSubscribers: boolean; publish(message: object): void } | undefined;
+    let channel: Channel | undefined;
     try {
         const { process } = globalThis as Runtime;
         channel = process

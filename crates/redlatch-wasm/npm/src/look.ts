@@ -136,7 +136,11 @@ export function askAll(
 }
 
 /** Asks one node something that no lock depends on. @internal */
-export function ask(node: Peer, args: readonly string[], timeout = ASK_TIMEOUT): Promise<Reply> {
+export function ask(
+    node: Pick<Peer, "send">,
+    args: readonly string[],
+    timeout = ASK_TIMEOUT,
+): Promise<Reply> {
     const controller = new AbortController();
     return new Promise((resolve, reject) => {
         const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));

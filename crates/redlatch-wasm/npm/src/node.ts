@@ -40,7 +40,7 @@ export interface Node {
      * Whether each command is an HTTP request or a new connection, which costs time and money. If
      * so, waiters ask less often, and the node has more time to answer.
      */
-    readonly isHttp?: boolean;
+    readonly isHttp?: boolean | undefined;
     /** What an error adds if the node did not answer in time. @internal */
     readonly timeoutHint?: string | undefined;
     /**
@@ -52,7 +52,13 @@ export interface Node {
     /**
      * Whether the server runs commands in the order in which they are sent, as on one connection.
      */
-    readonly isOrdered?: boolean;
+    readonly isOrdered?: boolean | undefined;
+    /**
+     * Whether, in Node, the commands of many locks may share one script if the node `isOrdered` and
+     * turns out to be a standalone server. Set it to `false` for a proxy that chooses the server by
+     * the prefix of a key, which the client cannot notice.
+     */
+    readonly allowsBatches?: boolean | undefined;
     /**
      * Subscribes to a channel on a new connection to the same server, and resolves when the server
      * has confirmed it. With this, the node notifies waiters, so they need not poll.

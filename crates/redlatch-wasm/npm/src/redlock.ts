@@ -62,7 +62,7 @@ export class ResourceLockedError extends Error {
 /** An operation did not come about. Its `cause` tells why, as the errors of `redlatch` do. */
 export class ExecutionError extends Error {
     override readonly name = "ExecutionError";
-    readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
+    declare readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
 
     constructor(
         message: string,
@@ -76,13 +76,13 @@ export class ExecutionError extends Error {
 
 /** A lock, from its acquisition or latest extension to its release or next extension. */
 export class Lock {
-    readonly redlock: Redlock;
-    readonly resources: string[];
+    declare readonly redlock: Redlock;
+    declare readonly resources: string[];
     /** What the servers store. It is enough to release the lock, so keep it secret. */
-    readonly value: string;
-    readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
+    declare readonly value: string;
+    declare readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
     /** Until when the lock is held, as `Date.now` counts; 0 once it was released or extended. */
-    expiration: number;
+    declare expiration: number;
 
     constructor(
         redlock: Redlock,
@@ -130,8 +130,8 @@ const RETRIES_ENDLESS = 2 ** 31;
 
 /** Takes the place of node-redlock 5. */
 export default class Redlock extends EventEmitter {
-    readonly clients: Set<RedisClient>;
-    readonly settings: Settings;
+    declare readonly clients: Set<RedisClient>;
+    declare readonly settings: Settings;
     readonly #client: Client;
     readonly #holds = new WeakMap<Lock, Hold>();
 
@@ -541,7 +541,7 @@ function nodeOf(client: RedisClient): Node {
                 "`new Redlatch([upstash(client)])` of `redlatch`",
         );
     }
-    const { send, subscribe, address, timeoutHint, isOrdered = false } = commands(client);
+    const { send, subscribe, address, timeoutHint, isOrdered } = commands(client);
     // The integers of a mock's Lua have 32 bits, which is too few for the times in a queue.
     const hasNoQueues = hasKeyPrefix(client) || isMock(client);
     return {

@@ -1,4 +1,5 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
+import { addBatches } from "./batch/none.js";
 import { type Core, decode, encode, hex } from "./core.js";
 import { NodeError, nodeError } from "./error.js";
 import type { Node, Reply, Signal } from "./node.js";
@@ -74,6 +75,7 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
             }
         },
     };
+    addBatches(peer, node);
     return peer;
 }
 

@@ -5,14 +5,12 @@
 
 use redis::Value;
 use redlatch_core::wire::BATCH;
-use redlatch_core::wire::batch::{Kind, MAX_LEN};
+use redlatch_core::wire::batch::{Kind, MAX_LEN, MIN_LEN, REFUSALS};
 use tokio::sync::oneshot;
 
 use super::inbox::Progress;
 use super::resp::{put_array, put_bulk, put_number};
 
-/// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
-const MIN_LEN: usize = 4;
 /// How many batches are sent as single commands after one was refused, at first and at most. It
 /// doubles each time, so that a client whose batches are always refused seldom tries one.
 const PAUSE: (u32, u32) = (4, 1 << 16);
@@ -148,11 +146,7 @@ impl Batcher {
             self.last_pause = (2 * self.last_pause).clamp(PAUSE.0, PAUSE.1);
             self.paused_for = self.last_pause;
         }
-        // These come before the script begins.
-        let may_have_run = !matches!(
-            code,
-            "NOSCRIPT" | "NOPERM" | "CROSSSLOT" | "BUSY" | "LOADING" | "MASTERDOWN"
-        );
+        let may_have_run = !REFUSALS.contains(&code);
         (0..len).map(|_| Progress::BatchFailed { may_have_run }).collect()
     }
 }

@@ -5,22 +5,15 @@
 //! other locks on the servers where they belong.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use redlatch_core::wire::BATCH;
+use redlatch_core::wire::batch::{MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES};
 use tokio::sync::oneshot;
 
 use super::socket::Channel;
 use super::{Node, NodeError, Socket};
 use crate::clock;
-
-/// How many keys must lead to the same server. They miss a shard with a tenth of all keys once in
-/// 850 times, and one with a third of them practically never.
-const SAMPLES: u64 = 64;
-/// How long to wait after a check that has failed, at first and at most. The server may be busy, or
-/// lack the script until an operator loads it.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
 
 /// Allows batches on the connection with this `generation` if its server has all keys. The check
 /// waits for the first `burst` of commands, so a client that needs no batch does not pay for it.
@@ -36,7 +29,7 @@ pub(super) async fn allow_batches(
         let connection = node.upgrade()?.connection_if_up()?;
         connection.socket().filter(|_| connection.generation == generation).cloned()
     };
-    let mut delay = RETRY_DELAY.0;
+    let mut delay = MIN_CHECK_PAUSE;
     loop {
         let key = burst.await.ok()?;
         let check = has_all_keys(socket()?, &run_id, &key);
@@ -44,7 +37,7 @@ pub(super) async fn allow_batches(
             return socket().filter(|_| has_all).map(|socket| socket.allow_batches());
         }
         clock::sleep(delay).await;
-        delay = delay.saturating_mul(2).min(RETRY_DELAY.1);
+        delay = delay.saturating_mul(2).min(MAX_CHECK_PAUSE);
         burst = socket()?.next_burst();
     }
 }
@@ -64,7 +57,7 @@ async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, 
         }
         server_of(["EVAL", BATCH.text], 0).await?;
     }
-    let servers = try_join_all((0..SAMPLES).map(|sample| server_of(by_hash, sample))).await?;
+    let servers = try_join_all((0..SHARD_SAMPLES).map(|sample| server_of(by_hash, sample))).await?;
     let expected = redis::Value::BulkString(run_id.into());
     Ok(servers.iter().all(|server| *server == expected))
 }

@@ -22,8 +22,27 @@ function nodeCrypto(): Module {
     return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
 }
 
+/** Each call for random bytes takes microseconds, however few they are. These serve 64 locks. */
+const POOL_SIZE = 1024;
+let pool = new Uint8Array();
+let used = 0;
+
+function getRandomValues(bytes: Uint8Array): Uint8Array {
+    if (used + bytes.length > pool.length) {
+        // The first call of a moment may be the only one.
+        const size = bytes.length + (used > 0 ? POOL_SIZE : 0);
+        pool = nodeCrypto().randomFillSync(new Uint8Array(size));
+        used = 0;
+        // None are kept for later: the clones of a machine's snapshot would make the same tokens of
+        // them.
+        void Promise.resolve().then(() => ([pool, used] = [new Uint8Array(), 0]));
+    }
+    bytes.set(pool.subarray(used, (used += bytes.length)));
+    return bytes;
+}
+
 export const crypto = {
-    getRandomValues: (bytes: Uint8Array): Uint8Array => nodeCrypto().randomFillSync(bytes),
+    getRandomValues,
     get subtle(): unknown {
         return nodeCrypto().subtle;
     },

@@ -38,7 +38,7 @@ export function ioredis(client: IoredisLike, name?: string): Node {
             "a client with a `keyPrefix` cannot lock, because it renames the library's own keys; give the prefix to `Redlatch`",
         );
     }
-    return commands(client, name);
+    return { ...commands(client, name), allowsBatches: true };
 }
 
 /** @internal */
@@ -186,6 +186,7 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
     return {
         ...named(name),
         address: nodeRedisAddress(client),
+        allowsBatches: true,
         prefersHashes: true,
         ...("duplicate" in client &&
             !("masters" in client || "getSentinelNode" in client) && {

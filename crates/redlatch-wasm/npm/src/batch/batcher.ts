@@ -1,0 +1,159 @@
+// Joins the commands that are ready for one node at the same moment into one script, as the Rust
+// client does: see `wire/batch.rs` of the core. A command waits only for the pending microtasks.
+import { ACQUIRE, BATCH, MAX_LEN, MIN_LEN, REFUSALS, RELEASE } from "../constants.js";
+import { nodeError } from "../error.js";
+import type { Lock } from "../lock.js";
+import type { Node, Reply } from "../node.js";
+import type { LockOptions } from "../options.js";
+import type { Peer } from "../scripts.js";
+import { KINDS } from "./script.js";
+import { ShardCheck } from "./shards.js";
+
+/** So many commands go out at once until the node has passed a check, which they do not start. */
+const UNCHECKED = 8;
+/** `EVALSHA`, the hash, and the number of keys. */
+const HEAD = 3;
+/** Where the proposed fence is among the arguments of an acquire. */
+const PROPOSAL = 3;
+const FIRST_ATTEMPT = "00000001";
+const [REJECTED, ACCEPTED] = [0, 1];
+
+type Kind = (typeof KINDS)[number];
+type Call = Parameters<Peer["send"]>;
+
+interface Member {
+    readonly kind: Kind;
+    readonly call: Call;
+    resolve(reply: Reply | Promise<Reply>): void;
+}
+
+/** The token whose release may join a batch. */
+let expected: string | undefined;
+
+/**
+ * Lets the release of this lock join a batch, because the package makes it and waits for it. The
+ * application may follow any other release with `QUIT` at once, which would overtake a batch.
+ */
+export function expectRelease(lock: Lock, options: LockOptions): void {
+    if (!options.releaseInBackground) expected = lock.loop.token;
+}
+
+/** Lets `peer` send batches, if its node may get them. */
+export function addBatches(peer: Peer, node: Node): void {
+    if (!node.allowsBatches || !node.isOrdered) return;
+    const batcher = new Batcher(peer, node);
+    peer.send = (...call) => batcher.send(call);
+}
+
+class Batcher {
+    readonly #peer: Peer;
+    readonly #node: Node;
+    readonly #sendAlone: Peer["send"];
+    readonly #check: ShardCheck;
+    /** How many commands that a batch can have were ready at this moment. */
+    #ready = 0;
+    #members: Member[] = [];
+
+    constructor(peer: Peer, node: Node) {
+        this.#peer = peer;
+        this.#node = node;
+        this.#sendAlone = peer.send;
+        this.#check = new ShardCheck(node);
+    }
+
+    send(call: Call): Promise<Reply> {
+        const kind = kindOf(call[0]);
+        if (kind && this.#ready++ === 0) {
+            // A promise, because fake timers of tests may replace `queueMicrotask`.
+            void Promise.resolve().then(() => {
+                this.#ready = 0;
+                this.#flush();
+            });
+        }
+        // A single caller waits for nothing.
+        if (kind && this.#ready > (this.#check.hasPassed ? 1 : UNCHECKED)) {
+            if (this.#members.length === MAX_LEN) this.#flush();
+            return new Promise((resolve) => this.#members.push({ kind, call, resolve }));
+        }
+        // Commands keep their order: a release must not overtake its acquire.
+        this.#flush();
+        return this.#sendAlone(...call);
+    }
+
+    #flush(): void {
+        const members = this.#members;
+        const [first] = members;
+        if (!first) return;
+        this.#members = [];
+        if (members.length >= MIN_LEN && this.#check.allowsBatch(first.call[0][HEAD] as string))
+            void this.#run(members, first.call[1]);
+        else for (const { call, resolve } of members) resolve(this.#sendAlone(...call));
+    }
+
+    /** If the deadline in `options` ends the batch, the others go on alone with their own. */
+    async #run(members: readonly Member[], options: Call[1]): Promise<void> {
+        let answers: Reply = null;
+        let mayHaveRun = true;
+        try {
+            answers = await this.#node.send(encode(members), options);
+        } catch (error) {
+            const { message } = nodeError(error);
+            mayHaveRun = !REFUSALS.some((code) => message.startsWith(code));
+        }
+        if (Array.isArray(answers) && answers.length === members.length) {
+            this.#check.batchWorked();
+            for (const [index, member] of members.entries())
+                member.resolve(replyOf(member, answers[index]) ?? this.#sendAgain(member, false));
+        } else {
+            this.#check.batchFailed();
+            for (const member of members) member.resolve(this.#sendAgain(member, mayHaveRun));
+        }
+    }
+
+    async #sendAgain({ kind, call }: Member, mayHaveRun: boolean): Promise<Reply> {
+        // The release of this attempt may have overtaken an acquire, and has to be repeated (R6).
+        this.#peer.retries += 1;
+        const reply = await this.#sendAlone(...call);
+        // The batch may have deleted the key. The lock would take that for a sign of its loss.
+        return mayHaveRun && kind.sha1 === RELEASE ? [ACCEPTED] : reply;
+    }
+}
+
+/** The kind of a command, if it should be in a batch. */
+function kindOf(args: readonly string[]): Kind | undefined {
+    const [, sha1, count] = args;
+    const at = HEAD + Number(count);
+    const token = args[at];
+    if (sha1 === RELEASE && token !== expected) return undefined;
+    // A later attempt most likely finds the lock taken, which a batch does not answer.
+    if (sha1 === ACQUIRE && !token?.endsWith(FIRST_ATTEMPT)) return undefined;
+    return KINDS.find(
+        (kind) =>
+            kind.sha1 === sha1 &&
+            HEAD + kind.keys === at &&
+            at + kind.args.length === args.length &&
+            kind.args.every((form, index) => !form || form === args[at + index]),
+    );
+}
+
+function encode(members: readonly Member[]): string[] {
+    const command = ["EVALSHA", BATCH, ""];
+    for (const { kind, call } of members)
+        for (let at = HEAD; at < HEAD + kind.keys; at += 1) command.push(call[0][at] as string);
+    command[HEAD - 1] = `${command.length - HEAD}`;
+    command.push(members.map(({ kind }) => kind.letter).join(""));
+    for (const { kind, call } of members)
+        for (let index = 0; index < kind.args.length; index += 1)
+            if (!kind.args[index]) command.push(call[0][HEAD + kind.keys + index] as string);
+    return command;
+}
+
+/** The reply that the command would have got alone; `undefined` if the node has not run it. */
+function replyOf({ kind, call: [args] }: Member, answer: unknown): Reply | undefined {
+    const number = Number(answer ?? Number.NaN);
+    if (kind.sha1 !== ACQUIRE)
+        return number === ACCEPTED || number === REJECTED ? [number] : undefined;
+    const fence = Number(args[HEAD + kind.keys + PROPOSAL]);
+    // The zeros say that the node's clock is not needed, and that it did not have the token before.
+    return number === ACCEPTED ? [ACCEPTED, fence, 0, 0] : undefined;
+}

@@ -1,0 +1,214 @@
+// In Node, the commands of locks that are ready together share one script.
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { after, before, beforeEach, test } from "node:test";
+import { Redis } from "ioredis";
+import { createClient } from "redis";
+import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
+import { startRedis } from "./lib/fleet.js";
+import { port, stop, until } from "./lib/processes.js";
+
+const DAY = 86_400_000;
+const PATIENT = { nodeTimeout: 30_000, wait: 0 };
+const NAMES = Array.from({ length: 100 }, (_, index) => `job:${index}`);
+let server;
+let other;
+let redis;
+
+before(async () => {
+    [server, other] = [await startRedis(await port()), await startRedis(await port())];
+    redis = server.client;
+});
+
+beforeEach(() => Promise.all([redis.flushall(), other.client.flushall()]));
+
+after(async () => {
+    for (const { client, process } of [server, other]) {
+        client.disconnect();
+        await stop(process);
+    }
+});
+
+/** No single command has more than four keys. */
+const isBatch = ([command, , keys]) => command === "EVALSHA" && keys >= 8;
+
+/** A client of one node, which counts its batches. `onBatch` can intercept them. */
+function clientOf(node, options) {
+    const client = { batches: 0, commands: 0, onBatch: (send) => send() };
+    const send = (args, options) => {
+        client.commands += 1;
+        if (!isBatch(args)) return node.send(args, options);
+        client.batches += 1;
+        return client.onBatch(() => node.send(args, options));
+    };
+    client.redlatch = new Redlatch([{ ...node, send }], options);
+    return client;
+}
+
+/** Holds all locks at once, calls `meanwhile`, and releases them together. */
+function useAll({ redlatch }, names = NAMES, meanwhile = () => {}) {
+    let missing = names.length;
+    let open;
+    const gate = new Promise((resolve) => (open = resolve)).then(meanwhile);
+    const arrive = () => (--missing === 0 && open(), gate);
+    return Promise.all(names.map((name) => {
+        let isHeld = false;
+        return redlatch
+            .using(name, DAY, PATIENT, (_, lock) => ((isHeld = true), arrive().then(() => lock)))
+            .catch((error) => (isHeld || arrive(), error));
+    }));
+}
+
+async function untilBatches(client) {
+    await until("the client sends batches", async () => {
+        client.batches = 0;
+        await useAll(client);
+        return client.batches >= 4;
+    });
+    return Object.assign(client, { batches: 0, commands: 0 });
+}
+
+const failures = (results) => results.flatMap((result, index) => (result instanceof Error ? [[index, result.constructor]] : []));
+
+function connect(t, options) {
+    const client = new Redis({ port: server.port, host: "127.0.0.1", ...options });
+    t.after(() => client.disconnect());
+    return client;
+}
+
+const nodes = {
+    ioredis: async (t) => ioredis(connect(t)),
+    "ioredis with `stringNumbers`": async (t) => ioredis(connect(t, { stringNumbers: true })),
+    "ioredis with automatic pipelines": async (t) => ioredis(connect(t, { enableAutoPipelining: true })),
+    "node-redis": async (t) => {
+        const client = await createClient({ url: `redis://127.0.0.1:${server.port}` }).connect();
+        t.after(() => client.destroy());
+        return nodeRedis(client);
+    },
+};
+
+for (const [name, nodeOf] of Object.entries(nodes)) {
+    test(`with ${name}, many locks take few commands, and each has its own fence`, async (t) => {
+        const client = await untilBatches(clientOf(await nodeOf(t)));
+        let held;
+        const locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
+        assert.equal(held.length, NAMES.length);
+        assert.ok(client.commands < 30, `${client.commands} commands`);
+        const stored = await redis.mget(NAMES.map((name) => `redlatch:fence:{${name}}`));
+        assert.deepEqual(locks.map(({ fence }) => `${fence}`), stored);
+        assert.deepEqual(await redis.keys("job:*"), []);
+    });
+}
+
+test("extensions share a batch, and each has its own answer", async (t) => {
+    const client = await untilBatches(clientOf(ioredis(connect(t))));
+    const locks = await Promise.all(NAMES.map((name) => client.redlatch.acquire(name, DAY, { ...PATIENT, fence: false })));
+    await Promise.all([redis.del("job:50"), redis.pexpire("job:51", DAY / 4)]);
+    client.batches = 0;
+    const results = await Promise.all(locks.map((lock) => lock.extend().catch((error) => error)));
+    assert.deepEqual([failures(results), client.batches], [[[50, LostError]], 2]);
+    assert.ok((await redis.pttl("job:51")) > DAY / 2);
+    await Promise.allSettled(locks.map((lock) => lock.release()));
+});
+
+test("an unusual key does not fail its neighbours", async (t) => {
+    const client = await untilBatches(clientOf(ioredis(connect(t))));
+    const high = (Date.now() + DAY) * 1000;
+    await redis.set("job:20", "another holder");
+    await redis.hset("job:30", "a", "record");
+    await redis.set("redlatch:fence:{job:40}", high);
+    const results = await useAll(client, NAMES, () => redis.del("job:60"));
+    assert.deepEqual(failures(results).map(([index]) => index), [20, 30, 60]);
+    assert.ok(results[20] instanceof ContendedError && results[60] instanceof LostError);
+    assert.equal(results[40].fence, high + 1);
+    assert.deepEqual((await redis.keys("job:*")).sort(), ["job:20", "job:30"]);
+});
+
+test("a release in a batch hands the lock to its waiter", async (t) => {
+    const client = await untilBatches(clientOf(ioredis(connect(t))));
+    let waiter;
+    await useAll(client, NAMES, () => {
+        waiter = new Redlatch([ioredis(connect(t))]).acquire("job:50", DAY, { ...PATIENT, wait: 60_000 });
+        return until("it waits", () => redis.zcard("redlatch:queue:{job:50}"));
+    });
+    assert.deepEqual(await redis.keys("job:*"), ["job:50"]);
+    await (await waiter).release();
+});
+
+test("a batch with one forbidden key is sent again lock by lock", async (t) => {
+    const rights = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval +get +set +pttl +pexpire +del +time +zrem +zrange +info";
+    await redis.call("ACL", "SETUSER", "jobs", "on", ">password", ...rights.split(" "));
+    const client = await untilBatches(clientOf(ioredis(connect(t, { username: "jobs", password: "password" }))));
+    assert.deepEqual(failures(await useAll(client, NAMES.with(50, "forbidden"))), [[50, NoQuorumError]]);
+    assert.deepEqual(await redis.keys("job:*"), []);
+});
+
+test("a server that has lost the script gets it again", async (t) => {
+    const client = await untilBatches(clientOf(ioredis(connect(t))));
+    await redis.script("FLUSH");
+    assert.deepEqual(failures(await useAll(client)), []);
+    await untilBatches(client);
+});
+
+test("a batch whose answer is lost is repeated, and no lock counts as lost", async (t) => {
+    for (const lost of [1, 3]) {
+        const client = await untilBatches(clientOf(ioredis(connect(t))));
+        client.onBatch = (send) => (client.batches === lost ? send().then(() => Promise.reject(new Error("ECONNRESET"))) : send());
+        assert.deepEqual(failures(await useAll(client)), []);
+        assert.ok(client.batches >= lost);
+        assert.deepEqual(await redis.keys("job:*"), []);
+    }
+});
+
+test("an acquire that is sent again after its release leaves no key", async (t) => {
+    const node = ioredis(connect(t));
+    const client = await untilBatches(clientOf(node));
+    const controller = new AbortController();
+    client.onBatch = async () => {
+        await new Promise(setImmediate);
+        controller.abort();
+        await node.send(["PING"], {});
+        throw new Error("BUSY Redis is busy running a script");
+    };
+    const acquire = (name) => client.redlatch.acquire(name, DAY, { ...PATIENT, signal: controller.signal });
+    await Promise.allSettled(NAMES.map((name) => acquire(name).then((lock) => lock.release())));
+    assert.equal(client.batches, 2);
+    await until("all keys are gone", async () => (await redis.keys("job:*")).length === 0);
+});
+
+test("releases that the application makes reach the node before its QUIT", async (t) => {
+    const own = connect(t);
+    const client = await untilBatches(clientOf(ioredis(own)));
+    const locks = await Promise.all(NAMES.map((name) => client.redlatch.acquire(name, DAY, PATIENT)));
+    await Promise.all([...locks.map((lock) => lock.release()), own.quit()]);
+    assert.deepEqual(await redis.keys("job:*"), []);
+});
+
+test("a few callers, and a node that forbids batches, cause no check", async (t) => {
+    const node = ioredis(connect(t));
+    await redis.config("RESETSTAT");
+    for (let round = 0; round < 5; round += 1) {
+        await useAll(clientOf(node, { acceptOtherNodes: true }), NAMES.slice(0, 8));
+        await useAll(clientOf({ ...node, allowsBatches: false }, { acceptOtherNodes: true }));
+    }
+    // One is the ready check of ioredis.
+    assert.doesNotMatch(await redis.info("commandstats"), /cmdstat_info:calls=(?!1,)/);
+});
+
+test("behind a proxy that shards and passes INFO on, each lock is on its own server", async () => {
+    const shards = [redis, other.client];
+    const shardOf = (key) => createHash("sha1").update(/\{(.+?)\}/.exec(key)?.[1] ?? key).digest()[0] % 2;
+    let samples = 0;
+    const send = async (args) => {
+        const shard = shards[args[0].startsWith("EVAL") ? shardOf(args[3]) : 0];
+        const reply = await shard.call(...args);
+        if (args.at(-1) === "") samples += 1;
+        return reply;
+    };
+    for (const shard of shards) await untilBatches(clientOf(ioredis(shard)));
+    const client = clientOf({ ...ioredis(redis), send });
+    await until("the check is over", async () => (await useAll(client), samples > 64));
+    let held;
+    await useAll(client, NAMES, async () => (held = await Promise.all(NAMES.map((name) => shards[shardOf(name)].exists(name)))));
+    assert.deepEqual([client.batches, held], [0, NAMES.map(() => 1)]);
+});
