@@ -11,8 +11,7 @@ use std::time::{Duration, SystemTime};
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
 use redlatch_core::inspection::Replacement;
-use redlatch_core::names::ALONE;
-use redlatch_core::wire::batch::{Kind, split};
+use redlatch_core::wire::batch::Kind;
 use redlatch_core::wire::{
     BATCH, Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
@@ -339,10 +338,6 @@ fn run_sequence(
                     notified.push(redlatch_node::reservation(nonce).to_hex()[..32].to_vec());
                     Notified::Delivered
                 });
-                if has_met_lapsed_member(server, &args, &reply, &expected) {
-                    is_complete = false;
-                    break;
-                }
                 if reply != expected {
                     let before: Vec<String> = steps.iter().map(show).collect();
                     panic!(
@@ -389,23 +384,6 @@ fn run_sequence(
         assert_eq!(heard, notified, "seed {seed}: other waiters were notified");
         coverage.notifications += heard.len();
     }
-}
-
-/// The model forgets a member of a queue when it lapses, and a server when it next sweeps. Until
-/// then, a batch on the server leaves a release to its own script, and the two go different ways.
-fn has_met_lapsed_member(server: &mut Server, args: &[&[u8]], model: &Value, real: &Value) -> bool {
-    let (Some(members), Value::Array(model), Value::Array(real)) = (split(args), model, real)
-    else {
-        return false;
-    };
-    members.zip(model.iter().zip(real)).find(|(_, (model, real))| model != real).is_some_and(
-        |(member, (_, real))| {
-            let second_key = member.alone().nth(4).map(String::from_utf8_lossy).unwrap_or_default();
-            *real == Value::Int(ALONE)
-                && second_key.starts_with("redlatch:queue:")
-                && server.text(&["EXISTS", &second_key]) == redis::Value::Int(1)
-        },
-    )
 }
 
 fn show(step: &Step) -> String {

@@ -136,13 +136,7 @@ impl Node {
                     && proposal.is_none_or(|proposal| stored < proposal.fence().get())
                     && correct_proposal(now, *op) == *op
             }
-            Op::Release { token, .. } => {
-                let is_other =
-                    |held: Token| held.nonce() != token.nonce() && held != Token::READERS;
-                own_keys.iter().all(|queue| !self.queues.contains_key(*queue))
-                    && held.is_none_or(|held| held == *token || is_other(held))
-            }
-            Op::Extend { .. } => true,
+            Op::Extend { .. } | Op::Release { .. } => true,
             Op::Seal { .. } => false,
         }
     }

@@ -34,6 +34,7 @@ const PARTS: &[(&str, &[u8])] = parts![
     "queue_writes",
     "raise_fence",
     "reject",
+    "release",
     "restart_guard",
     "run_id",
     "standing",

@@ -4,7 +4,7 @@
 //! A batch is `EVALSHA BATCH`, the number of keys, the keys of each command, a word with the kind
 //! of each command, and the arguments of each that vary. Its keys have different slots, so only a
 //! standalone server may get one. A batch with one key and no command returns the `run_id` of the
-//! server that has this key, which reveals a proxy that shards.
+//! server that has this key, if that is standalone. This reveals a proxy that shards.
 
 use core::time::Duration;
 
@@ -12,7 +12,7 @@ use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
-/// The most commands in a batch. They take a node less than half a millisecond.
+/// The most commands in a batch. Without waiters, they take a node less than half a millisecond.
 pub const MAX_LEN: usize = 64;
 /// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
 pub const MIN_LEN: usize = 4;
@@ -46,7 +46,7 @@ pub struct Kind {
 const ANY: &[u8] = b"";
 const UNGUARDED: &[&[u8]] = &[ANY, ANY, b"1", ANY, ANY, b"0", b"1"];
 
-/// An acquire without a fence, with one, and with a restart guard; a release that changes no queue;
+/// An acquire without a fence, with one, and with a restart guard; a release that joins no queue;
 /// an extension.
 pub const KINDS: [Kind; 5] = [
     Kind { letter: b'u', script: &ACQUIRE, keys: 1, args: UNGUARDED },

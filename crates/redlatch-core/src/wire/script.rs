@@ -77,7 +77,7 @@ pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af
 
 /// The usual cases of [`ACQUIRE`], [`RELEASE`] and [`EXTEND`], for several locks at once.
 #[doc(hidden)]
-pub const BATCH: Script = script!("batch.lua", "271365154242d6fc40d3e0141d07ae870350d896");
+pub const BATCH: Script = script!("batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =

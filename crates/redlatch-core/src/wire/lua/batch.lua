@@ -1,6 +1,6 @@
--- Runs the commands of several locks, in their order. It has only the usual cases of acquire.lua,
--- release.lua and extend.lua. In any other case it leaves the lock as it is, and the client sends
--- that command alone.
+-- Runs the commands of several locks, in their order. It has only the usual cases of acquire.lua.
+-- In any other case, and for a key of another type, it leaves the lock as it is, and the client
+-- sends that command alone.
 --
 -- KEYS has the keys of each command in turn, and ARGV those of its arguments that are not always
 -- the same. They begin at `key` and `at`.
@@ -17,17 +17,24 @@
 --@ FENCE_EXPIRY  ARGV[at+3]
 --@ MAX_TTL       ARGV[at+4]   with a restart guard
 --
+--@ WAIT          false        no release in a batch joins a queue
+--@ SINCE         false
+--@ IS_LISTENER   false
+--@ ROLE_SCORE    0
+--@ NOW           clock()
+--
 --@ IS_RELEASE    114          r
 --@ IS_FENCED     102          f
 --@ IS_UNFENCED   117          u
 --@ IS_GUARDED    103          g
 --
 -- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an acquire is its proposal.
--- Without commands it returns the server's run_id, which shows where a proxy sends the given key.
+-- Without commands it returns the run_id of a standalone server, which shows where a proxy sends
+-- the given key.
 
 if KINDS == '' then
   --@include run_id
-  return run_id
+  return string.find(redis.call('INFO', 'server'), '_mode:standalone') and run_id or ''
 end
 
 -- `try` gives a table for a key of another type, which must not fail its neighbours.
@@ -56,8 +63,9 @@ local function acquire()
     if is_clock_off then return ALONE end
   end
   -- A key may hold this token or a reservation, which acquire.lua tells from another holder. NX
-  -- also refuses a key of another type.
-  if not call('SET', LOCK, TOKEN, 'NX', 'PX', TTL) then return ALONE end
+  -- also refuses a key of another type. A full server refuses it, but not the releases beside it.
+  local answer = try('SET', LOCK, TOKEN, 'NX', 'PX', TTL)
+  if not answer or answer.err then return ALONE end
   -- If the key stayed without its fence, acquire.lua would grant it with the previous holder's.
   if proposal > 0 and try('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY).err then
     call('DEL', LOCK)
@@ -74,20 +82,22 @@ local function delete_released()
   released = {}
 end
 
+local function release_unusual()
+  local held = call('GET', LOCK)
+  --@include release
+end
+
 local function release()
-  -- With a queue, the key has to go to the next waiter, which only release.lua does (R18).
-  if try('PTTL', QUEUE) ~= NO_KEY then return ALONE end
   -- A key in `released` is still there, but a second release must find it gone, as it would alone.
-  local held = not released[LOCK] and try('GET', LOCK)
-  if held == TOKEN then
+  if not released[LOCK] and try('GET', LOCK) == TOKEN and try('PTTL', QUEUE) == NO_KEY then
     released[#released + 1], released[LOCK] = LOCK, true
     return ACCEPTED
   end
-  if not held then return REJECTED end
-  -- An earlier attempt has to be undone (R4), and readers have to learn of a writer (R19).
-  local is_other = type(held) == 'string' and held ~= READERS_TOKEN
-    and string.sub(held, 1, NONCE_DIGITS) ~= string.sub(TOKEN, 1, NONCE_DIGITS)
-  return is_other and REJECTED or ALONE
+  -- Not left to the client: once a majority has confirmed the release, the application may close
+  -- its connections, and this node would keep the key.
+  if released[1] then delete_released() end
+  local has_worked, answer = pcall(release_unusual)
+  return has_worked and answer[1] or ALONE
 end
 
 local function extend()
