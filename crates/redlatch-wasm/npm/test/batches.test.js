@@ -6,7 +6,7 @@ import { Redis } from "ioredis";
 import { createClient } from "redis";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
 import { startRedis } from "./lib/fleet.js";
-import { port, stop, until } from "./lib/processes.js";
+import { port, run, stop, until } from "./lib/processes.js";
 
 const DAY = 86_400_000;
 const PATIENT = { nodeTimeout: 30_000, wait: 0 };
@@ -91,9 +91,14 @@ for (const [name, nodeOf] of Object.entries(nodes)) {
     test(`with ${name}, many locks take few commands, and each has its own fence`, async (t) => {
         const client = await untilBatches(clientOf(await nodeOf(t)));
         let held;
-        const locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
+        let locks;
+        // On a busy machine, a proposal may be too old for a batch when it reaches the server.
+        await until("a round takes few commands", async () => {
+            client.commands = 0;
+            locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
+            return client.commands < 10;
+        });
         assert.equal(held.length, NAMES.length);
-        assert.ok(client.commands < 30, `${client.commands} commands`);
         const stored = await redis.mget(NAMES.map((name) => `redlatch:fence:{${name}}`));
         assert.deepEqual(locks.map(({ fence }) => `${fence}`), stored);
         assert.deepEqual(await redis.keys("job:*"), []);
@@ -124,15 +129,32 @@ test("an unusual key does not fail its neighbours", async (t) => {
     assert.deepEqual((await redis.keys("job:*")).sort(), ["job:20", "job:30"]);
 });
 
-test("a release in a batch hands the lock to its waiter", async (t) => {
+test("a batch hands a lock to its waiter, with no further command that could follow a QUIT", async (t) => {
     const client = await untilBatches(clientOf(ioredis(connect(t))));
     let waiter;
-    await useAll(client, NAMES, () => {
+    await useAll(client, NAMES, async () => {
         waiter = new Redlatch([ioredis(connect(t))]).acquire("job:50", DAY, { ...PATIENT, wait: 60_000 });
-        return until("it waits", () => redis.zcard("redlatch:queue:{job:50}"));
+        await until("it waits", () => redis.zcard("redlatch:queue:{job:50}"));
+        client.commands = 0;
     });
-    assert.deepEqual(await redis.keys("job:*"), ["job:50"]);
+    // The first release, and two batches.
+    assert.equal(client.commands, 3);
     await (await waiter).release();
+});
+
+test("a full server refuses the acquires of a batch, and its releases still find a loss", async (t) => {
+    const client = await untilBatches(clientOf(ioredis(connect(t))));
+    t.after(() => redis.config("SET", "maxmemory", "0"));
+    const answers = [];
+    client.onBatch = (send) => send().then((answer) => (answers.push(answer), answer));
+    const results = await useAll(client, NAMES, async () => {
+        await redis.flushall();
+        await redis.config("SET", "maxmemory", "1");
+    });
+    assert.deepEqual(failures(results), NAMES.map((_, index) => [index, LostError]));
+    answers.length = 0;
+    assert.deepEqual(failures(await useAll(client)), NAMES.map((_, index) => [index, NoQuorumError]));
+    assert.equal(answers.length, 2, "no batch has failed as a whole");
 });
 
 test("a batch with one forbidden key is sent again lock by lock", async (t) => {
@@ -160,7 +182,7 @@ test("a batch whose answer is lost is repeated, and no lock counts as lost", asy
     }
 });
 
-test("an acquire that is sent again after its release leaves no key", async (t) => {
+test("an acquire is not sent again after its release", async (t) => {
     const node = ioredis(connect(t));
     const client = await untilBatches(clientOf(node));
     const controller = new AbortController();
@@ -170,9 +192,34 @@ test("an acquire that is sent again after its release leaves no key", async (t) 
         await node.send(["PING"], {});
         throw new Error("BUSY Redis is busy running a script");
     };
+    await redis.flushall();
     const acquire = (name) => client.redlatch.acquire(name, DAY, { ...PATIENT, signal: controller.signal });
     await Promise.allSettled(NAMES.map((name) => acquire(name).then((lock) => lock.release())));
-    assert.equal(client.batches, 2);
+    await node.send(["PING"], {});
+    assert.deepEqual([client.batches, await redis.keys("*{job:*")], [2, ["redlatch:fence:{job:0}"]]);
+    assert.deepEqual(await redis.keys("job:*"), []);
+});
+
+test("releases that wait for a batch reach the node if the process exits", async () => {
+    const { log } = await run(process.execPath, ["--input-type=module", "-e", `
+        import { Redis } from "ioredis";
+        import { Redlatch, ioredis } from "redlatch";
+        const redis = new Redis(${server.port}, "127.0.0.1");
+        const redlatch = new Redlatch([ioredis(redis)], { acceptOtherNodes: true });
+        const use = (name, work) => redlatch.using(name, ${DAY}, { nodeTimeout: 30_000 }, work);
+        // The node gets to know the scripts.
+        await use("first", () => {});
+        let open;
+        const gate = new Promise((resolve) => (open = resolve));
+        const locks = await Promise.all(${JSON.stringify(NAMES)}.map((name) =>
+            new Promise((resolve) => use(name, (_, lock) => (resolve(lock), gate)))));
+        // Redis drops what it has not read yet if it cannot answer a client that is gone.
+        await new Promise((resolve) => redis.stream.write("CLIENT REPLY OFF\\r\\n", resolve));
+        open();
+        while (locks.at(-1).isValid) await undefined;
+        process.exit(0);
+    `]);
+    assert.equal(log, "");
     await until("all keys are gone", async () => (await redis.keys("job:*")).length === 0);
 });
 
@@ -195,19 +242,19 @@ test("a few callers, and a node that forbids batches, cause no check", async (t)
     assert.doesNotMatch(await redis.info("commandstats"), /cmdstat_info:calls=(?!1,)/);
 });
 
-test("behind a proxy that shards and passes INFO on, each lock is on its own server", async () => {
+test("behind a proxy that shards, each lock is on its own server", async () => {
     const shards = [redis, other.client];
     const shardOf = (key) => createHash("sha1").update(/\{(.+?)\}/.exec(key)?.[1] ?? key).digest()[0] % 2;
     let samples = 0;
     const send = async (args) => {
-        const shard = shards[args[0].startsWith("EVAL") ? shardOf(args[3]) : 0];
+        const shard = shards[shardOf(args[args[0].startsWith("EVAL") ? 3 : 1])];
         const reply = await shard.call(...args);
         if (args.at(-1) === "") samples += 1;
         return reply;
     };
     for (const shard of shards) await untilBatches(clientOf(ioredis(shard)));
     const client = clientOf({ ...ioredis(redis), send });
-    await until("the check is over", async () => (await useAll(client), samples > 64));
+    await until("the check is over", async () => (await useAll(client), samples >= 64));
     let held;
     await useAll(client, NAMES, async () => (held = await Promise.all(NAMES.map((name) => shards[shardOf(name)].exists(name)))));
     assert.deepEqual([client.batches, held], [0, NAMES.map(() => 1)]);

@@ -1,7 +1,7 @@
 // Joins the commands that are ready for one node at the same moment into one script, as the Rust
 // client does: see `wire/batch.rs` of the core. A command waits only for the pending microtasks.
 import { ACQUIRE, BATCH, MAX_LEN, MIN_LEN, REFUSALS, RELEASE } from "../constants.js";
-import { nodeError } from "../error.js";
+import { NodeError, nodeError } from "../error.js";
 import type { Lock } from "../lock.js";
 import type { Node, Reply } from "../node.js";
 import type { LockOptions } from "../options.js";
@@ -17,6 +17,9 @@ const HEAD = 3;
 const PROPOSAL = 3;
 const FIRST_ATTEMPT = "00000001";
 const [REJECTED, ACCEPTED] = [0, 1];
+const OVERTAKEN = "the acquire had ended before the node could run it";
+
+declare const process: { on(event: "exit", listener: () => void): void };
 
 type Kind = (typeof KINDS)[number];
 type Call = Parameters<Peer["send"]>;
@@ -29,6 +32,8 @@ interface Member {
 
 /** The token whose release may join a batch. */
 let expected: string | undefined;
+/** The batchers that hold commands back. */
+let unflushed: Set<Batcher> | undefined;
 
 /**
  * Lets the release of this lock join a batch, because the package makes it and waits for it. The
@@ -46,16 +51,16 @@ export function addBatches(peer: Peer, node: Node): void {
 }
 
 class Batcher {
-    readonly #peer: Peer;
     readonly #node: Node;
     readonly #sendAlone: Peer["send"];
     readonly #check: ShardCheck;
     /** How many commands that a batch can have were ready at this moment. */
     #ready = 0;
     #members: Member[] = [];
+    /** The tokens of acquires that wait for a batch, until their locks send another command. */
+    readonly #acquiring = new Set<string | undefined>();
 
     constructor(peer: Peer, node: Node) {
-        this.#peer = peer;
         this.#node = node;
         this.#sendAlone = peer.send;
         this.#check = new ShardCheck(node);
@@ -63,31 +68,35 @@ class Batcher {
 
     send(call: Call): Promise<Reply> {
         const kind = kindOf(call[0]);
+        this.#acquiring.delete(tokenOf(call[0]));
         if (kind && this.#ready++ === 0) {
             // A promise, because fake timers of tests may replace `queueMicrotask`.
             void Promise.resolve().then(() => {
                 this.#ready = 0;
-                this.#flush();
+                this.flush();
             });
         }
         // A single caller waits for nothing.
         if (kind && this.#ready > (this.#check.hasPassed ? 1 : UNCHECKED)) {
-            if (this.#members.length === MAX_LEN) this.#flush();
+            if (this.#members.length === MAX_LEN) this.flush();
+            if (kind.sha1 === ACQUIRE) this.#acquiring.add(tokenOf(call[0]));
+            (unflushed ??= flushedAtExit()).add(this);
             return new Promise((resolve) => this.#members.push({ kind, call, resolve }));
         }
         // Commands keep their order: a release must not overtake its acquire.
-        this.#flush();
+        this.flush();
         return this.#sendAlone(...call);
     }
 
-    #flush(): void {
+    flush(): void {
         const members = this.#members;
         const [first] = members;
         if (!first) return;
         this.#members = [];
+        unflushed?.delete(this);
         if (members.length >= MIN_LEN && this.#check.allowsBatch(first.call[0][HEAD] as string))
             void this.#run(members, first.call[1]);
-        else for (const { call, resolve } of members) resolve(this.#sendAlone(...call));
+        else for (const member of members) this.#settle(member, undefined, false);
     }
 
     /** If the deadline in `options` ends the batch, the others go on alone with their own. */
@@ -103,27 +112,44 @@ class Batcher {
         if (Array.isArray(answers) && answers.length === members.length) {
             this.#check.batchWorked();
             for (const [index, member] of members.entries())
-                member.resolve(replyOf(member, answers[index]) ?? this.#sendAgain(member, false));
+                this.#settle(member, replyOf(member, answers[index]), false);
         } else {
             this.#check.batchFailed();
-            for (const member of members) member.resolve(this.#sendAgain(member, mayHaveRun));
+            for (const member of members) this.#settle(member, undefined, mayHaveRun);
         }
     }
 
-    async #sendAgain({ kind, call }: Member, mayHaveRun: boolean): Promise<Reply> {
-        // The release of this attempt may have overtaken an acquire, and has to be repeated (R6).
-        this.#peer.retries += 1;
-        const reply = await this.#sendAlone(...call);
+    /** Passes the `reply` on. Without one, the command goes alone. */
+    #settle({ kind, call, resolve }: Member, reply: Reply | undefined, mayHaveRun: boolean): void {
+        const isOvertaken = kind.sha1 === ACQUIRE && !this.#acquiring.delete(tokenOf(call[0]));
+        if (reply !== undefined) return resolve(reply);
+        // An acquire that ran after its release would only leave a key.
+        if (isOvertaken) return resolve(Promise.reject(new NodeError(OVERTAKEN)));
+        const alone = this.#sendAlone(...call);
         // The batch may have deleted the key. The lock would take that for a sign of its loss.
-        return mayHaveRun && kind.sha1 === RELEASE ? [ACCEPTED] : reply;
+        resolve(mayHaveRun && kind.sha1 === RELEASE ? alone.then(() => [ACCEPTED]) : alone);
     }
+}
+
+/** No microtask runs after `process.exit`. */
+function flushedAtExit(): Set<Batcher> {
+    const batchers = new Set<Batcher>();
+    process.on("exit", () => {
+        for (const batcher of batchers) batcher.flush();
+    });
+    return batchers;
+}
+
+/** The first argument of a script, which follows its keys. */
+function tokenOf(args: readonly string[]): string | undefined {
+    return args[HEAD + Number(args[HEAD - 1])];
 }
 
 /** The kind of a command, if it should be in a batch. */
 function kindOf(args: readonly string[]): Kind | undefined {
     const [, sha1, count] = args;
     const at = HEAD + Number(count);
-    const token = args[at];
+    const token = tokenOf(args);
     if (sha1 === RELEASE && token !== expected) return undefined;
     // A later attempt most likely finds the lock taken, which a batch does not answer.
     if (sha1 === ACQUIRE && !token?.endsWith(FIRST_ATTEMPT)) return undefined;

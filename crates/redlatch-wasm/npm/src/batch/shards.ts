@@ -1,13 +1,11 @@
 // Finds out whether one server has all keys of a node, before the node gets a batch.
 //
-// A proxy that shards may pass `INFO` on to one of its servers, which says that it is standalone.
-// The proxy would run a batch on the server of its first key, and another client could take the
-// other locks on the servers where they belong.
+// A proxy that shards would run a batch on the server of its first key, and another client could
+// take the other locks on the servers where they belong.
 import { BATCH, MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES } from "../constants.js";
 import { textOf } from "../core.js";
-import { nodeError } from "../error.js";
 import { ask } from "../look.js";
-import type { Node, Reply } from "../node.js";
+import type { Node } from "../node.js";
 import { BATCH_TEXT } from "./script.js";
 
 export class ShardCheck {
@@ -25,7 +23,7 @@ export class ShardCheck {
     allowsBatch(key: string): boolean {
         if (performance.now() >= this.#dueAt) {
             this.#note(false, Infinity);
-            hasAllKeys(this.#node, key).then(
+            hasAllKeys(this.#node, key, this.#pause > MIN_CHECK_PAUSE).then(
                 (hasAll) => this.#note(hasAll, MAX_CHECK_PAUSE),
                 () => this.#backOff(),
             );
@@ -37,7 +35,6 @@ export class ShardCheck {
         this.#pause = MIN_CHECK_PAUSE;
     }
 
-    /** The next check also gives the script to a server that has lost it. */
     batchFailed(): void {
         // All batches of a burst fail together, which counts once.
         if (this.hasPassed) this.#backOff();
@@ -54,20 +51,20 @@ export class ShardCheck {
     }
 }
 
-/** Whether the node is a standalone server, to which all keys that resemble `key` lead. */
-async function hasAllKeys(node: Node, key: string): Promise<boolean> {
-    const info = textOf(await ask(node, ["INFO", "server"]));
-    const [, runId] = /^run_id:(\w+)/m.exec(info) ?? [];
-    if (!runId || !/^(redis|server)_mode:standalone\b/m.test(info)) return false;
-    const serverOf = (head: string[], sample: number): Promise<Reply> =>
-        ask(node, [...head, "1", variant(key, sample), ""]);
-    const byHash = ["EVALSHA", BATCH];
-    await serverOf(byHash, 0).catch((error: unknown) => {
-        if (!nodeError(error).message.startsWith("NOSCRIPT")) throw error;
-        return serverOf(["EVAL", BATCH_TEXT], 0);
-    });
-    const samples = Array.from({ length: SHARD_SAMPLES }, (_, sample) => serverOf(byHash, sample));
-    return (await Promise.all(samples)).every((server) => textOf(server) === runId);
+/**
+ * Whether all keys that resemble `key` lead to one standalone server. After a failure, it
+ * `sendsScript` first. All commands leave at once, because a later one could follow the
+ * application's `QUIT`. None is a bare `INFO`, on which some proxies close the connection.
+ */
+async function hasAllKeys(node: Node, key: string, sendsScript: boolean): Promise<boolean> {
+    const serverOf = (head: string[], sample: number): Promise<string> =>
+        ask(node, [...head, "1", variant(key, sample), ""]).then(textOf);
+    // A user who may not send scripts needs only the calls by hash.
+    if (sendsScript) serverOf(["EVAL", BATCH_TEXT], 0).catch(() => {});
+    const servers = await Promise.all(
+        Array.from({ length: SHARD_SAMPLES }, (_, sample) => serverOf(["EVALSHA", BATCH], sample)),
+    );
+    return servers.every((server) => server !== "" && server === servers[0]);
 }
 
 /** A key that begins and ends like `key`, so that the user has the right to it. */
