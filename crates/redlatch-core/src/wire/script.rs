@@ -75,7 +75,7 @@ pub const SHARED: Script = script!("shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c
 #[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
-/// The usual cases of [`ACQUIRE`], [`RELEASE`] and [`EXTEND`], for several locks at once.
+/// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
 pub const BATCH: Script = script!("batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4");
 

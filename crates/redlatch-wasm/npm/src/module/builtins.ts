@@ -33,8 +33,7 @@ function getRandomValues(bytes: Uint8Array): Uint8Array {
         const size = bytes.length + (used > 0 ? POOL_SIZE : 0);
         pool = nodeCrypto().randomFillSync(new Uint8Array(size));
         used = 0;
-        // None are kept for later: the clones of a machine's snapshot would make the same tokens of
-        // them.
+        // None are kept for later: clones of a machine's snapshot would make equal tokens.
         void Promise.resolve().then(() => ([pool, used] = [new Uint8Array(), 0]));
     }
     bytes.set(pool.subarray(used, (used += bytes.length)));
