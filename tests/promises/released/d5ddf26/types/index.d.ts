@@ -1,0 +1,12 @@
+import { Client } from "./client.js";
+import type { Node } from "./node.js";
+import type { ClientOptions } from "./options.js";
+export * from "./exports.js";
+/**
+ * Takes locks on a majority of independent Redis nodes. Every client must have the same nodes.
+ *
+ * Creating one does nothing that workers forbid at global scope.
+ */
+export declare class Redlatch extends Client {
+    constructor(nodes: Iterable<Node>, options?: ClientOptions);
+}

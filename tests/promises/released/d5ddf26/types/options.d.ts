@@ -1,0 +1,87 @@
+import type { TimeSource } from "./clock.js";
+import type { Signal } from "./node.js";
+/** Options of a client. All clients of the same nodes must have the same. */
+export interface ClientOptions {
+    /**
+     * Acquires with `SET NX PX` instead of scripts, for proxies that forbid scripts to some users.
+     * There are no fences, no restart guard, and one resource per lock. Extending and releasing
+     * still need scripts.
+     */
+    readonly plain?: boolean;
+    /**
+     * Keeps a node that may have forgotten locks (because it was restarted, flushed or restored)
+     * from voting for this many ms: the longest ttl that any client uses.
+     */
+    readonly restartGuard?: number;
+    /**
+     * How long nodes remember the last fence of a lock, in ms. Default: 1 hour after the grant, by
+     * the clock of the node. Fences stay in order as long as no clock is set back by more than
+     * that.
+     */
+    readonly fenceRetention?: number;
+    /**
+     * A prefix for the names of all resources. Other Redlock clients need the same prefix to
+     * respect the locks.
+     */
+    readonly keyPrefix?: string;
+    /**
+     * Takes a lock with a majority even if a client with another list of nodes seems to hold it,
+     * and does not check that the nodes are different servers.
+     */
+    readonly acceptOtherNodes?: boolean;
+    /** Where to read the time, for tests. */
+    readonly clock?: TimeSource;
+}
+/** Options of a lock. All times are in ms. */
+export interface LockOptions {
+    /** Stops waiting when it aborts, and rejects with its reason. */
+    readonly signal?: Signal | undefined;
+    /**
+     * How long to wait if another client holds the lock. Default: 10 s. With 0 there is one
+     * attempt.
+     */
+    readonly wait?: number;
+    /**
+     * The most attempts within `wait`. By default, nodes behind HTTP get about 40 requests in all,
+     * which is 6 attempts with three nodes. If `wait` is longer than half a minute, there is an
+     * attempt every 5 s.
+     */
+    readonly maxAttempts?: number;
+    /**
+     * Limits of the random delay between attempts, which grows from the first to the second.
+     * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`.
+     */
+    readonly retryDelay?: readonly [min: number, max: number];
+    /**
+     * How long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms. With
+     * nodes behind HTTP, a third of the ttl, but at most 1.5 s.
+     */
+    readonly nodeTimeout?: number;
+    /** Fails unless the lock is valid for longer than this. */
+    readonly minValidity?: number;
+    /**
+     * The share of the ttl that is reserved for clocks that run at different rates. Default: 0.01.
+     */
+    readonly drift?: number;
+    /** Renews the lock automatically until it has been held for this long; then it is lost. */
+    readonly renewUpTo?: number;
+    /** Whether the lock has a fence. Default: true, if the nodes support fences. */
+    readonly fence?: boolean;
+    /**
+     * Shares the lock on one resource with other readers. To write, release it and acquire it
+     * again. A reader's fence is at least the last writer's, and below every later writer's.
+     */
+    readonly shared?: boolean;
+    /**
+     * Receives promises of work that continues in the background, such as releases to nodes that
+     * did not answer in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that it
+     * continues after the response, and also if the caller of the Worker goes away.
+     */
+    readonly waitUntil?: (work: Promise<void>) => void;
+    /**
+     * Makes `using` and `once` resolve as soon as the work is done, and leaves the rest to
+     * `waitUntil`. The lock is still taken for one round trip then, and a loss that only the
+     * release finds is not reported.
+     */
+    readonly releaseInBackground?: boolean;
+}
