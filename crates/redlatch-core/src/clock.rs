@@ -37,6 +37,21 @@ impl NodeClock {
         }
     }
 
+    /// Notes that `node` showed `node_millis` at some time between `sent` and `received`, in µs.
+    ///
+    /// The estimate moves only as far as this answer proves it wrong. If each answer replaced it,
+    /// a slow one would shift it by half its delay, and put a new waiter ahead of earlier ones.
+    pub(crate) fn narrow(&mut self, node: NodeId, sent: u64, received: u64, node_millis: u64) {
+        let Some(ahead) = self.ahead.get_mut(node.index()).filter(|_| self.observed.contains(node))
+        else {
+            return self.observe(node, sent + received.saturating_sub(sent) / 2, node_millis);
+        };
+        let node_micros = node_millis.saturating_mul(1_000);
+        let least = node_micros.wrapping_sub(received).cast_signed();
+        let most = node_micros.wrapping_add(999).wrapping_sub(sent).cast_signed();
+        *ahead = (*ahead).max(least).min(most);
+    }
+
     /// The time on the median node's clock when the client's shows `unix_micros`. One node whose
     /// clock is wrong does not matter.
     #[must_use]

@@ -150,8 +150,7 @@ impl NodeList {
         hints: &Hints,
     ) -> Option<Digest> {
         if let Some(millis) = hints.node_millis {
-            let half_way = id.sent.plus_nanos(now.nanos_since(id.sent) / 2);
-            self.clock.observe(id.node, half_way.as_nanos() / 1_000, millis);
+            self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
         // That is no proof: proxies repeat commands.

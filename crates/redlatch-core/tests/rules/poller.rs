@@ -53,6 +53,30 @@ fn a_poller_joins_all_queues_at_the_median_of_three_clocks() {
 }
 
 #[test]
+fn a_slow_answer_does_not_move_a_waiter_but_a_clock_that_was_set_does() {
+    const NOW: u64 = 1_790_000_000_000;
+    let config = config(3).with_retry(Retry::within(millis(10_000)));
+    // A call begins 20 ms after the first. When the nodes answer it, and when the answers arrive.
+    for (answered, arrived, since) in [
+        (NOW + 21, 60, NOW + 20),
+        (NOW + 59, 60, NOW + 20),
+        (NOW + 60_020, 20, NOW + 60_020),
+        (NOW - 60_000, 20, NOW - 60_000),
+    ] {
+        let (_, mut list, _) = rejected(NOW, [Some(NOW); 2]);
+        let mut session = Session::new(config);
+        session.acquire_on(ms(20), &list, Rig::NONCE, None).expect("a new session is idle");
+        let mut hints = Hints::default();
+        hints.node_millis = Some(answered);
+        for command in drain(&mut session).into_iter().take(2) {
+            session.handle_answer(ms(arrived), &mut list, command.id, no(900), hints);
+        }
+        let joined = drain(&mut session).iter().find_map(position);
+        assert_eq!(joined.map(QueuePosition::as_millis), Some(since), "{answered} at {arrived}");
+    }
+}
+
+#[test]
 fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
     for (standing, expected) in [
         (BEHIND, &[Some(Waiting::Peeks)][..]),
