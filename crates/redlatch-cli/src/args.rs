@@ -423,8 +423,8 @@ pub(crate) struct NodeFlags {
     /// Read settings from this file [default: $REDLATCH_CONFIG, else ~/.config/redlatch.toml]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// How long a node may take to answer, and to be connected if that is more than 1s [default: a
-    /// tenth of the ttl, 50ms to 500ms]
+    /// How long a node may take to answer. Connections, `status` and `doctor` get at least 1s
+    /// [default: a tenth of the ttl, 50ms to 500ms]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) node_timeout: Option<Duration>,
     /// Ignore the vote of a node for this long after it has restarted, because it may have

@@ -172,7 +172,7 @@ impl Settings {
             };
         }
         if let Some(timeout) = self.long_timeout() {
-            builder = builder.connect_timeout(timeout);
+            builder = builder.connect_timeout(timeout).ask_timeout(timeout);
         }
         if let Some(prefix) = &self.key_prefix {
             builder = builder.key_prefix(prefix.as_bytes());

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::{NodeClock, NodeList, Quorum};
 use redlatch_types::{Error, InvalidInput, settings_key};
 
@@ -53,6 +54,7 @@ impl Redlatch {
 pub struct Builder {
     nodes: Vec<Result<Address, String>>,
     connect_timeout: Duration,
+    ask_timeout: Duration,
     is_plain: bool,
     has_batches: bool,
     accepts_other_nodes: bool,
@@ -74,6 +76,7 @@ impl Builder {
         Self {
             nodes: Vec::new(),
             connect_timeout: Self::CONNECT_TIMEOUT,
+            ask_timeout: ASK_TIMEOUT,
             is_plain: false,
             has_batches: true,
             accepts_other_nodes: false,
@@ -244,6 +247,13 @@ impl Builder {
         Self { accepts_other_nodes: true, ..self }
     }
 
+    /// Sets how long a node may take to answer an inspection, a health check, or another question
+    /// that no lock depends on. Default: 1 s.
+    #[doc(hidden)]
+    pub fn ask_timeout(self, ask_timeout: Duration) -> Self {
+        Self { ask_timeout, ..self }
+    }
+
     /// For the command, whose first lock is its only one: see [`NodeList::with_first_wait`].
     #[doc(hidden)]
     pub fn first_wait(self, first_wait: Duration) -> Self {
@@ -302,6 +312,7 @@ impl Builder {
         let shared = Arc::new(node::Client {
             connector: self.connector,
             connect_timeout: self.connect_timeout,
+            ask_timeout: self.ask_timeout,
             has_restart_guard: self.restart_guard.is_some(),
             is_plain: self.is_plain,
             has_batches: self.has_batches,

@@ -15,10 +15,12 @@ use crate::engine::{LockContext, unexpected};
 use crate::node::run_script;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, ServerInfo, SharedSettings};
 
-/// How long a node may take for one answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the connection and all answers of a node may take.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many timeouts of single questions the whole check of a node may take.
+const MAX_TIMEOUTS: u32 = 10;
+/// For how long a node's clock is read at most.
+const MAX_READING: Duration = Duration::from_secs(1);
+/// The ttl of the lock that the check takes.
+const TRIAL_TTL: Duration = Duration::from_secs(10);
 /// How often the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
 /// The share of the node timeout that the median answer may take. The slowest answers take twice
@@ -168,14 +170,11 @@ fn unverified(property: Property, command: &'static str, error: &NodeError) -> P
 }
 
 async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> {
-    let deadline = clock::now().saturating_add(TOTAL_TIMEOUT);
+    let timeout = node.ask_timeout().saturating_mul(MAX_TIMEOUTS);
+    let deadline = clock::now().saturating_add(timeout);
     let ask = |connection| Prober { node, connection }.ask_all(trial);
-    let answers = clock::timeout(TOTAL_TIMEOUT, node.ask(deadline, ask)).await;
-    answers.unwrap_or_else(|_| Err(timed_out()))
-}
-
-fn timed_out() -> NodeError {
-    NodeError::new("no answer within 1 s")
+    let answers = clock::timeout(timeout, node.ask(deadline, ask)).await;
+    answers.unwrap_or_else(|_| Err(node.timed_out()))
 }
 
 /// Asks one node on one connection.
@@ -187,8 +186,8 @@ struct Prober<'a> {
 impl Prober<'_> {
     async fn ask_all(self, trial: &Trial) -> Result<Answers, NodeError> {
         let (latency, clock) = self.read_clock().await?;
-        let info = clock::timeout(TIMEOUT, self.connection.server_info()).await;
-        let info = info.unwrap_or_else(|_| Err(timed_out()))?;
+        let info = clock::timeout(self.node.ask_timeout(), self.connection.server_info()).await;
+        let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
         let mut problems = Vec::from_iter(self.lock_problem(trial).await);
         problems.extend(self.scripts_problem(trial).await);
         if !trial.has_restart_guard && info.has_append_only_file() == Some(true) {
@@ -202,8 +201,10 @@ impl Prober<'_> {
         &self,
         command: redis::Cmd,
     ) -> Result<redis::RedisResult<redis::Value>, NodeError> {
-        let answer = clock::timeout(TIMEOUT, self.node.send(&self.connection, command)).await;
-        match answer.map_err(|_| timed_out())?.and_then(redis::Value::extract_error) {
+        let answer =
+            clock::timeout(self.node.ask_timeout(), self.node.send(&self.connection, command))
+                .await;
+        match answer.map_err(|_| self.node.timed_out())?.and_then(redis::Value::extract_error) {
             Err(error) if error.is_unrecoverable_error() => Err(error.into()),
             answer => Ok(answer),
         }
@@ -229,7 +230,7 @@ impl Prober<'_> {
                 Err(error) => failure = error.into(),
             }
             // A few answers of a slow node are enough.
-            if answered >= begin.saturating_add(TIMEOUT) {
+            if answered >= begin.saturating_add(MAX_READING) {
                 break;
             }
         }
@@ -251,8 +252,8 @@ impl Prober<'_> {
         let proposal = proposal.filter(|_| matches!(dialect, Dialect::Scripts { .. }));
         let (token, ttl) = (trial.token, |ttl| Ttl::new(ttl).map_err(NodeError::new));
         let ops = [
-            Op::Acquire { token, ttl: ttl(TOTAL_TIMEOUT / 2)?, proposal },
-            Op::Extend { token, ttl: ttl(TOTAL_TIMEOUT)? },
+            Op::Acquire { token, ttl: ttl(TRIAL_TTL / 2)?, proposal },
+            Op::Extend { token, ttl: ttl(TRIAL_TTL)? },
             Op::Release { token, position: None },
         ];
         for op in &ops {

@@ -1,14 +1,12 @@
 //! Who holds a lock, as seen from outside.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Sighting;
 use redlatch_core::names::{POLLER, POLLER_SCORE};
-use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
 use redlatch_core::{Op, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
@@ -18,9 +16,6 @@ use crate::engine::{LockContext, command, unexpected};
 use crate::holder::ClientNames;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
 use crate::notify::{client_of, parse};
-
-/// How long an error may wait for the name of the holder.
-const HOLDER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) async fn inspect(
     context: Arc<LockContext>,
@@ -67,7 +62,7 @@ pub(crate) async fn find_holder(
         }
         None
     };
-    clock::timeout(HOLDER_TIMEOUT, find).await.ok()?
+    clock::timeout(context.nodes.first()?.ask_timeout() / 2, find).await.ok()?
 }
 
 /// Asks one node for the key of a lock.
@@ -229,9 +224,8 @@ pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     ask: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
-    let timeout = |_| Err(NodeError::new("no answer within 1 s"));
-    let attempt =
-        || clock::timeout(ASK_TIMEOUT, node.ask(clock::now().saturating_add(ASK_TIMEOUT), &ask));
+    let timeout = node.ask_timeout();
+    let attempt = || clock::timeout(timeout, node.ask(clock::now().saturating_add(timeout), &ask));
     let begun = clock::now();
     let mut answer = attempt().await;
     if answer.is_err() {
@@ -240,5 +234,5 @@ pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
             answer = attempt().await;
         }
     }
-    answer.unwrap_or_else(timeout)
+    answer.unwrap_or_else(|_| Err(node.timed_out()))
 }

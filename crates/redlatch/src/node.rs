@@ -90,6 +90,7 @@ pub(crate) struct Node {
 pub(crate) struct Client {
     pub(crate) connector: Connector,
     pub(crate) connect_timeout: Duration,
+    pub(crate) ask_timeout: Duration,
     pub(crate) has_restart_guard: bool,
     pub(crate) is_plain: bool,
     pub(crate) has_batches: bool,
@@ -170,6 +171,16 @@ impl Node {
             in_flight: Arc::default(),
             script_call: ScriptCall::HASH.to_bits().into(),
         }
+    }
+
+    /// Returns how long the node may take to answer a question that no lock depends on.
+    pub(crate) fn ask_timeout(&self) -> Duration {
+        self.client.ask_timeout
+    }
+
+    /// Returns the error for a question that the node has not answered in that time.
+    pub(crate) fn timed_out(&self) -> NodeError {
+        NodeError::new(format_args!("no answer within {} s", self.ask_timeout().as_secs_f64()))
     }
 
     pub(crate) fn name(&self) -> &Arc<str> {

@@ -1,7 +1,6 @@
 //! Small texts that clients leave on the nodes for each other. No lock depends on them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -9,9 +8,6 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Node;
 use crate::clock;
-
-/// How long a node may take to connect and answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the answer of each node: empty if it has no such text, `None` if it did not answer.
 pub(crate) async fn ask_all(nodes: &[Arc<Node>], command: &redis::Cmd) -> Vec<Option<String>> {
@@ -36,5 +32,9 @@ pub(crate) async fn ask(node: &Arc<Node>, command: redis::Cmd) -> Option<String>
         let value = node.send(&connection, command).await.ok()?;
         redis::from_redis_value::<Option<String>>(value).ok()
     };
-    clock::timeout(TIMEOUT, answer).await.ok()?.map(Option::unwrap_or_default)
+    // Twice, because it may have to connect first.
+    clock::timeout(node.ask_timeout().saturating_mul(2), answer)
+        .await
+        .ok()?
+        .map(Option::unwrap_or_default)
 }
