@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use redlatch_harness::client::Native;
 use redlatch_harness::live::adapter::{Ability, AdapterCommand};
-use redlatch_harness::live::campaign::{Job, campaign};
+use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::judge::{Finding, Problem};
 use redlatch_harness::live::node::Backend;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::random::{claims, plans};
-use redlatch_harness::live::run::{Run, RunError, Setup, simulate};
+use redlatch_harness::live::run::{Run, RunError, Setup, simulate_at};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::{count, node};
 use redlatch_harness::plan::{FaultKind, parse_seed};
@@ -22,7 +23,7 @@ use super::artefacts::folder as as_folder;
 use super::client::Client;
 use super::nodes::Nodes;
 use super::runs::{Ended, LeftOut, Player, Reports, Runs};
-use super::scenarios::{Scenarios, obstacle};
+use super::scenarios::{Scenarios, Times, obstacle, scale_words};
 use super::{Error, Verdict, heading, quote, random, read, stress};
 
 /// How many seeds each scenario runs with, unless `--smoke` is given.
@@ -38,6 +39,8 @@ pub(crate) struct Args {
     workload: Option<Workload>,
     #[command(flatten)]
     scenarios: Scenarios,
+    #[command(flatten)]
+    times: Times,
     /// Runs each scenario once instead of three times
     #[arg(long)]
     smoke: bool,
@@ -95,6 +98,10 @@ impl Args {
         Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
 
+    fn scale(&self) -> Scale {
+        self.times.scale(&self.nodes)
+    }
+
     fn sizes(&self) -> Sizes {
         Sizes { nodes: self.nodes.count(), clients: self.clients, pace: self.nodes.pace() }
     }
@@ -121,7 +128,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         return search(&live, runs, plans as usize);
     }
     let (plans, left_out) = todo(args, seed)?;
-    let shape = plans.first().map_or_else(String::new, |plan| plan.shape.to_string());
+    let shape =
+        plans.first().map_or_else(String::new, |plan| args.scale().plan(plan).shape.to_string());
     let seed = plans.first().filter(|_| args.plan.is_some()).map_or(seed, |plan| plan.seed);
     let (title, name) = (heading(&format!("seed {seed:#x}")), &live.adapter.name);
     say!("{title}  {} of {name} on {backend}: {shape}", count(plans.len(), "run"));
@@ -221,28 +229,36 @@ impl Live<'_> {
         until: Option<Instant>,
         ended: &mut dyn FnMut(Ended),
     ) -> Result<(), Error> {
-        let Args { nodes, jobs, simulated, .. } = self.args;
+        let (Args { nodes, jobs, simulated, .. }, scale) = (self.args, self.args.scale());
         if *simulated {
             for plan in
                 plans.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until))
             {
-                ended(self.ended(plan, simulate(&Native::default(), &NATIVE, plan)));
+                ended(self.ended(
+                    plan,
+                    scale,
+                    simulate_at(&Native::default(), &NATIVE, plan, scale),
+                ));
             }
             return Ok(());
         }
         let job = |plan| Ok(Job { setup: Arc::new(self.setup(nodes.backend_for(&plan)?)), plan });
         let todo = plans.into_iter().map(job).collect::<Result<_, Error>>()?;
-        campaign(todo, nodes.jobs(*jobs), until, |job, run| ended(self.ended(&job.plan, run)));
+        campaign_at(todo, nodes.jobs(*jobs), until, scale, |job, scale, run| {
+            ended(self.ended(&job.plan, scale, run));
+        });
         Ok(())
     }
 
-    fn ended(&self, plan: &Plan, run: Result<Run, RunError>) -> Ended {
+    fn ended(&self, plan: &Plan, scale: Scale, run: Result<Run, RunError>) -> Ended {
         let run = match run {
             Ok(run) => run,
-            Err(error) => return Ended::not_made(plan, error.to_string(), self.replay(plan, None)),
+            Err(error) => {
+                return Ended::not_made(plan, error.to_string(), self.replay(plan, scale, None));
+            }
         };
         let (is_strict, name) = (self.args.strict, name(&run));
-        let replay = self.replay(plan, Some(&name));
+        let replay = self.replay(plan, scale, Some(&name));
         let mut failures = Vec::new();
         for finding in run.violations.iter().chain(run.warnings.iter().filter(|_| is_strict)) {
             if !failures.contains(&finding.headline()) {
@@ -257,6 +273,10 @@ impl Live<'_> {
             None => CaseResult::Skipped { why: lines.join("; ") },
         };
         lines.extend(run.unknown);
+        if scale != self.args.scale() {
+            let words = scale_words(scale);
+            lines.push(format!("the machine stood still too long, so this ran again with{words}"));
+        }
         let is_key_left = run.warnings.iter().any(|finding| finding.problem == Problem::KeyLeft);
         let mut keys_left = self.keys_left.borrow_mut();
         if is_key_left && !is_strict && !keys_left.contains(&plan.scenario) {
@@ -276,7 +296,7 @@ impl Live<'_> {
 
     /// The command that does the same again, as far as real machines do. The run has written its
     /// plan to `folder`.
-    fn replay(&self, plan: &Plan, folder: Option<&str>) -> String {
+    fn replay(&self, plan: &Plan, scale: Scale, folder: Option<&str>) -> String {
         let (args, Plan { scenario, seed, .. }) = (self.args, plan);
         let what = match (&args.plan, args.random, folder) {
             (Some(path), ..) => format!("--plan {}", quote(path)),
@@ -287,10 +307,11 @@ impl Live<'_> {
             (None, None, _) => format!("--scenario {scenario} --seed {seed:#x}"),
         };
         let (nodes, clients, client) = (args.nodes.words(), args.clients, args.client.words());
+        let ttl = scale_words(scale);
         let strict = if args.strict { " --strict" } else { "" };
         let simulated = if args.simulated { " --simulated" } else { "" };
         format!(
-            "redlatch-harness live{simulated} {what}{nodes} --clients {clients}{strict}{client}"
+            "redlatch-harness live{simulated} {what}{ttl}{nodes} --clients {clients}{strict}{client}"
         )
     }
 }

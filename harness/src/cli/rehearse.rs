@@ -15,7 +15,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::baseline::{COMMAND_FAILS, COMMAND_HANGS};
 use super::nodes::Nodes;
 use super::runs::{Ended, LeftOut, Player, Reports, Runs};
-use super::scenarios::{Scenarios, obstacle};
+use super::scenarios::{Scenarios, Times, obstacle, scale_words};
 use super::{Error, Verdict, heading, quote};
 
 #[derive(Debug, clap::Args)]
@@ -25,6 +25,8 @@ commas. Without --scenario and --faults, these are the scenarios in which locks 
 pub(crate) struct Args {
     #[command(flatten)]
     scenarios: Scenarios,
+    #[command(flatten)]
+    times: Times,
     /// Stops the command and its children after this time, which is a failure
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
     timeout: Duration,
@@ -79,6 +81,7 @@ fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
 
 fn plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
     command::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
+        .map(|plan| args.times.scale(&args.nodes).plan(&plan))
         .map_err(|it| it.to_string())
 }
 
@@ -159,10 +162,11 @@ impl Rehearse<'_> {
     }
 
     fn replay(&self, Plan { scenario, seed, .. }: &Plan) -> String {
-        let Args { command, nodes, timeout, .. } = self.args;
+        let Args { command, nodes, times, timeout, .. } = self.args;
+        let ttl = scale_words(times.scale(nodes));
         let command: Vec<String> = command.iter().map(quote).collect();
         format!(
-            "redlatch-harness rehearse --scenario {scenario} --seed {seed:#x}{} --timeout {} -- {}",
+            "redlatch-harness rehearse --scenario {scenario} --seed {seed:#x}{ttl}{} --timeout {} -- {}",
             nodes.words(),
             quote(humantime::format_duration(*timeout).to_string()),
             command.join(" ")

@@ -1,6 +1,9 @@
-//! The flags that choose scenarios.
+//! The flags that choose scenarios, and their times.
+
+use std::time::Duration;
 
 use redlatch_harness::live::node::Ability;
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Group, SCENARIOS, Scenario};
 
 use super::nodes::Nodes;
@@ -48,4 +51,30 @@ fn scenario(name: &str) -> Result<&'static Scenario, String> {
     let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
     Scenario::named(name)
         .ok_or_else(|| format!("unknown scenario; choose from {}", names.join(", ")))
+}
+
+/// The flag that stretches the times of scenarios.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Times {
+    /// The ttl of locks in most scenarios; all other times are scaled with it [default: 500ms, in
+    /// containers 1600ms]
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    ttl: Option<Duration>,
+}
+
+impl Times {
+    pub(crate) fn scale(self, nodes: &Nodes) -> Scale {
+        Scale::new(nodes.pace(), self.ttl)
+    }
+}
+
+/// Returns the words of a command that runs at this scale.
+pub(crate) fn scale_words(scale: Scale) -> String {
+    scale.ttl().map(|ttl| format!(" --ttl {}ms", ttl.as_millis())).unwrap_or_default()
+}
+
+fn ttl(text: &str) -> Result<Duration, String> {
+    let ttl = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let range = Duration::from_millis(500)..=Duration::from_secs(600);
+    range.contains(&ttl).then_some(ttl).ok_or_else(|| "it must be 500ms to 10m".to_owned())
 }

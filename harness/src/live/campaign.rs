@@ -5,8 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::Instant;
 
+use super::judge::{PIPE, Problem};
 use super::plan::Plan;
-use super::run::{Run, RunError, Setup, run};
+use super::run::{Run, RunError, Setup, run_at};
+use super::scale::Scale;
+use super::scenario::Pace;
+
+/// How often the times of a run are doubled for a slow machine.
+const MAX_DOUBLINGS: u32 = 4;
 
 /// A run to be made.
 #[derive(Clone, Debug)]
@@ -25,6 +31,20 @@ pub fn campaign(
     until: Option<Instant>,
     mut told: impl FnMut(&Job, Result<Run, RunError>),
 ) -> usize {
+    let usual = Scale::new(Pace::Quick, None);
+    campaign_at(todo, jobs, until, usual, |job, _, run| told(job, run))
+}
+
+/// The same with stretched times. Passes on the scale of each run, too, which is larger if the
+/// machine was too slow for this one.
+#[doc(hidden)]
+pub fn campaign_at(
+    todo: Vec<Job>,
+    jobs: usize,
+    until: Option<Instant>,
+    scale: Scale,
+    mut told: impl FnMut(&Job, Scale, Result<Run, RunError>),
+) -> usize {
     let queue = Mutex::new(todo.into_iter().collect::<VecDeque<Job>>());
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let (done, ended) = mpsc::channel();
@@ -34,7 +54,7 @@ pub fn campaign(
             scope.spawn(move || {
                 while until.is_none_or(|until| Instant::now() < until) {
                     let Some(job) = next() else { return };
-                    let came = run_until_it_tells(&job);
+                    let came = run_until_it_tells(&job, scale);
                     if done.send((job, came)).is_err() {
                         return;
                     }
@@ -42,17 +62,32 @@ pub fn campaign(
             });
         }
         drop(done);
-        for (job, came) in ended {
-            told(&job, came);
+        for (job, (scale, came)) in ended {
+            told(&job, scale, came);
         }
     });
     queue.into_inner().unwrap_or_else(PoisonError::into_inner).len()
 }
 
-/// Runs it, and once more if its fault met nobody: real machines do not come to the same point at
-/// the same time twice.
-fn run_until_it_tells(job: &Job) -> Result<Run, RunError> {
-    let came = run(&job.setup, &job.plan);
-    let is_in_vain = matches!(&came, Ok(run) if run.unknown.is_some() && run.violations.is_empty());
-    if is_in_vain { run(&job.setup, &job.plan).or(came) } else { came }
+/// Makes a run, and repeats it if the machine rather than the client may have decided it.
+fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<Run, RunError>) {
+    let (mut doublings, mut has_missed) = (0, false);
+    loop {
+        let (run, stall) = match run_at(&job.setup, &job.plan, scale) {
+            Ok(ended) => ended,
+            Err(error) => return (scale, Err(error)),
+        };
+        let is_unknown = run.unknown.is_some() && run.violations.is_empty();
+        // No stall excuses two holders. The other rules are about things that happen too late.
+        let is_late = !run.violations.is_empty()
+            && run.violations.iter().all(|finding| finding.problem != Problem::Violated);
+        if (is_unknown || is_late) && stall > scale.of(PIPE) && doublings < MAX_DOUBLINGS {
+            (scale, doublings) = (scale.doubled(), doublings + 1);
+        } else if is_unknown && !has_missed {
+            // Real machines do not come to the same point at the same time twice.
+            has_missed = true;
+        } else {
+            return (scale, Ok(run));
+        }
+    }
 }

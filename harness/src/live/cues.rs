@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::plan::{Cue, Fault, Plan};
+use super::scale::Scale;
 use crate::plan::FaultKind;
 
 /// How long the slow client waits for faults that are to meet it.
@@ -17,6 +18,8 @@ const MAX_CUE: Duration = Duration::from_secs(3);
 /// Signals between the workers and the faults that wait for them.
 #[derive(Debug)]
 pub(super) struct Cues {
+    /// Stretches the waits for each other.
+    pub(super) scale: Scale,
     /// The calm beginning is over.
     is_armed: AtomicBool,
     /// How many faults wait for client 0 to ask.
@@ -38,11 +41,12 @@ pub(super) struct Cues {
 }
 
 impl Cues {
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(super) fn new(plan: &Plan, scale: Scale) -> Self {
         let wait_for = |cue| plan.faults.iter().filter(move |fault| fault.when == cue).count();
         // A program that occupies the key waits for it too.
         let is_occupied = |fault: &Fault| fault.kind == FaultKind::OccupyKey;
         Self {
+            scale,
             asking_faults: wait_for(Cue::Asking),
             waits_for_grant: wait_for(Cue::Granted) > 0 || plan.faults.iter().any(is_occupied),
             is_armed: AtomicBool::new(false),
@@ -56,6 +60,7 @@ impl Cues {
     /// All given: nobody waits for anything.
     pub(super) fn given() -> Self {
         Self {
+            scale: Scale::ONE,
             is_armed: AtomicBool::new(true),
             asking_faults: 0,
             waits_for_grant: false,
@@ -102,7 +107,7 @@ impl Cues {
     /// Waits until client 0 is about to ask; false if it never is.
     pub(super) async fn asked(&self) -> bool {
         let mut asking = self.asking.subscribe();
-        timeout(MAX_CUE, asking.wait_for(|asking| *asking)).await.is_ok()
+        timeout(self.scale.of(MAX_CUE), asking.wait_for(|asking| *asking)).await.is_ok()
     }
 
     /// A fault that waited for that has begun.
@@ -113,7 +118,7 @@ impl Cues {
     /// Waits until client 0 was granted what it asked for then; false if it never was.
     pub(super) async fn granted(&self) -> bool {
         let mut granted = self.granted.subscribe();
-        timeout(MAX_CUE * 2, granted.wait_for(|granted| *granted)).await.is_ok()
+        timeout(self.scale.of(MAX_CUE * 2), granted.wait_for(|granted| *granted)).await.is_ok()
     }
 
     /// Whether client 0 is to have the first resource for itself, to meet its faults there.
@@ -129,11 +134,14 @@ impl Cues {
         }
         let mut others = self.others.subscribe();
         // A client that hangs shows that elsewhere.
-        drop(timeout(MAX_CUE, others.wait_for(|others| *others == 0)).await);
+        drop(timeout(self.scale.of(MAX_CUE), others.wait_for(|others| *others == 0)).await);
         self.asking.send_replace(true);
         let mut begun = self.begun.subscribe();
         // A fault that does not come shows nothing, which its record tells.
-        drop(timeout(MAX_CUE, begun.wait_for(|begun| *begun >= self.asking_faults)).await);
+        drop(
+            timeout(self.scale.of(MAX_CUE), begun.wait_for(|begun| *begun >= self.asking_faults))
+                .await,
+        );
         true
     }
 

@@ -22,8 +22,11 @@ use crate::plan::{Direction, FaultKind, Keep, Target, Tier};
 const AGAIN: Duration = Duration::from_millis(2);
 /// How long a key is tried to be occupied, and a command is waited for that a fault is to meet.
 const MAX_MEET: Duration = Duration::from_secs(2);
-/// The value that the other program writes into a key, and for how long at most.
-pub(super) const FOREIGN: (&str, &str) = ("the-key-of-another-program", "10000");
+/// The value that the other program writes into a key.
+pub(super) const FOREIGN: &str = "the-key-of-another-program";
+
+/// How long it keeps the key at most.
+const MAX_OCCUPIED: Duration = Duration::from_secs(10);
 /// Removes that key, and no other.
 const LEAVE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) \
                      else return 0 end";
@@ -431,6 +434,15 @@ impl<'a> Injection<'a> {
         self.links().map(|link| link.inject(next(), fault)).collect()
     }
 
+    /// Waits until the rule strikes. Returns whether it did in time.
+    async fn has_struck(&self, rule: &Rule) -> bool {
+        let deadline = Instant::now() + self.field.cues.scale.of(MAX_MEET);
+        while rule.struck() == 0 && Instant::now() < deadline {
+            sleep(AGAIN).await;
+        }
+        rule.struck() > 0
+    }
+
     async fn duplicate(&self, permille: u16) -> Struck {
         let inject = |link: &Link| {
             let is_of_lock = self.field.is_of_lock();
@@ -447,7 +459,7 @@ impl<'a> Injection<'a> {
         let rules = self.strike_next(proxy::Fault::HoldRequest);
         self.field.cues.begin();
         for (link, rule) in self.links.iter().zip(&rules) {
-            if has_struck(rule).await && reset {
+            if self.has_struck(rule).await && reset {
                 self.on_link(*link, Link::reset_all).await?;
             }
         }
@@ -459,7 +471,7 @@ impl<'a> Injection<'a> {
         let rules = self.strike_next(proxy::Fault::DropReply(then));
         self.field.cues.begin();
         for rule in &rules {
-            has_struck(rule).await;
+            self.has_struck(rule).await;
         }
         sleep(self.lasts).await;
         let struck = release(&rules);
@@ -474,14 +486,15 @@ impl<'a> Injection<'a> {
 
     /// Takes the key when it is free, and gives it back when client 0 was granted the lock.
     async fn occupy_key(&self) -> Struck {
-        let (value, ttl_ms) = FOREIGN;
+        let ttl_ms = self.field.cues.scale.of(MAX_OCCUPIED).as_millis();
         let mut occupied = Vec::new();
-        let deadline = Instant::now() + MAX_MEET;
+        let deadline = Instant::now() + self.field.cues.scale.of(MAX_MEET);
         for node in &self.nodes {
             let key = self.field.first_key();
             let take = move |node: &(dyn Node + 'static)| {
                 while Instant::now() < deadline {
-                    let reply = node.command(&["SET", &key, value, "NX", "PX", ttl_ms])?;
+                    let reply =
+                        node.command(&["SET", &key, FOREIGN, "NX", "PX", &ttl_ms.to_string()])?;
                     if matches!(reply, redis::Value::Okay) {
                         return Ok(true);
                     }
@@ -497,8 +510,9 @@ impl<'a> Injection<'a> {
         let is_granted = self.field.cues.granted().await;
         for node in &occupied {
             let key = self.field.first_key();
-            let leave =
-                move |node: &(dyn Node + 'static)| node.command(&["EVAL", LEAVE, "1", &key, value]);
+            let leave = move |node: &(dyn Node + 'static)| {
+                node.command(&["EVAL", LEAVE, "1", &key, FOREIGN])
+            };
             self.on_node(*node, leave).await?;
         }
         let has_struck = is_granted && !occupied.is_empty();
@@ -542,15 +556,6 @@ fn ahead_ms(node: &(dyn Node + 'static)) -> Result<i64, NodeError> {
 
 fn failed(node: &str, error: &impl ToString) -> NodeError {
     NodeError::Failed { node: node.to_owned(), what: "a fault".to_owned(), why: error.to_string() }
-}
-
-/// Waits until the rule strikes. Returns whether it did in time.
-async fn has_struck(rule: &Rule) -> bool {
-    let deadline = Instant::now() + MAX_MEET;
-    while rule.struck() == 0 && Instant::now() < deadline {
-        sleep(AGAIN).await;
-    }
-    rule.struck() > 0
 }
 
 /// Ends the rules, and tells how many commands they struck.

@@ -10,11 +10,12 @@ mod keys;
 mod liveness;
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::time::Duration;
 
 use self::liveness::is_loss_in_time;
 use super::record::{End, Record};
+use super::scale::Scale;
 use crate::check::Invariant;
 use crate::history::What;
 
@@ -199,6 +200,12 @@ pub struct Counts {
 /// Returns what is wrong in `record`.
 #[must_use]
 pub fn judge(record: &Record) -> Judgement {
+    judge_at(record, Scale::ONE)
+}
+
+/// The same for a run whose times were stretched.
+pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
+    let record = &Scaled { record, scale };
     let mut findings = claims::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
@@ -206,7 +213,27 @@ pub fn judge(record: &Record) -> Judgement {
     Judgement { findings, counts: counts(record) }
 }
 
-fn counts(record: &Record) -> Counts {
+/// A record, and the scale of the tolerances that apply to it.
+struct Scaled<'a> {
+    record: &'a Record,
+    scale: Scale,
+}
+
+impl Scaled<'_> {
+    fn pipe(&self) -> Duration {
+        self.scale.of(PIPE)
+    }
+}
+
+impl Deref for Scaled<'_> {
+    type Target = Record;
+
+    fn deref(&self) -> &Record {
+        self.record
+    }
+}
+
+fn counts(record: &Scaled<'_>) -> Counts {
     let mut counts = Counts::default();
     for acquire in &record.acquires {
         match &acquire.end {

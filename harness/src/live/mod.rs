@@ -34,6 +34,8 @@ pub mod random;
 pub mod record;
 pub mod rehearsal;
 pub mod run;
+#[doc(hidden)]
+pub mod scale;
 pub mod scenario;
 pub mod scorecard;
 pub mod scripted;

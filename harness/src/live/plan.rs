@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::scale::Scale;
 use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, to_hex};
 
 /// The version of the JSON form.
@@ -154,8 +155,8 @@ impl Plan {
     }
 
     /// Returns how long it may take to get a free lock: clients retry in their own time.
-    pub(super) fn max_progress(&self) -> Duration {
-        self.ttl() * 2 + Duration::from_secs(2)
+    pub(super) fn max_progress(&self, scale: Scale) -> Duration {
+        self.ttl() * 2 + scale.of(Duration::from_secs(2))
     }
 
     /// Returns how long a key may stay: a slow clock keeps it for longer than its ttl.

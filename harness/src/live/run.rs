@@ -23,6 +23,7 @@ use super::adapter::{Ability, AdapterCommand, AdapterError, Hello};
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
 use super::plan::{MAX_RUN, Plan};
+use super::scale::Scale;
 use super::scenario::{RANDOM, Scenario};
 use crate::report::Case;
 use crate::system::System;
@@ -83,16 +84,23 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`] if it could not be carried out.
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
+    run_at(setup, plan, Scale::ONE).map(|(run, _)| run)
+}
+
+/// The same with stretched times. Also returns the longest time for which the machine stood still.
+#[doc(hidden)]
+pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
     let scenario = &scenario_of(plan)?;
-    let origin = Instant::now();
-    let stage = Stage::new(setup, scenario, plan, origin)?;
+    let (origin, max_run) = (Instant::now(), scale.of(MAX_RUN));
+    let stage = Stage::new(setup, scenario, &scale.plan(plan), scale, origin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let played = runtime.block_on(async { timeout(MAX_RUN, stage.play()).await });
+    let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
     // What is still blocked is blocked by something that will end.
     runtime.shutdown_background();
-    let too_long = |_| RunError::Plan(format!("the run did not end within {MAX_RUN:?}"));
+    let too_long = |_| RunError::Plan(format!("the run did not end within {max_run:?}"));
     let (record, hello, context) = played.map_err(too_long)??;
-    Ok(verdict::of(scenario, plan, &record, hello, context, origin.elapsed()))
+    let stall = record.stalls.iter().map(|it| it.end - it.start).max().unwrap_or_default();
+    Ok((verdict::of(scenario, (plan, scale), &record, hello, context, origin.elapsed()), stall))
 }
 
 /// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as
@@ -101,12 +109,23 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
 /// # Errors
 /// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
 pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
+    simulate_at(system, abilities, plan, Scale::ONE)
+}
+
+/// The same with stretched times.
+#[doc(hidden)]
+pub fn simulate_at(
+    system: &impl System,
+    abilities: &[Ability],
+    plan: &Plan,
+    scale: Scale,
+) -> Result<Run, RunError> {
     let (scenario, origin) = (&scenario_of(plan)?, Instant::now());
-    let record = simulation::play(system, abilities, scenario, plan)
+    let record = simulation::play(system, abilities, scenario, &scale.plan(plan), scale)
         .map_err(|error| RunError::Plan(error.to_string()))?;
     let hello =
         Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
-    Ok(verdict::of(scenario, plan, &record, hello, Context::default(), origin.elapsed()))
+    Ok(verdict::of(scenario, (plan, scale), &record, hello, Context::default(), origin.elapsed()))
 }
 
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {

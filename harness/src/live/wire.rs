@@ -215,7 +215,7 @@ impl<'a> Wire<'a> {
                 Some(Content::Key { client, acquire, last })
             }
             // Any other key may be that of any client, so it counts against none.
-            (None, None) => (value == FOREIGN.0.as_bytes()).then_some(Content::Foreign),
+            (None, None) => (value == FOREIGN.as_bytes()).then_some(Content::Foreign),
         }
     }
 

@@ -12,6 +12,7 @@ use super::cues::Cues;
 use super::judge::LOSS_LATE;
 use super::plan::{First, Plan};
 use super::record::{Demand, Recorder, client_of, nanos, small};
+use super::scale::Scale;
 use crate::history::{Process, TokenName, What};
 use crate::judge::{Access, Resource};
 
@@ -38,6 +39,7 @@ pub(super) enum Order {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) plan: Arc<Plan>,
+    pub(super) scale: Scale,
     pub(super) cues: Arc<Cues>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) can_extend: bool,
@@ -144,6 +146,10 @@ impl Worker {
         self.shared.plan.ttl()
     }
 
+    fn patience(&self) -> Duration {
+        self.shared.scale.of(PATIENCE)
+    }
+
     /// Returns how long this time on the client's clock takes.
     fn true_time(&self, time: Duration) -> Duration {
         match self.shared.plan.client_rate(self.client) {
@@ -211,7 +217,7 @@ impl Worker {
         self.acquires += 1;
         self.note(self.now(), What::Acquire { resource: small(resource), acquire: self.acquires });
         let (name, ttl) = (&self.shared.resources[resource].0, self.ttl());
-        let answer = self.adapter.acquire(name, ttl, wait, wait + ttl + PATIENCE).await;
+        let answer = self.adapter.acquire(name, ttl, wait, wait + ttl + self.patience()).await;
         let (at, grant) = self.outcome("acquire", answer)?;
         let Some(Grant { handle, valid, fence }) = grant else {
             self.note(at, What::Failed);
@@ -256,7 +262,7 @@ impl Worker {
         let length = match (self.is_first(), work.first) {
             // In the calm it works as the others do.
             (true, First::Slow) if is_cued => valid * SLOW_PERCENT / 100,
-            _ if is_careless || lapses => valid + LOSS_LATE + BEYOND,
+            _ if is_careless || lapses => valid + self.shared.scale.of(LOSS_LATE + BEYOND),
             _ => short,
         };
         let begin = self.shared.recorder.instant(lease.since);
@@ -306,7 +312,8 @@ impl Worker {
 
     async fn extend(&mut self, lease: &mut Lease) -> Result<(), Over> {
         self.note(self.now(), What::Extend);
-        let answer = self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + PATIENCE).await;
+        let answer =
+            self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + self.patience()).await;
         self.note_losses(lease);
         match self.outcome("extension", answer)? {
             (at, Some(valid)) => {
@@ -321,7 +328,7 @@ impl Worker {
 
     async fn release(&mut self, mut lease: Lease) -> Result<(), Over> {
         self.note(self.now(), What::Release);
-        let answer = self.adapter.release(&lease.handle, self.ttl() + PATIENCE).await;
+        let answer = self.adapter.release(&lease.handle, self.ttl() + self.patience()).await;
         self.note_losses(&mut lease);
         let (at, released) = self.outcome("release", answer)?;
         self.note(at, What::Released { confirmed: released.is_some() });

@@ -19,8 +19,8 @@ async fn a_slow_clock_makes_two_believe_with_fences_in_order_and_one_that_jumps_
     };
     let redlatch = Redlatch::new(cluster.urls()).expect("a client");
 
-    let slow = redlatch.acquire("report", TTL).await.expect("a free lock");
     clock_faults::run_at(-990_000);
+    let slow = redlatch.acquire("report", TTL).await.expect("a free lock");
     let begun = Instant::now();
     while keys() > 0 {
         assert!(

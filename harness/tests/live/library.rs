@@ -18,7 +18,7 @@ async fn my_job_outlives_a_node_that_hangs() -> Result<(), Box<dyn std::error::E
     let cluster = Rehearsal::start(5)?;
     let redlatch = Redlatch::new(cluster.urls())?; // or any other client
     let faults = cluster.play("node-hung", 7)?;
-    redlatch.using("report", Duration::from_secs(1), async |_lease| my_job().await).await?;
+    redlatch.using("report", Duration::from_secs(30), async |_lease| my_job().await).await?;
     faults.over().await?;
     Ok(())
 }

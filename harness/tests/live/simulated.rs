@@ -1,12 +1,15 @@
 //! Scenarios in the simulator. There it is known who is innocent, and runs are cheap: so they test
 //! the judge of real runs.
 
+use std::time::Duration;
+
 use redlatch_harness::bugs::{LockBug, NodeBug, Planted};
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::Ability::{self, Cleanup, Extend, Fence, Guard, LostEvent};
 use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::simulate;
+use redlatch_harness::live::run::{simulate, simulate_at};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Breaks, Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::plan::FaultKind;
 use redlatch_harness::sim::{Sessions, check};
@@ -51,6 +54,19 @@ fn a_paused_client_writes_late_unless_it_has_fences() {
             && fenced.judgement.counts.rejected_writes > 0
     };
     assert!(plans("client-paused").any(is_late));
+}
+
+#[test]
+fn stretched_times_change_no_verdict() {
+    let scale = Scale::new(Pace::Quick, Some(Duration::from_secs(2)));
+    let plans = SCENARIOS.iter().filter_map(|scenario| plans(scenario.name).next());
+    for plan in plans.filter(|plan| !plan.has(FaultKind::ForgetScripts)) {
+        assert_eq!(scale.plan(&plan).shape.ttl_ms, 4 * plan.shape.ttl_ms);
+        let run = simulate_at(&Sessions::default(), ALL, &plan, scale).unwrap();
+        assert_eq!((run.case.violation, run.unknown), (None, None), "{}", plan.scenario);
+    }
+    let (system, plan) = (Planted::node(NodeBug::ReleaseKeepsTheKey), self::plans("calm").next());
+    assert_ne!(simulate_at(&system, ALL, &plan.unwrap(), scale).unwrap().violations, []);
 }
 
 #[test]

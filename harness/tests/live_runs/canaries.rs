@@ -10,7 +10,7 @@ use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{Setup, run};
+use redlatch_harness::live::run::{Run, Setup};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scripted::{
     different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_silent,
@@ -149,12 +149,20 @@ fn renewal_convicts_a_holder_that_goes_on_believing() {
     assert!(matches!(found, Ok((Some(_), Some(_), None, None))), "{found:?}");
 }
 
-fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> redlatch_harness::live::run::Run {
-    let _alone = alone();
+fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> Run {
     let mut adapter = adapter("toy");
     adapter.argv.splice(1.., bugs.iter().map(|bug| (*bug).to_owned()));
-    let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "toy".to_owned() };
-    run(&setup, &Scenario::named(scenario).expect("a scenario").plan(seed, SIZES)).expect("a run")
+    run_with(adapter, scenario, seed)
+}
+
+/// Makes one run as a campaign does: with longer times if the machine is too slow.
+fn run_with(adapter: AdapterCommand, scenario: &str, seed: u64) -> Run {
+    let _alone = alone();
+    let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "one".to_owned() };
+    let plan = Scenario::named(scenario).expect("a scenario").plan(seed, SIZES);
+    let mut ended = None;
+    campaign(vec![Job { setup: Arc::new(setup), plan }], 1, None, |_, run| ended = Some(run));
+    ended.expect("one job").expect("a run")
 }
 
 #[test]
@@ -166,17 +174,15 @@ fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
 
 #[test]
 fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
-    let _alone = alone();
-    let (backend, prefix) = (Arc::new(Processes::new()), "slow".to_owned());
-    let setup = Setup { backend, adapter: adapter("rslock"), prefix };
-    let plan = |seed| Scenario::named("two-hung").expect("a scenario").plan(seed, SIZES);
-    let runs = (1..=5).map(|seed| run(&setup, &plan(seed)).expect("a run"));
-    assert_eq!(runs.filter(|run| run.violations.is_empty()).take(3).count(), 3);
+    for seed in 1..=3 {
+        let run = run_with(adapter("rslock"), "two-hung", seed);
+        assert!(run.violations.is_empty(), "seed {seed}: {:?}", run.violations);
+    }
 }
 
 #[test]
 fn a_failure_names_the_fault_and_quotes_the_client() {
-    // On a busy machine, another violation may come first, even before the fault.
+    // In some runs, another violation comes first.
     let words = ["Faults: n", ": crash", " failed at "];
     let mut seen = Vec::new();
     let is_found = (1..=MAX_RUNS)

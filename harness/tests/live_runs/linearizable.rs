@@ -12,8 +12,10 @@ use std::sync::Arc;
 use redlatch_harness::bugs::{NodeBug, Planted};
 use redlatch_harness::check::Invariants;
 use redlatch_harness::history::{Event, History, Process, What};
+use redlatch_harness::live::judge::PIPE;
 use redlatch_harness::live::node::Processes;
-use redlatch_harness::live::run::{Setup, run};
+use redlatch_harness::live::run::{Setup, run_at};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::Scenario;
 use redlatch_harness::plan::{Plan, Profile};
 use redlatch_harness::sim::{Shipped, replay};
@@ -165,9 +167,10 @@ fn histories_of_real_servers_are_linearizable() {
         prefix: "order".to_owned(),
     };
     let scenario = Scenario::named("restart-with-data").expect("a scenario");
-    let run = run(&setup, &scenario.plan(1, SIZES)).expect("a run");
-    // On a busy machine the harness may learn late of what a client said. Keys live for 500 ms.
-    assert!(is_linearizable(&run.case.history, 100_000_000));
+    let (run, stall) = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
+    // The harness reads a client's line this late at most.
+    let delay = (PIPE + stall).as_nanos().try_into().expect("less than centuries");
+    assert!(is_linearizable(&run.case.history, delay));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Runs with time limits on real servers. They are a program of their own, and take turns, because
-//! a busy machine would make healthy nodes miss these limits.
+//! Runs of the live harness on real servers. They are a program of their own, and take turns,
+//! because runs on a busy machine need longer times.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

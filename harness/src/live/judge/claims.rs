@@ -3,16 +3,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Finding, PIPE, Problem, SHORTEST, ms, standstill};
+use super::{Finding, Problem, SHORTEST, Scaled, ms, standstill};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
 use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
-use crate::live::record::{Acquire, Content, End, Extension, Kept, Record, small};
+use crate::live::record::{Acquire, Content, End, Extension, Kept, small};
 
 /// A key that was set now is seen within this.
 const OLD: Duration = Duration::from_millis(50);
 
-pub(super) fn judge(record: &Record) -> Vec<Finding> {
+pub(super) fn judge(record: &Scaled<'_>) -> Vec<Finding> {
     let claims = claims(record);
     let mut findings: Vec<Finding> =
         claims.iter().filter_map(|claim| find_unbacked(record, claim)).collect();
@@ -24,7 +24,7 @@ pub(super) fn judge(record: &Record) -> Vec<Finding> {
 
 /// I13: a grant without any validity, whose majority had answered only when the ttl had passed.
 /// If it had answered earlier, the adapter may have spent the time on asking for the validity.
-fn find_expired(record: &Record, acquire: &Acquire) -> Option<Finding> {
+fn find_expired(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
     let (Acquire { client, resource, asked, .. }, knew) = (acquire, hold.knew?);
     let is_expired = hold.until <= hold.at
@@ -62,7 +62,7 @@ enum Origin {
 }
 
 /// Returns what all clients surely relied on.
-fn claims(record: &Record) -> Vec<Claim<'_>> {
+fn claims<'a>(record: &'a Scaled<'_>) -> Vec<Claim<'a>> {
     let mut claims = Vec::new();
     for acquire in &record.acquires {
         let End::Granted(hold) = &acquire.end else { continue };
@@ -72,7 +72,8 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
         let surely =
             |until: Duration, asked: Duration, at: Duration, knew: Option<Duration>| match knew {
                 Some(_) => told_until(until, at, knew),
-                None => until.saturating_sub(PIPE + standstill(record, acquire.client, asked, at)),
+                None => until
+                    .saturating_sub(record.pipe() + standstill(record, acquire.client, asked, at)),
             };
         let granted = hold.at..surely(hold.until, acquire.asked, hold.at, hold.knew);
         let mut spans = vec![(granted, Origin::Acquire)];
@@ -81,11 +82,11 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
             let Some(until) = extension.until else { continue };
             let surely = surely(until, extension.asked, extension.at, extension.knew);
             match spans.last_mut() {
-                Some((last, _)) if extension.at <= last.end + PIPE => {
+                Some((last, _)) if extension.at <= last.end + record.pipe() => {
                     last.end = last.end.max(surely)
                 }
                 // The lease may have been valid until then.
-                _ if extension.at <= latest + PIPE => {
+                _ if extension.at <= latest + record.pipe() => {
                     spans.push((extension.at..surely, Origin::Extension))
                 }
                 _ => spans.push((extension.at..surely, Origin::LateExtension)),
@@ -94,13 +95,19 @@ fn claims(record: &Record) -> Vec<Claim<'_>> {
         }
         let lost = hold.lost.map(|lost| {
             // An extension that failed can be how the client noticed it.
-            let failed =
-                |it: &&Extension| it.until.is_none() && it.asked <= lost && lost <= it.at + PIPE;
+            let failed = |it: &&Extension| {
+                it.until.is_none() && it.asked <= lost && lost <= it.at + record.pipe()
+            };
             let asked = hold.extensions.iter().find(failed).map(|extension| extension.asked);
             // A report that the lease has run out takes nothing back of what was claimed.
             let is_expiry = spans.iter().all(|(span, _)| span.end <= lost + SHORTEST)
-                && standstill(record, acquire.client, lost.saturating_sub(PIPE), lost).is_zero();
-            asked.unwrap_or(lost).min(if is_expiry { lost } else { lost.saturating_sub(PIPE) })
+                && standstill(record, acquire.client, lost.saturating_sub(record.pipe()), lost)
+                    .is_zero();
+            asked.unwrap_or(lost).min(if is_expiry {
+                lost
+            } else {
+                lost.saturating_sub(record.pipe())
+            })
         });
         let ends = [hold.given_up, lost, record.killed(acquire.client)];
         let over = ends.into_iter().flatten().min().unwrap_or(Duration::MAX);
@@ -120,7 +127,12 @@ pub(super) fn told_until(until: Duration, at: Duration, knew: Option<Duration>) 
 }
 
 /// Replays what happened to one lock: I2 to I5, I7, and I13 for what came back after its end.
-fn judge_lock(record: &Record, resource: usize, claims: &[Claim<'_>], findings: &mut Vec<Finding>) {
+fn judge_lock(
+    record: &Scaled<'_>,
+    resource: usize,
+    claims: &[Claim<'_>],
+    findings: &mut Vec<Finding>,
+) {
     enum Step<'a> {
         Asked(&'a Acquire),
         Granted(&'a Acquire, Option<u64>),
@@ -146,7 +158,7 @@ fn judge_lock(record: &Record, resource: usize, claims: &[Claim<'_>], findings: 
     }
     // Stable: what is pushed first comes first.
     steps.sort_by_key(|(at, _)| *at);
-    let mut lock = Lock::new(resource, Tolerance { delay: PIPE, overlap: SHORTEST });
+    let mut lock = Lock::new(resource, Tolerance { delay: record.pipe(), overlap: SHORTEST });
     for (at, step) in steps {
         let mut found = |client, problem, broken: Broken| {
             let Broken { invariant, story } = broken;
@@ -216,7 +228,7 @@ fn lease(during: Range<Duration>) -> Lease {
 }
 
 /// I1: the first moment at which too many nodes surely do not back `claim`.
-fn find_unbacked(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
+fn find_unbacked(record: &Scaled<'_>, claim: &Claim<'_>) -> Option<Finding> {
     let Acquire { client, resource, .. } = *claim.acquire;
     let bare: Vec<(Duration, Duration, &Kept)> = record
         .kept
@@ -247,14 +259,15 @@ fn find_unbacked(record: &Record, claim: &Claim<'_>) -> Option<Finding> {
 }
 
 /// Whether no other client can lock this node as long as it keeps that.
-fn backs(record: &Record, kept: &Kept, client: usize) -> bool {
+fn backs(record: &Scaled<'_>, kept: &Kept, client: usize) -> bool {
     match kept.content {
         Content::Free | Content::Reserved { .. } | Content::Foreign => false,
         Content::Withheld => true,
         // Whichever acquire it is of: a key of its own keeps others out. So does one that came back
         // with its node, from before.
         Content::Key { client: owner, last, .. } => {
-            let is_old = record.restored.contains(&kept.node) && last + OLD < kept.during.start;
+            let is_old = record.restored.contains(&kept.node)
+                && last + record.scale.of(OLD) < kept.during.start;
             owner == client || is_old
         }
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use redlatch_node::RESERVATION_MS;
 
-use super::{CLEAN_UP, Finding, PIPE, Problem, ms, standstill};
+use super::{CLEAN_UP, Finding, Problem, Scaled, ms, standstill};
 use crate::check::Invariant;
-use crate::live::record::{Acquire, Content, End, Kept, Record};
+use crate::live::record::{Acquire, Content, End, Kept};
 
 /// How much longer than its ttl a key may be seen: clocks, and who looks.
 const BEYOND: Duration = Duration::from_millis(150);
@@ -16,7 +16,7 @@ const RESERVATION: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// I9: keys that are there when nobody should have them. One finding for each problem and client is
 /// enough.
-pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     // Until the last fault was over, one may have kept a release from its node.
     let disturbed = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();
     let mut seen = Vec::new();
@@ -26,7 +26,7 @@ pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
         let kept = latest.entry((piece.node, piece.resource)).or_insert_with(|| piece.clone());
         // Reservations for one client look alike, so after a long gap it may be another one.
         let may_be_new = matches!(piece.content, Content::Reserved { .. })
-            && piece.during.start > kept.during.end + PIPE;
+            && piece.during.start > kept.during.end + record.pipe();
         if kept.content != piece.content || may_be_new {
             kept.clone_from(piece);
         }
@@ -50,7 +50,7 @@ pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
 }
 
 fn judge_key(
-    record: &Record,
+    record: &Scaled<'_>,
     kept: &Kept,
     disturbed: Duration,
     acquire: &Acquire,
@@ -59,7 +59,7 @@ fn judge_key(
     let Acquire { client, resource, number, .. } = *acquire;
     let undisturbed = over.max(disturbed);
     let late = if let Content::Key { last, .. } = kept.content
-        && last.min(kept.during.start) > over + CLEAN_UP
+        && last.min(kept.during.start) > over + record.scale.of(CLEAN_UP)
     {
         format!(
             ". The key appeared only at {}: a command of that acquire was late",
@@ -77,7 +77,7 @@ fn judge_key(
         );
         Some(Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story })
     };
-    let beyond = undisturbed + record.max_keep + BEYOND;
+    let beyond = undisturbed + record.max_keep + record.scale.of(BEYOND);
     if kept.during.end > beyond {
         return found(
             Problem::KeyBeyondTtl,
@@ -86,18 +86,19 @@ fn judge_key(
         );
     }
     let seen = kept.during.start.max(undisturbed);
-    let cleaned = seen + CLEAN_UP + standstill(record, client, seen, seen + CLEAN_UP);
+    let due = seen + record.scale.of(CLEAN_UP);
+    let cleaned = due + standstill(record, client, seen, due);
     let is_restored = record.restored.contains(&kept.node);
     // No client waits for ever for a command that may still arrive.
     let is_forgotten = kept.during.start > over + record.ttl;
-    if could_remove && !is_forgotten && !is_restored && kept.during.end > cleaned + PIPE {
+    if could_remove && !is_forgotten && !is_restored && kept.during.end > cleaned + record.pipe() {
         return found(Problem::KeyLeft, cleaned, "");
     }
     None
 }
 
 /// When `acquire` was over for good, and whether its client was in a position to remove its keys.
-fn over(record: &Record, acquire: &Acquire) -> (Duration, bool) {
+fn over(record: &Scaled<'_>, acquire: &Acquire) -> (Duration, bool) {
     let (at, is_told, could_remove) = match &acquire.end {
         End::Rejected { at, .. } => (*at, true, true),
         End::Hung(at) | End::Killed(at) => (*at, false, false),
@@ -115,7 +116,7 @@ fn over(record: &Record, acquire: &Acquire) -> (Duration, bool) {
 
 /// A key that is kept for a waiter is nobody's lock, and goes without being removed.
 fn judge_reservation(
-    record: &Record,
+    record: &Scaled<'_>,
     kept: &Kept,
     disturbed: Duration,
     client: usize,
@@ -123,7 +124,7 @@ fn judge_reservation(
     // A slow clock keeps it for longer, as it does a lock.
     let slower = record.max_keep.as_secs_f64() / record.ttl.as_secs_f64().max(f64::EPSILON);
     let since = kept.during.start.max(disturbed);
-    let beyond = since + RESERVATION.mul_f64(slower.max(1.0)) + BEYOND;
+    let beyond = since + RESERVATION.mul_f64(slower.max(1.0)) + record.scale.of(BEYOND);
     (kept.during.end > beyond).then(|| Finding {
         invariant: Invariant::NoGhost,
         problem: Problem::KeyBeyondTtl,

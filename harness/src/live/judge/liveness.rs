@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use super::claims::told_until;
-use super::{Finding, LOSS_LATE, PIPE, Problem, ms, stalled};
+use super::{Finding, LOSS_LATE, Problem, Scaled, ms, stalled};
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
-use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold, Record};
+use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold};
 use crate::live::workload::PATIENCE;
 
 /// If the harness stood still for more than this part of a time, little is known of it: a
 /// twentieth.
 const MAX_STALLED: u32 = 20;
 
-pub(super) fn judge(record: &Record, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     for acquire in &record.acquires {
         findings.extend(judge_end(acquire));
         findings.extend(judge_loss(record, acquire));
@@ -49,7 +49,7 @@ fn judge_end(acquire: &Acquire) -> Option<Finding> {
 }
 
 /// I11 and I12: a loss is reported in time, and not while the lease stands.
-fn judge_loss(record: &Record, acquire: &Acquire) -> Option<Finding> {
+fn judge_loss(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
     let Acquire { client, resource, .. } = *acquire;
     if is_loss_in_time(record, client, hold) == Some(false) {
@@ -61,7 +61,7 @@ fn judge_loss(record: &Record, acquire: &Acquire) -> Option<Finding> {
         return Some(Finding {
             invariant: Invariant::Termination,
             problem: Problem::LossLate,
-            at: hold.lost.unwrap_or(until + LOSS_LATE),
+            at: hold.lost.unwrap_or(until + record.scale.of(LOSS_LATE)),
             client: Some(client),
             story: format!("c{client} lost r{resource} at {}, and {told}", ms(until)),
         });
@@ -74,7 +74,7 @@ fn judge_loss(record: &Record, acquire: &Acquire) -> Option<Finding> {
     });
     let granted = (acquire.asked, told_until(hold.until, hold.at, hold.knew));
     let (asked, until) = extended.next().unwrap_or(granted);
-    if lost + PIPE + stalled(record, asked, lost) >= until {
+    if lost + record.pipe() + stalled(record, asked, lost) >= until {
         return None;
     }
     let keeps = |node: &usize| {
@@ -101,18 +101,18 @@ fn judge_loss(record: &Record, acquire: &Acquire) -> Option<Finding> {
 }
 
 /// Whether a loss was reported in time; `None` if there was none to report.
-pub(super) fn is_loss_in_time(record: &Record, client: usize, hold: &Hold) -> Option<bool> {
+pub(super) fn is_loss_in_time(record: &Scaled<'_>, client: usize, hold: &Hold) -> Option<bool> {
     if !record.can(Ability::LostEvent) {
         return None;
     }
     let until = hold.max_until();
-    let due = until + LOSS_LATE;
-    let due = due + stalled(record, until.saturating_sub(PIPE), due);
+    let due = until + record.scale.of(LOSS_LATE);
+    let due = due + stalled(record, until.saturating_sub(record.pipe()), due);
     // A paused client reports it afterwards.
     let own = record.pauses.iter().filter(|(paused, _)| *paused == client);
     let due = own.fold(due, |due, (_, span)| {
-        let meets = span.start <= due && until.saturating_sub(PIPE) <= span.end;
-        if meets { due.max(span.end + LOSS_LATE) } else { due }
+        let meets = span.start <= due && until.saturating_sub(record.pipe()) <= span.end;
+        if meets { due.max(span.end + record.scale.of(LOSS_LATE)) } else { due }
     });
     let given_up = hold.given_up.or(hold.hung.map(|(_, at)| at)).unwrap_or(record.ended);
     let is_dead = record.killed(client).is_some_and(|at| at <= due);
@@ -142,7 +142,7 @@ fn judge_demand(demand: &Demand) -> Option<Finding> {
 }
 
 /// I10: as long as a majority of nodes is well, locks are granted.
-fn judge_progress(record: &Record) -> Option<Finding> {
+fn judge_progress(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.goes_on.as_ref()?;
     // On a busy machine each answer can be too late.
     if stalled(record, window.start, window.end) > (window.end - window.start) / MAX_STALLED {
@@ -179,7 +179,7 @@ fn judge_progress(record: &Record) -> Option<Finding> {
 }
 
 /// Returns when the last hold of `resource` ended that began before `time`.
-fn free_since(record: &Record, resource: usize, time: Duration) -> Duration {
+fn free_since(record: &Scaled<'_>, resource: usize, time: Duration) -> Duration {
     let end = |acquire: &Acquire| {
         let End::Granted(hold) = &acquire.end else { return None };
         let end = hold.max_until().min(hold.given_up.unwrap_or(Duration::MAX));
@@ -189,11 +189,13 @@ fn free_since(record: &Record, resource: usize, time: Duration) -> Duration {
 }
 
 /// I11: in an outage that is long enough, calls end, and do not wait until the nodes are back.
-fn judge_outage(record: &Record) -> Option<Finding> {
+fn judge_outage(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.outage.as_ref()?;
     // What was under way ends at the beginning.
     let judged = window.start + record.ttl / 4..window.end;
-    if judged.end < judged.start + PATIENCE + stalled(record, window.start, window.end) {
+    if judged.end
+        < judged.start + record.scale.of(PATIENCE) + stalled(record, window.start, window.end)
+    {
         return None;
     }
     let mut blocked = None;
@@ -210,7 +212,7 @@ fn judge_outage(record: &Record) -> Option<Finding> {
         };
         for (name, span) in calls {
             // A client that ends any call has timeouts, however long.
-            if judged.contains(&span.end) && span.end + PIPE < judged.end {
+            if judged.contains(&span.end) && span.end + record.pipe() < judged.end {
                 return None;
             }
             if span.start <= judged.start && span.end >= judged.start {
@@ -233,7 +235,7 @@ fn judge_outage(record: &Record) -> Option<Finding> {
 }
 
 /// Whether errors told an outage from a lock that is taken, while there was one.
-fn judge_errors(record: &Record) -> Option<Finding> {
+fn judge_errors(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.outage.as_ref()?;
     let (mut clear, mut unclear) = (0, Vec::new());
     for acquire in record.acquires.iter().filter(|acquire| window.contains(&acquire.asked)) {

@@ -73,6 +73,12 @@ fn drift_us(since: SystemTime, now: SystemTime, rate_ppm: i32) -> i64 {
     i64::try_from(drift / 1_000_000).unwrap_or(i64::MAX)
 }
 
+/// Returns the environment of a server whose wall clock follows `file`, if this machine has
+/// libfaketime.
+pub fn clock_environment(file: &Path) -> Option<[(&'static str, String); 4]> {
+    Some(environment(&preload()?, file))
+}
+
 /// The settings by which the library reads `file`.
 pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String); 4] {
     [

@@ -24,6 +24,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 
+#[doc(hidden)]
+pub use self::clock::clock_environment;
 pub use self::commands::{Eviction, Fsync};
 #[cfg(feature = "containers")]
 pub use self::containers::{BUILT_IMAGE, Containers, KNOWN_IMAGE};

@@ -101,6 +101,7 @@ struct Order {
 enum Control {
     Connections(Connections),
     ResetAll,
+    Nothing,
 }
 
 impl Link {
@@ -229,6 +230,16 @@ impl Link {
     /// Forgets what was told so far, on all links of the same network.
     pub fn clear_log(&self) {
         self.shared.recorder.clear();
+    }
+
+    /// Returns when the network's thread has run.
+    ///
+    /// # Errors
+    ///
+    /// If it does not answer.
+    #[doc(hidden)]
+    pub fn ping(&self) -> io::Result<()> {
+        self.order(Control::Nothing)
     }
 
     /// Has the network's thread do something and waits until it is done.
@@ -364,6 +375,7 @@ impl Gate {
                     self.modes.send_replace(mode);
                     listens
                 }
+                Control::Nothing => Ok(()),
                 Control::ResetAll => {
                     self.resets.send_replace(());
                     while clients.join_next().await.is_some() {}

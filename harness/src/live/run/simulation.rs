@@ -9,6 +9,7 @@ use crate::history::TokenName;
 use crate::live::adapter::Ability;
 use crate::live::plan::{Cue, Fault, Plan};
 use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
+use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
 use crate::plan::PlanError;
 use crate::sim::World;
@@ -22,11 +23,12 @@ pub(super) fn play(
     abilities: &[Ability],
     scenario: &Scenario,
     plan: &Plan,
+    scale: Scale,
 ) -> Result<Record, PlanError> {
     let simulated = plan.simulated(system, abilities)?;
     let resources = usize::from(simulated.shape.resources);
     let healed = Duration::from_millis(simulated.shape.horizon_ms.into());
-    let ended = healed + plan.max_progress();
+    let ended = healed + plan.max_progress(scale);
     // Its own checks would end the run before the judge has seen anything.
     let mut world = World::new(system, &simulated, Invariants::NONE)?;
     let mut kept = vec![Vec::new(); usize::from(plan.shape.nodes) * resources];

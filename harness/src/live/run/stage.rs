@@ -25,6 +25,7 @@ use crate::live::observe::{Guard, Watch};
 use crate::live::plan::Plan;
 use crate::live::proxy::Connections;
 use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
+use crate::live::scale::Scale;
 use crate::live::scenario::{Focus, Scenario};
 use crate::live::wire::Wire;
 use crate::live::workload::{Output, Shared, Worker};
@@ -44,6 +45,7 @@ pub(super) struct Stage<'a> {
     scenario: &'a Scenario,
     setup: &'a Setup,
     plan: Arc<Plan>,
+    scale: Scale,
     nodes: Vec<Arc<dyn Node>>,
     network: Arc<Network>,
     recorder: Arc<Recorder>,
@@ -54,13 +56,14 @@ impl<'a> Stage<'a> {
         setup: &'a Setup,
         scenario: &'a Scenario,
         plan: &Plan,
+        scale: Scale,
         origin: Instant,
     ) -> Result<Self, RunError> {
         let nodes = nodes::start(setup, plan)?;
         let used = &nodes[..plan.shape.nodes.into()];
         let network = Arc::new(Network::start(used, plan.shape.clients.into(), origin)?);
         let (plan, recorder) = (Arc::new(plan.clone()), Arc::new(Recorder::new(origin)));
-        Ok(Self { scenario, setup, plan, nodes, network, recorder })
+        Ok(Self { scenario, setup, plan, scale, nodes, network, recorder })
     }
 
     pub(super) async fn play(self) -> Result<(Record, Hello, Context), RunError> {
@@ -80,10 +83,11 @@ impl<'a> Stage<'a> {
         let origin = recorder.instant(Duration::ZERO);
         let watch = Watch::start(&self.nodes, keys.clone(), origin, guard)?;
         let pulse = Pulse::start(Arc::clone(recorder));
-        let cues = Arc::new(Cues::new(plan));
+        let cues = Arc::new(Cues::new(plan, self.scale));
         let resources = names.into_iter().map(|name| (name, Mutex::new(Resource::default())));
         let shared = Arc::new(Shared {
             plan: Arc::clone(plan),
+            scale: self.scale,
             cues: Arc::clone(&cues),
             recorder: Arc::clone(recorder),
             can_extend: hello.can(Ability::Extend),
@@ -149,7 +153,8 @@ impl<'a> Stage<'a> {
 
     /// Waits until each client has had a lock. Returns why not, if one has not.
     async fn warm_up(&self, cues: &Cues) -> Option<String> {
-        let (clients, deadline) = (usize::from(self.plan.shape.clients), Instant::now() + MAX_WARM);
+        let (clients, deadline) =
+            (usize::from(self.plan.shape.clients), Instant::now() + self.scale.of(MAX_WARM));
         while cues.warm() < clients && Instant::now() < deadline {
             sleep(LOOK_EVERY).await;
         }
@@ -264,7 +269,7 @@ impl<'a> Stage<'a> {
     /// Everything has healed and no client works: each one has to get the lock, one after the
     /// other.
     async fn demand(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
-        let bound = self.plan.max_progress();
+        let bound = self.plan.max_progress(self.scale);
         let mut demands = Vec::new();
         for resource in 0..resources {
             for worker in workers.iter_mut().filter(|worker| worker.is_well()) {
@@ -277,7 +282,7 @@ impl<'a> Stage<'a> {
     /// Waits until no node keeps a key any more, or until none may.
     async fn wait_until_free(&self, keys: Vec<String>) {
         let ttl = self.plan.ttl();
-        let deadline = Instant::now() + ttl * 2 + judge::CLEAN_UP * 2;
+        let deadline = Instant::now() + ttl * 2 + self.scale.of(judge::CLEAN_UP * 2);
         let nodes = self.nodes.clone();
         let wait = move || {
             let args: Vec<&str> =

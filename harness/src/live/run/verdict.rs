@@ -6,9 +6,10 @@ use super::Run;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::{Ability, Hello};
-use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge};
+use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge_at};
 use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Record, nanos};
+use crate::live::scale::Scale;
 use crate::live::scenario::{Breaks, Focus, Scenario};
 use crate::live::workload::Output;
 use crate::report::{Case, Fault, Shape};
@@ -40,13 +41,13 @@ pub(super) struct Context {
 
 pub(super) fn of(
     scenario: &Scenario,
-    plan: &Plan,
+    (original, scale): (&Plan, Scale),
     record: &Record,
     hello: Hello,
     context: Context,
     elapsed: Duration,
 ) -> Run {
-    let mut judgement = judge(record);
+    let (plan, mut judgement) = (&scale.plan(original), judge_at(record, scale));
     // They are the cause of what else is found.
     judgement.findings.splice(..0, context.mistakes.iter().cloned());
     let findings =
@@ -80,7 +81,7 @@ pub(super) fn of(
         seed: Some(plan.seed),
         elapsed,
         shape: shape(plan, record),
-        plan: Some(plan.to_json_pretty()),
+        plan: Some(original.to_json_pretty()),
         history: history(events, shown.map(|finding| finding.at + record.ttl)),
         violation: shown.map(|finding| Violation {
             invariant: finding.invariant,
@@ -91,7 +92,7 @@ pub(super) fn of(
         proven: unknown.as_ref().filter(|_| shown.is_none()).map(|why| format!("Unknown: {why}.")),
         ..Case::default()
     };
-    Run { plan: plan.clone(), hello, judgement, violations, warnings, unknown, case }
+    Run { plan: original.clone(), hello, judgement, violations, warnings, unknown, case }
 }
 
 /// Adds what explains a finding, for the report and the timeline: the faults that had begun, and

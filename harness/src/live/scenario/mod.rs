@@ -227,6 +227,16 @@ pub enum Pace {
     Containers,
 }
 
+impl Pace {
+    /// Returns the ttl and the node timeout of most scenarios.
+    pub(super) const fn times_ms(self) -> (u32, u32) {
+        match self {
+            Self::Quick => (500, 80),
+            Self::Containers => (1_600, 200),
+        }
+    }
+}
+
 /// How many of everything there are to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
@@ -290,10 +300,7 @@ impl Scenario {
             .fold(seed, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3));
         let mut rng = Rng::with_seed(mixed);
         let Sizes { nodes, clients, pace } = sizes;
-        let (ttl_ms, node_timeout_ms) = match pace {
-            Pace::Quick => (500, 80),
-            Pace::Containers => (1_600, 200),
-        };
+        let (ttl_ms, node_timeout_ms) = pace.times_ms();
         let wait_ms = ttl_ms * 3 / 4;
         let (ttl_ms, wait_ms, node_timeout_ms, lapse_permille) = match self.timing {
             Timing::Usual => (ttl_ms, wait_ms, node_timeout_ms, 60),

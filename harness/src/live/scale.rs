@@ -1,0 +1,82 @@
+//! Stretches all times of a run: for slow machines, and for clients that know only whole seconds.
+
+use std::time::Duration;
+
+use super::plan::{Fault, Plan, Shape, Work};
+use super::scenario::Pace;
+use crate::plan::FaultKind;
+
+/// The factor by which a run stretches the times of its plan, the waits of the harness, and the
+/// tolerances of the judge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Scale {
+    ttl_ms: u32,
+    usual_ms: u32,
+}
+
+impl Scale {
+    /// Leaves all times as they are.
+    pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1 };
+
+    /// Creates the scale at which the usual locks of this pace have this ttl, or their own.
+    #[must_use]
+    pub fn new(pace: Pace, ttl: Option<Duration>) -> Self {
+        let (usual_ms, _) = pace.times_ms();
+        let ttl_ms = ttl.map_or(usual_ms, |ttl| ttl.as_millis().try_into().unwrap_or(u32::MAX));
+        Self { ttl_ms, usual_ms }
+    }
+
+    /// Returns the ttl of the usual locks, unless the scale leaves it as it is.
+    #[must_use]
+    pub fn ttl(self) -> Option<Duration> {
+        (self.ttl_ms != self.usual_ms).then(|| Duration::from_millis(self.ttl_ms.into()))
+    }
+
+    /// Returns the plan with all its times stretched.
+    #[must_use]
+    pub fn plan(self, plan: &Plan) -> Plan {
+        let (of, shape, work) = (|time| self.units(time), plan.shape, plan.work);
+        let shape = Shape {
+            ttl_ms: of(shape.ttl_ms),
+            wait_ms: of(shape.wait_ms),
+            node_timeout_ms: of(shape.node_timeout_ms),
+            ..shape
+        };
+        let work = Work {
+            hold_ms: (of(work.hold_ms.0), of(work.hold_ms.1)),
+            rest_ms: (of(work.rest_ms.0), of(work.rest_ms.1)),
+            before_ms: of(work.before_ms),
+            during_ms: of(work.during_ms),
+            after_ms: of(work.after_ms),
+            ..work
+        };
+        let faults = plan.faults.iter().map(|fault| self.fault(*fault)).collect();
+        Plan { shape, work, faults, ..plan.clone() }
+    }
+
+    pub(super) const fn doubled(self) -> Self {
+        Self { ttl_ms: self.ttl_ms.saturating_mul(2), ..self }
+    }
+
+    pub(super) fn of(self, time: Duration) -> Duration {
+        time.saturating_mul(self.ttl_ms) / self.usual_ms
+    }
+
+    /// Stretches a time in any unit.
+    fn units(self, time: u32) -> u32 {
+        let time = u64::from(time) * u64::from(self.ttl_ms) / u64::from(self.usual_ms);
+        time.try_into().unwrap_or(u32::MAX)
+    }
+
+    fn fault(self, fault: Fault) -> Fault {
+        let kind = if let FaultKind::Slow { by_us } = fault.kind {
+            FaultKind::Slow { by_us: self.units(by_us) }
+        } else if let FaultKind::Jump { by_us } = fault.kind {
+            let by_us = by_us.saturating_mul(self.ttl_ms.into()) / i64::from(self.usual_ms);
+            FaultKind::Jump { by_us }
+        } else {
+            fault.kind
+        };
+        Fault { at_ms: self.units(fault.at_ms), for_ms: self.units(fault.for_ms), kind, ..fault }
+    }
+}
