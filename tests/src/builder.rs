@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult};
@@ -14,13 +15,14 @@ use tempfile::TempDir;
 
 use crate::server::RedisServer;
 use crate::tls::{Certificates, ClientAuth};
+use crate::virtual_time::VirtualTime;
 
 /// The user that the fixture itself logs in as: it may do everything, whatever a test forbids.
 const ORACLE: &str = "fixture";
 
 /// Longest silence that [`RedisServer::command`] bears: more than a `DEBUG SLEEP` of a test, less
 /// than `PATIENCE`, so that the panic names the command and not the wait around it.
-const ORACLE_PATIENCE: Duration = Duration::from_secs(5);
+const ORACLE_PATIENCE: Duration = Duration::from_secs(15);
 
 /// How often a start may lose its port to another process. On Linux that cannot happen.
 const MAX_PORTS: usize = 5;
@@ -37,6 +39,8 @@ pub struct RedisServerBuilder {
     append_only: AppendOnly,
     cluster: ClusterMode,
     args: Vec<String>,
+    /// The clock of the test, if that runs in virtual time.
+    pub(crate) time: Option<Arc<VirtualTime>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +86,7 @@ impl Default for RedisServerBuilder {
             append_only: AppendOnly::No,
             cluster: ClusterMode::Off,
             args: Vec::new(),
+            time: VirtualTime::current(),
         }
     }
 }
@@ -195,6 +200,9 @@ impl RedisServerBuilder {
         self.write_args(&mut command, place);
         if let (Some(certificates), Some(client_auth)) = (&place.certificates, self.tls) {
             write_tls_args(&mut command, certificates, client_auth, place.tls_port.number());
+        }
+        if let Some(time) = &self.time {
+            time.show_to(&mut command);
         }
         // Last, so that a test can overrule anything above.
         command.args(&self.args);

@@ -8,6 +8,9 @@
 //! [`unique_resource`] names a lock that no other test touches, and [`eventually`] waits for what
 //! no call can wait for.
 //!
+//! A test in which a ttl or a timeout has to pass runs [`in_virtual_time`]. Any other test uses
+//! times that only a hang can reach.
+//!
 //! A fixture never skips: without `redis-server` the test fails and says what installs it. What
 //! breaks within a fixture panics, because a test cannot go on without its world. Every wait is
 //! bounded by [`PATIENCE`] or less.
@@ -16,24 +19,27 @@
 //! a millisecond. A proxy lives on a thread of its own, so it works on while a test blocks.
 
 mod builder;
+mod client;
 mod cluster;
 mod proxy;
 mod redis_cluster;
 mod sentinel;
 mod server;
 mod tls;
+mod virtual_time;
 mod wait;
 
 pub use builder::RedisServerBuilder;
+pub use client::{client_builder, connect, new_client};
 pub use cluster::Cluster;
 pub use proxy::{FaultProxy, Rule};
 pub use redis_cluster::redis_cluster;
-pub use redlatch_harness::live::PATIENCE;
 pub use redlatch_harness::live::proxy::{Command, Connections, Fault, Match, Then};
 pub use sentinel::Sentinels;
 pub use server::{Owner, RedisServer};
 pub use tls::{Certificates, ClientAuth};
-pub use wait::eventually;
+pub use virtual_time::{in_virtual_time, timers_started};
+pub use wait::{PATIENCE, eventually};
 
 /// Names a resource that no other test, in this process or another, ever uses.
 ///

@@ -1,15 +1,17 @@
 //! The harness's link as a fixture: what breaks within it panics.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use redlatch_harness::live::proxy::{Command, Connections, Fate, Fault, Link, Match};
 
 use crate::server::RedisServer;
+use crate::virtual_time::VirtualTime;
 
 /// A [`Link`] in front of one server; it works on a thread of its own.
 #[derive(Debug)]
 pub struct FaultProxy {
-    link: Link,
+    link: Arc<Link>,
 }
 
 impl FaultProxy {
@@ -20,7 +22,11 @@ impl FaultProxy {
     /// If the server has only a unix socket.
     #[must_use]
     pub fn start(server: &RedisServer) -> Self {
-        let link = Link::alone(&server.url(), server.addr()).expect("a proxy");
+        let link = Arc::new(Link::alone(&server.url(), server.addr()).expect("a proxy"));
+        if let Some(time) = VirtualTime::current() {
+            let link = Arc::downgrade(&link);
+            time.wait_for(move || link.upgrade().iter().for_each(|it| it.ping().expect("it runs")));
+        }
         Self { link }
     }
 
@@ -122,7 +128,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`PATIENCE`](crate::PATIENCE).
+    /// If that takes longer than [`PATIENCE`](redlatch_harness::live::PATIENCE).
     pub async fn wait_struck(&self, n: usize) {
         self.0.wait_struck(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -132,7 +138,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`PATIENCE`](crate::PATIENCE).
+    /// If that takes longer than [`PATIENCE`](redlatch_harness::live::PATIENCE).
     pub async fn wait_answered(&self, n: usize) {
         self.0.wait_answered(n).await.unwrap_or_else(|error| panic!("{error}"));
     }

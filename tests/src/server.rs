@@ -1,9 +1,10 @@
 //! One real `redis-server` process.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::builder::{Place, RedisServerBuilder, Tcp};
 use crate::tls::Certificates;
@@ -22,7 +23,7 @@ use redlatch_harness::live::process::Process;
 #[derive(Debug)]
 pub struct RedisServer {
     config: RedisServerBuilder,
-    process: Mutex<Process>,
+    process: Arc<Mutex<Process>>,
     // Last: the process is gone before its directory.
     place: Place,
 }
@@ -202,7 +203,7 @@ impl RedisServer {
     ///
     /// # Panics
     ///
-    /// If the server refuses the command or is silent for 5 s.
+    /// If the server refuses the command or is silent for 15 s.
     pub fn command(&self, args: &[&str]) -> Value {
         self.query(args)
     }
@@ -221,7 +222,7 @@ impl RedisServer {
     ///
     /// # Errors
     ///
-    /// Whatever the server answered, or why it did not within 5 s.
+    /// Whatever the server answered, or why it did not within 15 s.
     pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
         self.place.query(args)
     }
@@ -229,7 +230,7 @@ impl RedisServer {
     /// Who holds `resource` on this node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Owner {
-        if !self.can_answer() {
+        if !can_answer(&self.process) {
             return Owner::Unknown;
         }
         match self.query::<Option<Vec<u8>>>(&["GET", resource]) {
@@ -242,12 +243,7 @@ impl RedisServer {
     /// that is paused or not running.
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Option<i64> {
-        self.can_answer().then(|| self.query(&["PTTL", resource]))
-    }
-
-    fn can_answer(&self) -> bool {
-        let mut process = self.process();
-        process.is_running() && !process.is_paused()
+        can_answer(&self.process).then(|| self.query(&["PTTL", resource]))
     }
 
     /// Even after a test panicked while it held the lock, `Drop` must get at the process.
@@ -257,7 +253,16 @@ impl RedisServer {
 
     pub(crate) fn launch(config: RedisServerBuilder) -> io::Result<Self> {
         let place = Place::new(&config);
-        let process = Mutex::new(config.spawn(&place)?);
+        let process = Arc::new(Mutex::new(config.spawn(&place)?));
+        if let Some(time) = &config.time {
+            let (process, socket) = (Arc::downgrade(&process), place.socket());
+            time.wait_for(move || {
+                if process.upgrade().is_some_and(|process| can_answer(&process)) {
+                    // A server that has refused or closed the connection has had its turn, too.
+                    drop(ping(&socket));
+                }
+            });
+        }
         Ok(Self { config, process, place })
     }
 }
@@ -266,6 +271,18 @@ impl Drop for RedisServer {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn can_answer(process: &Mutex<Process>) -> bool {
+    process.lock().is_ok_and(|mut process| process.is_running() && !process.is_paused())
+}
+
+/// Returns when the server has handled what it had received before.
+fn ping(socket: &Path) -> io::Result<()> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(crate::PATIENCE))?;
+    stream.write_all(b"PING\r\n")?;
+    stream.read_exact(&mut [0])
 }
 
 fn text(bytes: Vec<u8>) -> String {

@@ -1,8 +1,11 @@
 //! Waiting for what no call can wait for.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redlatch_harness::live::PATIENCE;
+use tokio::time::Instant;
+
+/// A time that only a hang can reach, on a machine however slow.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Time between two looks: short beside a test, long beside the look itself.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(2);

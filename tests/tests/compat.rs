@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redlatch::{Builder, Error, LockState, Options, Problem, Redlatch};
-use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{
+    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, new_client,
+};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -42,7 +44,7 @@ impl Servers {
     }
 
     fn client(&self, configure: impl Fn(Builder) -> Builder) -> Redlatch {
-        let builder = Redlatch::builder().connect_timeout(PATIENCE);
+        let builder = client_builder();
         let urls = self.cluster.urls();
         let builder = urls.iter().fold(builder, |builder, url| builder.node(url));
         configure(builder).build().expect("a client")
@@ -217,8 +219,7 @@ async fn readers_and_writers_take_turns_with_the_documented_rights_on_every_serv
     for program in programs() {
         let server = RedisServer::builder().program(&program).start();
         server.command(&user.split(' ').collect::<Vec<_>>());
-        let redlatch =
-            Redlatch::new([format!("redis://a:PASSWORD@{}", server.addr())]).expect("a client");
+        let redlatch = new_client([format!("redis://a:PASSWORD@{}", server.addr())]);
         let (write, read) = (options(), options().shared());
         let turn = async |options| {
             let guard = redlatch.acquire("job:1", options).await?;
@@ -238,8 +239,8 @@ async fn the_documented_user_can_lock_on_every_server() {
     for program in programs() {
         let server = RedisServer::builder().program(&program).append_only().start();
         server.command(&line.split(' ').collect::<Vec<_>>());
-        Redlatch::new([server.url()]).expect("a client").load_scripts().await;
-        let builder = Redlatch::builder().node(format!("redis://a:PASSWORD@{}", server.addr()));
+        new_client([server.url()]).load_scripts().await;
+        let builder = client_builder().node(format!("redis://a:PASSWORD@{}", server.addr()));
         let redlatch = builder.key_prefix("a:").restart_guard(FOREVER).build().expect("a client");
         assert_eq!(problems(&redlatch).await, [], "{program:?}");
         assert_eq!(redlatch.declare_fresh().await.len(), 1, "the check leaves a new node new");
@@ -302,7 +303,7 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
             }
             let server = RedisServer::builder().program(&program).append_only().start();
             server.command(&command.split(' ').collect::<Vec<_>>());
-            let redlatch = configure(Redlatch::builder().node(server.url())).build().expect(kind);
+            let redlatch = configure(client_builder().node(server.url())).build().expect(kind);
             let problems = problems(&redlatch).await;
             assert_eq!(problems.first().map(Problem::kind), Some(kind), "{program:?} {problems:?}");
             let error = redlatch.try_acquire("job", options()).await.expect_err(command);
@@ -318,7 +319,7 @@ async fn a_client_connects_again_when_its_server_is_demoted() {
     for program in programs() {
         let server = RedisServer::builder().program(&program).start();
         let proxy = redlatch_tests::FaultProxy::start(&server);
-        let redlatch = Redlatch::new([proxy.url()]).expect("a client");
+        let redlatch = new_client([proxy.url()]);
         redlatch.using("job", options(), async |_| {}).await.expect("a lock");
         server.command(&["REPLICAOF", "127.0.0.1", "1"]);
         eventually("there is a second connection", async || {
@@ -344,7 +345,7 @@ async fn a_sentinel_of_every_server_is_recognised() {
         let mut sentinel = tokio::process::Command::new(&program);
         sentinel.arg(config).arg("--sentinel").stdout(std::process::Stdio::null());
         let _sentinel = sentinel.kill_on_drop(true).spawn().expect("a sentinel");
-        let redlatch = Redlatch::new([format!("unix:{}", socket.display())]).expect("a client");
+        let redlatch = new_client([format!("unix:{}", socket.display())]);
         eventually("the error says what it is", async || {
             let error = redlatch.try_acquire("job", options()).await.expect_err("no locks there");
             error.to_string().contains("is a sentinel")

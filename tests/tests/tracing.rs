@@ -6,8 +6,10 @@ use std::io::Write;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use redlatch::Redlatch;
-use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, eventually, unique_resource};
+use redlatch::Options;
+use redlatch_tests::{
+    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, new_client, unique_resource,
+};
 
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
@@ -44,9 +46,12 @@ static LOG: LazyLock<Log> = LazyLock::new(|| {
 async fn the_life_of_a_lock_is_told_in_its_span_and_its_token_is_not() {
     let log = &*LOG;
     let cluster = Cluster::start(3);
-    let redlatch = Redlatch::new(cluster.urls()).unwrap();
+    let redlatch = new_client(cluster.urls());
     let resource = unique_resource("traced");
-    let guard = redlatch.acquire(&resource, Duration::from_secs(60)).await.unwrap();
+    let guard = redlatch
+        .acquire(&resource, Options::new(10 * PATIENCE).node_timeout(PATIENCE))
+        .await
+        .unwrap();
     let is_taken = async || cluster[0].owner_of(&resource) != Owner::Nobody;
     eventually("the first node is asked", is_taken).await;
     let Owner::Token(token) = cluster[0].owner_of(&resource) else { panic!("nobody has it") };
@@ -75,7 +80,7 @@ async fn a_node_that_has_a_replica_is_warned_of() {
         info.contains("connected_slaves:1")
     })
     .await;
-    let builder = Redlatch::builder().connect_timeout(PATIENCE);
+    let builder = client_builder();
     let redlatch = builder.node(node.url()).node(alone.url()).build().unwrap();
     let connected = async || {
         let inspection = redlatch.inspect("job").await.unwrap();

@@ -9,7 +9,7 @@ use redlatch::{Error, Guard, LockState, Loss, Options, Outcome, Redlatch, Vote};
 const FOREVER: Duration = Duration::from_secs(600);
 
 fn endless() -> Options {
-    Options::new(FOREVER).wait(FOREVER)
+    Options::new(FOREVER).node_timeout(FOREVER).wait(FOREVER)
 }
 
 async fn acquire(redlatch: &Redlatch, resource: &str) -> Guard {
@@ -103,18 +103,22 @@ async fn several_resources_are_locked_together() {
 #[tokio::test]
 async fn a_lock_that_is_not_renewed_is_lost_at_its_end_and_then_free() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
-    let guard = redlatch.acquire("job", Duration::from_millis(100)).await.expect("a free lock");
-    assert_eq!(guard.lost().await, Loss::Expired);
-    assert!(!guard.is_valid());
+    let lost = async {
+        let guard = redlatch.acquire("job", endless().ttl(Duration::from_millis(100))).await?;
+        guard.lost().await;
+        assert!(!guard.is_valid());
+        guard.extend().await
+    };
+    assert_eq!(lost.await.unwrap_err().loss(), Some(Loss::Expired));
     drop(acquire(&redlatch, "job").await);
 }
 
-/// R14: it would expire long before the hold is over.
+/// R14: it would expire before the hold is over. The test double has no virtual time.
 #[tokio::test]
 async fn a_lock_is_renewed_for_as_long_as_it_may_be_held() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
-    let (ttl, max_hold) = (Duration::from_secs(1), Duration::from_secs(2));
-    let guard = redlatch.acquire("job", Options::new(ttl).renew_up_to(max_hold)).await;
+    let (ttl, max_hold) = (Duration::from_secs(9), Duration::from_secs(10));
+    let guard = redlatch.acquire("job", endless().ttl(ttl).renew_up_to(max_hold)).await;
     assert_eq!(guard.expect("a free lock").lost().await, Loss::MaxHold);
 }
 
@@ -189,7 +193,7 @@ async fn a_loss_on_command_has_been_told_when_the_command_returns() {
 async fn work_under_a_lock_that_is_lost_is_stopped_at_its_next_await() {
     let (redlatch, fake) = Redlatch::fake().expect("a fake");
     let mut steps = Vec::new();
-    let work = redlatch.using("job", FOREVER, async |lease| {
+    let work = redlatch.using("job", endless(), async |lease| {
         steps.push(lease.is_valid());
         assert!(fake.lose("job"));
         steps.push(lease.is_valid());

@@ -107,7 +107,7 @@ impl Replica {
             let mut response = String::new();
             stream.read_to_string(&mut response).await.ok()?;
             let status = response.split(' ').nth(1)?.parse().ok()?;
-            // On a slow machine, three servers and three replicas can be too late for each other.
+            // With these, the service tells its callers to ask again.
             if !matches!(status, 423 | 503) {
                 return Some(status);
             }

@@ -7,13 +7,14 @@ use redlatch::metrics::{ALL, Kind};
 use redlatch::{Error, Loss, Options, Redlatch};
 use redlatch_core::wire::{ACQUIRE, EXTEND};
 use redlatch_tests::{
-    Cluster, Connections, Fault, Owner, PATIENCE, Then, eventually, unique_resource,
+    Cluster, Connections, Fault, Owner, PATIENCE, Then, client_builder, eventually,
+    in_virtual_time, unique_resource,
 };
 
 use crate::Recorder;
 use crate::native::{FOREVER, Nodes, connected, endless, ends, runs, settled, take};
 
-/// Patience with nodes that are known to be silent: a test waits for all of it.
+/// The node timeout in virtual time.
 const IMPATIENT: Duration = Duration::from_millis(200);
 
 /// Servers behind proxies, and a client of them that reports to a recorder of its own.
@@ -21,8 +22,8 @@ async fn measured(count: usize) -> (Nodes, Redlatch, Recorder) {
     let nodes = Nodes::start(count);
     let recorder = Recorder::new();
     let builder =
-        nodes.proxies.iter().fold(Redlatch::builder(), |builder, proxy| builder.node(proxy.url()));
-    let redlatch = recorder.build(builder.connect_timeout(PATIENCE)).expect("a client");
+        nodes.proxies.iter().fold(client_builder(), |builder, proxy| builder.node(proxy.url()));
+    let redlatch = recorder.build(builder).expect("a client");
     connected(&redlatch).await;
     (nodes, redlatch, recorder)
 }
@@ -199,53 +200,55 @@ async fn an_acquire_that_is_given_up_is_cancelled() {
     assert_eq!(seen.value("redlatch_releases_total", &[]), 0.0);
 }
 
-#[tokio::test]
-async fn a_missed_extension_and_the_loss_after_it_are_counted() {
-    let (nodes, redlatch, recorder) = measured(3).await;
-    let resource = unique_resource("lost");
-    let options = Options::new(Duration::from_secs(2)).node_timeout(IMPATIENT);
-    let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
-    nodes.inject(|| runs(EXTEND), Fault::DropRequest(Then::Reset));
-    let error = ends(guard.extend()).await.expect_err("nobody extends");
-    assert!(matches!(error, Error::AtRisk { .. }), "{error}");
-    becomes(&recorder, "redlatch_at_risk_total", &[], 1.0).await;
-    assert_eq!(ends(guard.lost()).await, Loss::Expired);
-    becomes(&recorder, "redlatch_lost_total", &[("loss", "expired")], 1.0).await;
-    becomes(&recorder, "redlatch_held_locks", &[], 0.0).await;
-    let seen = recorder.scrape();
-    assert!(seen.value("redlatch_renewals_total", &[("outcome", "missed")]) >= 1.0);
-    assert_eq!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]), 0.0);
-    // It came to be at risk once, however often the extension was tried.
-    assert_eq!(seen.value("redlatch_at_risk_total", &[]), 1.0);
-    assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[("end", "lost")]), 1.0);
-    assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[]), 1.0);
-    let failed = [("command", "extend"), ("outcome", "failed")];
-    assert!(seen.value("redlatch_node_commands_total", &failed) >= 3.0);
+#[test]
+fn a_missed_extension_and_the_loss_after_it_are_counted() {
+    in_virtual_time(async {
+        let (nodes, redlatch, recorder) = measured(3).await;
+        let resource = unique_resource("lost");
+        let options = Options::new(Duration::from_secs(2)).node_timeout(IMPATIENT);
+        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        nodes.inject(|| runs(EXTEND), Fault::DropRequest(Then::Reset));
+        let error = ends(guard.extend()).await.expect_err("nobody extends");
+        assert!(matches!(error, Error::AtRisk { .. }), "{error}");
+        becomes(&recorder, "redlatch_at_risk_total", &[], 1.0).await;
+        assert_eq!(ends(guard.lost()).await, Loss::Expired);
+        becomes(&recorder, "redlatch_lost_total", &[("loss", "expired")], 1.0).await;
+        becomes(&recorder, "redlatch_held_locks", &[], 0.0).await;
+        let seen = recorder.scrape();
+        assert!(seen.value("redlatch_renewals_total", &[("outcome", "missed")]) >= 1.0);
+        assert_eq!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]), 0.0);
+        // It came to be at risk once, however often the extension was tried.
+        assert_eq!(seen.value("redlatch_at_risk_total", &[]), 1.0);
+        assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[("end", "lost")]), 1.0);
+        assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[]), 1.0);
+        let failed = [("command", "extend"), ("outcome", "failed")];
+        assert!(seen.value("redlatch_node_commands_total", &failed) >= 3.0);
+    });
 }
 
-#[tokio::test]
-async fn a_lock_that_was_held_for_as_long_as_it_may_be_is_lost_by_that() {
-    let (_nodes, redlatch, recorder) = measured(3).await;
-    let ttl = Duration::from_millis(500);
-    let options = Options::new(ttl).renew_up_to(Duration::from_millis(600));
-    let guard =
-        ends(redlatch.acquire(unique_resource("hold-max"), options)).await.expect("three nodes");
-    assert_eq!(ends(guard.lost()).await, Loss::MaxHold);
-    becomes(&recorder, "redlatch_lost_total", &[("loss", "max_hold")], 1.0).await;
-    let seen = recorder.scrape();
-    assert_eq!(seen.value("redlatch_lost_total", &[]), 1.0);
-    assert!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]) >= 1.0);
+#[test]
+fn a_lock_that_was_held_for_as_long_as_it_may_be_is_lost_by_that() {
+    in_virtual_time(async {
+        let (_nodes, redlatch, recorder) = measured(3).await;
+        let ttl = Duration::from_millis(500);
+        let options = Options::new(ttl).renew_up_to(Duration::from_millis(600));
+        let guard = ends(redlatch.acquire(unique_resource("hold-max"), options))
+            .await
+            .expect("three nodes");
+        assert_eq!(ends(guard.lost()).await, Loss::MaxHold);
+        becomes(&recorder, "redlatch_lost_total", &[("loss", "max_hold")], 1.0).await;
+        let seen = recorder.scrape();
+        assert_eq!(seen.value("redlatch_lost_total", &[]), 1.0);
+        assert!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]) >= 1.0);
+    });
 }
 
 #[tokio::test]
 async fn a_lease_that_is_handed_over_is_held_where_it_is_adopted() {
     let (nodes, redlatch, recorder) = measured(3).await;
     let elsewhere = Recorder::new();
-    let builder = nodes
-        .servers
-        .urls()
-        .into_iter()
-        .fold(Redlatch::builder(), |builder, url| builder.node(url));
+    let builder =
+        nodes.servers.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
     let adopter = elsewhere.build(builder).expect("a client");
     let resource = unique_resource("handed-over");
     let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
@@ -263,75 +266,79 @@ async fn a_lease_that_is_handed_over_is_held_where_it_is_adopted() {
     becomes(&elsewhere, "redlatch_acquires_total", &[], 0.0).await;
 }
 
-#[tokio::test]
-async fn a_node_is_up_suspect_and_down_as_it_is_seen() {
-    let (nodes, redlatch, recorder) = measured(3).await;
-    let node = nodes.proxies[0].addr().to_string();
-    let is = async |state: &str| {
-        let state = [("node", &*node), ("state", state)];
-        becomes(&recorder, "redlatch_node_state", &state, 1.0).await;
-        becomes(&recorder, "redlatch_node_state", &[("node", &node)], 1.0).await;
-    };
-    is("up").await;
+#[test]
+fn a_node_is_up_suspect_and_down_as_it_is_seen() {
+    in_virtual_time(async {
+        let (nodes, redlatch, recorder) = measured(3).await;
+        let node = nodes.proxies[0].addr().to_string();
+        let is = async |state: &str| {
+            let state = [("node", &*node), ("state", state)];
+            becomes(&recorder, "redlatch_node_state", &state, 1.0).await;
+            becomes(&recorder, "redlatch_node_state", &[("node", &node)], 1.0).await;
+        };
+        is("up").await;
 
-    // It hangs.
-    nodes.servers[0].pause();
-    let options = Options::new(FOREVER).node_timeout(IMPATIENT);
-    let guard = ends(redlatch.acquire(unique_resource("states"), options)).await;
-    let guard = guard.expect("two nodes");
-    is("suspect").await;
-    nodes.servers[0].resume();
-    is("up").await;
+        // It hangs.
+        nodes.servers[0].pause();
+        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let guard = ends(redlatch.acquire(unique_resource("states"), options)).await;
+        let guard = guard.expect("two nodes");
+        is("suspect").await;
+        nodes.servers[0].resume();
+        is("up").await;
 
-    // It is gone.
-    nodes.proxies[0].connections(Connections::Refuse);
-    nodes.proxies[0].reset_all();
-    let failed = [("node", &*node), ("outcome", "failed")];
-    becomes(&recorder, "redlatch_node_connections_total", &failed, 0.0).await;
-    // It is noticed when there is something to send.
-    ends(guard.release()).await.expect("two nodes");
-    is("down").await;
-    eventually("it cannot be connected", async || {
-        recorder.scrape().value("redlatch_node_connections_total", &failed) >= 1.0
-    })
-    .await;
-    nodes.heal();
-    eventually("it is looked at again", async || {
-        redlatch.inspect("states").await.expect("a good name").nodes[0].state.is_ok()
-    })
-    .await;
-    is("up").await;
+        // It is gone.
+        nodes.proxies[0].connections(Connections::Refuse);
+        nodes.proxies[0].reset_all();
+        let failed = [("node", &*node), ("outcome", "failed")];
+        becomes(&recorder, "redlatch_node_connections_total", &failed, 0.0).await;
+        // It is noticed when there is something to send.
+        ends(guard.release()).await.expect("two nodes");
+        is("down").await;
+        eventually("it cannot be connected", async || {
+            recorder.scrape().value("redlatch_node_connections_total", &failed) >= 1.0
+        })
+        .await;
+        nodes.heal();
+        eventually("it is looked at again", async || {
+            redlatch.inspect("states").await.expect("a good name").nodes[0].state.is_ok()
+        })
+        .await;
+        is("up").await;
+    });
 }
 
-#[tokio::test]
-async fn commands_that_are_never_answered_are_silent() {
-    let (nodes, redlatch, recorder) = measured(3).await;
-    let node = nodes.proxies[0].addr().to_string();
-    nodes.servers[0].pause();
-    let options = Options::new(Duration::from_millis(500));
-    let guard = ends(redlatch.acquire(unique_resource("silent"), options)).await;
-    ends(guard.expect("two nodes").release()).await.expect("two nodes");
-    let silent = [("node", &*node), ("command", "acquire"), ("outcome", "silent")];
-    becomes(&recorder, "redlatch_node_commands_total", &silent, 1.0).await;
-    let seen = recorder.scrape();
-    let others: f64 = nodes.proxies[1..]
-        .iter()
-        .map(|proxy| {
-            let node = proxy.addr().to_string();
-            let silent = [("node", &*node), ("outcome", "silent")];
-            seen.value("redlatch_node_commands_total", &silent)
-        })
-        .sum();
-    assert_eq!(others, 0.0);
+#[test]
+fn commands_that_are_never_answered_are_silent() {
+    in_virtual_time(async {
+        let (nodes, redlatch, recorder) = measured(3).await;
+        let node = nodes.proxies[0].addr().to_string();
+        nodes.servers[0].pause();
+        let options = Options::new(Duration::from_millis(500));
+        let guard = ends(redlatch.acquire(unique_resource("silent"), options)).await;
+        ends(guard.expect("two nodes").release()).await.expect("two nodes");
+        let silent = [("node", &*node), ("command", "acquire"), ("outcome", "silent")];
+        becomes(&recorder, "redlatch_node_commands_total", &silent, 1.0).await;
+        let seen = recorder.scrape();
+        let others: f64 = nodes.proxies[1..]
+            .iter()
+            .map(|proxy| {
+                let node = proxy.addr().to_string();
+                let silent = [("node", &*node), ("outcome", "silent")];
+                seen.value("redlatch_node_commands_total", &silent)
+            })
+            .sum();
+        assert_eq!(others, 0.0);
+    });
 }
 
 #[tokio::test]
 async fn a_node_that_may_have_forgotten_is_quarantined() {
     let servers = Cluster::start(3);
     let recorder = Recorder::new();
-    let builder = servers.urls().into_iter().fold(Redlatch::builder(), |b, url| b.node(url));
+    let builder = servers.urls().into_iter().fold(client_builder(), |b, url| b.node(url));
     let redlatch = recorder.build(builder.restart_guard(FOREVER)).expect("a client");
-    let error = ends(redlatch.try_acquire(unique_resource("new"), FOREVER)).await;
+    let error = ends(redlatch.try_acquire(unique_resource("new"), endless())).await;
     let error = error.expect_err("nodes that nobody has seen before");
     assert!(matches!(error, Error::Quarantined { .. }), "{error}");
     becomes(&recorder, "redlatch_acquires_total", &[("outcome", "quarantined")], 1.0).await;

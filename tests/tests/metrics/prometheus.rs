@@ -9,7 +9,7 @@ use std::time::Duration;
 use redlatch::{Options, Redlatch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
-use redlatch_tests::{Cluster, eventually, unique_resource};
+use redlatch_tests::{Cluster, client_builder, eventually, unique_resource};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::Recorder;
 use crate::dashboard::queries;
-use crate::native::ends;
+use crate::native::{endless, ends};
 
 /// A server that has scraped since it started, with a folder of its own.
 struct Prometheus {
@@ -86,7 +86,7 @@ fn values(answer: &Value) -> Option<Vec<f64>> {
 async fn prometheus_answers_all_that_the_dashboard_asks() {
     let servers = Cluster::start(3);
     let recorder = Recorder::new();
-    let builder = servers.urls().into_iter().fold(Redlatch::builder(), |b, url| b.node(url));
+    let builder = servers.urls().into_iter().fold(client_builder(), |b, url| b.node(url));
     let redlatch = recorder.build(builder).expect("a client");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let prometheus = Prometheus::start(listener.local_addr().expect("an address"));
@@ -97,7 +97,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
         let redlatch = redlatch.clone();
         async move {
             loop {
-                let options = Options::new(Duration::from_secs(10));
+                let options = endless();
                 let guard = redlatch.acquire(unique_resource("scraped"), options).await;
                 drop(guard.expect("three nodes").release().await);
             }

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use redlatch::{Error, InvalidInput, Options, Problem, Redlatch, Severity};
-use redlatch_tests::{Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Sentinels, Then};
+use redlatch_tests::{
+    Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Sentinels, Then, client_builder,
+};
 
 fn options() -> Options {
     Options::new(Duration::from_secs(600)).node_timeout(PATIENCE)
 }
 
 fn client(url: &str) -> Redlatch {
-    Redlatch::builder().connect_timeout(PATIENCE).node(url).build().expect(url)
+    client_builder().node(url).build().expect(url)
 }
 
 /// Other clients look there, and two databases are two locks.
@@ -55,7 +57,7 @@ fn an_address_that_does_not_work_is_answered_by_what_to_write() {
         ("redis://localhost?db=-1", "must be a number"),
     ];
     for (url, expected) in table {
-        let error = Redlatch::builder().node(url).build().expect_err(url);
+        let error = client_builder().node(url).build().expect_err(url);
         assert!(matches!(error, Error::Invalid(InvalidInput::Address { .. })), "{url}: {error:?}");
         assert!(error.to_string().contains(expected), "{url}: {error}");
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use redis::{RedisResult, Value};
 use redlatch::{Error, Options, Redlatch};
 use redlatch_core::wire::{ACQUIRE, RELEASE, RELEASE_SEVERAL};
-use redlatch_tests::{Certificates, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{Certificates, PATIENCE, RedisServer, client_builder, eventually, new_client};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -47,12 +47,12 @@ fn url(server: &RedisServer, user: &str) -> String {
 }
 
 fn client(server: &RedisServer, user: &str) -> Redlatch {
-    let builder = Redlatch::builder().connect_timeout(PATIENCE).node(url(server, user));
+    let builder = client_builder().node(url(server, user));
     builder.key_prefix(format!("{user}:")).restart_guard(FOREVER).build().expect("a client")
 }
 
 async fn load_scripts(server: &RedisServer) {
-    let operator = Redlatch::new([server.url()]).expect("a client");
+    let operator = new_client([server.url()]);
     assert!(operator.load_scripts().await.iter().all(|(_, result)| result.is_ok()));
 }
 
@@ -250,7 +250,7 @@ fn an_endless_answer_ends_the_connection() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");
     let acquire = async |url: &str| {
-        let redlatch = Redlatch::new([url]).expect("a client");
+        let redlatch = new_client([url]);
         let options = Options::new(FOREVER).node_timeout(PATIENCE).wait(Duration::ZERO);
         let error = redlatch.acquire("job", options).await.expect_err("no answer");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, Guard, Redlatch};
 use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
-use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, eventually};
+use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
 use tokio::runtime::Handle;
 
 use super::support::{FOREVER, connected, endless, ends, is_run, load_scripts, runs, take};
@@ -66,7 +66,7 @@ fn scripts_run(server: &RedisServer) -> usize {
 
 #[tokio::test]
 async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
-    for builder in [Redlatch::builder(), Redlatch::builder().restart_guard(FOREVER)] {
+    for builder in [client_builder(), client_builder().restart_guard(FOREVER)] {
         let server = RedisServer::start();
         load_scripts(&server);
         let redlatch = client(builder, server.url()).await;
@@ -92,7 +92,7 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
     server.command(&["HSET", "job:11", "a", "b"]);
     server.command(&["SET", "redlatch:fence:{job:12}", "no number"]);
     server.command(&["SET", "redlatch:fence:{job:13}", "8000000000000000"]);
-    let results = acquire_all(&batching_client(Redlatch::builder(), &server).await).await;
+    let results = acquire_all(&batching_client(client_builder(), &server).await).await;
     let failed: Vec<_> = (0..LOCKS).filter(|number| results[*number].is_err()).collect();
     assert_eq!(failed, [10, 11, 12]);
     assert!(results[10].as_ref().is_err_and(Error::is_contended));
@@ -103,7 +103,7 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
 async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
     let server = RedisServer::start();
     load_scripts(&server);
-    let redlatch = client(Redlatch::builder().restart_guard(FOREVER), server.url()).await;
+    let redlatch = client(client_builder().restart_guard(FOREVER), server.url()).await;
     redlatch.declare_fresh().await;
     until_batches(&redlatch, &server).await;
     server.command(&["FLUSHALL"]);
@@ -114,7 +114,7 @@ async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
 async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
     let server = RedisServer::start();
     load_scripts(&server);
-    let redlatch = batching_client(Redlatch::builder(), &server).await;
+    let redlatch = batching_client(client_builder(), &server).await;
     let guards = acquire_all(&redlatch).await;
     let release = async {
         let is_queued = async || server.query::<usize>(&["ZCARD", "redlatch:queue:{job:50}"]) > 0;
@@ -143,7 +143,7 @@ async fn a_batch_with_one_forbidden_key_is_sent_again_lock_by_lock() {
         "~job:???*",
         "~job:1[^5]",
     ]);
-    let results = acquire_all(&batching_client(Redlatch::builder(), &server).await).await;
+    let results = acquire_all(&batching_client(client_builder(), &server).await).await;
     assert_eq!((0..LOCKS).filter(|number| results[*number].is_err()).collect::<Vec<_>>(), [15]);
 }
 
@@ -155,7 +155,7 @@ async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_work
             server.command(&["SCRIPT", "LOAD", script.text]);
         }
         server.command(&["ACL", "SETUSER", "default", if may_send { "+eval" } else { "-eval" }]);
-        let redlatch = client(Redlatch::builder(), server.url()).await;
+        let redlatch = client(client_builder(), server.url()).await;
         use_all(&redlatch).await;
         if may_send {
             until_batches(&redlatch, &server).await;
@@ -171,7 +171,7 @@ async fn a_user_who_may_not_send_scripts_gets_batches_whenever_the_script_is_loa
     let server = RedisServer::start();
     load_scripts(&server);
     server.command(&["ACL", "SETUSER", "default", "-eval"]);
-    let redlatch = client(Redlatch::builder(), server.url()).await;
+    let redlatch = client(client_builder(), server.url()).await;
     for _ in 0..2 {
         server.command(&["SCRIPT", "FLUSH"]);
         for script in all_scripts().filter(|script| *script != BATCH) {
@@ -188,7 +188,7 @@ async fn a_batch_whose_answer_is_lost_is_repeated() {
     let server = RedisServer::start();
     load_scripts(&server);
     let proxy = FaultProxy::start(&server);
-    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    let redlatch = client(client_builder(), proxy.url()).await;
     until_batches(&redlatch, &server).await;
     let rule = proxy.inject(runs(BATCH).nth(1), Fault::DropReply(Then::Reset));
     use_all(&redlatch).await;
@@ -201,13 +201,13 @@ async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
     load_scripts(&server);
     let proxy = FaultProxy::start(&server);
     let rule = proxy.inject(Match::any().when(|it| is_run(it, BATCH)), Fault::Duplicate);
-    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    let redlatch = client(client_builder(), proxy.url()).await;
     for _ in 0..LOCKS {
         redlatch.using("job", endless(), async |_| {}).await.expect("it is free");
     }
-    use_all(&client(Redlatch::builder().without_batches(), proxy.url()).await).await;
+    use_all(&client(client_builder().without_batches(), proxy.url()).await).await;
     server.command(&["ACL", "SETUSER", "default", "-info"]);
-    use_all(&client(Redlatch::builder(), proxy.url()).await).await;
+    use_all(&client(client_builder(), proxy.url()).await).await;
     assert_eq!(rule.struck(), 0);
 }
 
@@ -253,7 +253,7 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
     for (name, has_scripts) in names.into_iter().zip([true, false]) {
         let servers = [RedisServer::start(), RedisServer::start()];
         servers.iter().filter(|_| has_scripts).for_each(load_scripts);
-        let redlatch = client(Redlatch::builder(), start_sharding_proxy(&servers)).await;
+        let redlatch = client(client_builder(), start_sharding_proxy(&servers)).await;
         for _ in 0..6 {
             let acquire = |number| redlatch.try_acquire(name(number), endless());
             let guards = ends(join_all((0..50).map(acquire))).await;
@@ -274,7 +274,7 @@ async fn a_waiter_that_gives_up_before_its_place_is_confirmed_leaves_the_queue()
     load_scripts(&server);
     take(&server, "job");
     let proxy = FaultProxy::start(&server);
-    let redlatch = client(Redlatch::builder(), proxy.url()).await;
+    let redlatch = client(client_builder(), proxy.url()).await;
     let joins = Match::any().when(|it| is_run(it, RELEASE) && it.arg(6).contains('/'));
     let rule = proxy.inject(joins.nth(1), Fault::HoldReply);
     tokio::select! {

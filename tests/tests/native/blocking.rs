@@ -1,28 +1,25 @@
 //! The blocking client, in a program without any runtime.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use redlatch::blocking::Redlatch;
 use redlatch::{Error, LockState, Loss, Options};
-use redlatch_tests::{Cluster, Owner, PATIENCE, eventually};
+use redlatch_tests::{Cluster, Owner, PATIENCE, client_builder, eventually};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
 
 fn client(cluster: &Cluster) -> Redlatch {
-    let builder = redlatch::Redlatch::builder().connect_timeout(PATIENCE);
+    let builder = client_builder();
     let builder = cluster.urls().iter().fold(builder, |builder, url| builder.node(url));
     builder.build().expect("a client").into()
 }
 
 fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-fn brief() -> Options {
-    options().ttl(Duration::from_millis(300))
 }
 
 fn is_free(cluster: &Cluster, resource: &str) -> bool {
@@ -79,15 +76,13 @@ fn a_lock_is_taken_extended_and_released() {
 fn work_is_done_under_a_lock_that_is_renewed_and_released() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let renewed = options().ttl(Duration::from_secs(9));
+    let renewed = options().ttl(Duration::from_secs(15));
     let output = redlatch.using("job", renewed, |lease| {
         assert!(lease.fence().is_some());
         let error = redlatch.try_acquire("job", options()).expect_err("it is taken");
         assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-        let granted_until = Instant::now() + lease.remaining();
-        while Instant::now() + lease.remaining() <= granted_until {
-            thread::yield_now();
-        }
+        let before = Cell::new(lease.remaining());
+        wait_until("it is renewed", || before.replace(lease.remaining()) < before.get());
         lease.is_valid()
     });
     assert_eq!(output, Ok(true));
@@ -150,14 +145,21 @@ fn a_deadline_is_kept() {
 fn a_thread_waits_for_the_loss() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", brief()).expect("a free lock");
-    assert_eq!(guard.wait_until_lost(), Loss::Expired);
-    assert!(!guard.is_valid());
-    assert_eq!(guard.extend().unwrap_err().loss(), Some(Loss::Expired));
-    assert_eq!(guard.release().unwrap_err().loss(), Some(Loss::Expired));
-    let guard = redlatch.acquire("job", brief()).expect("a free lock");
-    assert_eq!(guard.wait_until_lost(), Loss::Expired);
-    assert_eq!(guard.into_parts().unwrap_err().loss(), Some(Loss::Expired));
+    let lost = |resource| {
+        let guard = redlatch.acquire(resource, options()).expect("a free lock");
+        wait_until_taken(&cluster, resource);
+        thread::scope(|scope| {
+            let waiting = scope.spawn(|| guard.wait_until_lost());
+            cluster.iter().for_each(|node| drop(node.command(&["DEL", resource])));
+            assert_eq!(guard.extend().unwrap_err().loss(), Some(Loss::Rejected));
+            assert_eq!(waiting.join().expect("no panic"), Loss::Rejected);
+        });
+        assert!(!guard.is_valid());
+        guard
+    };
+
+    assert_eq!(lost("one").release().unwrap_err().loss(), Some(Loss::Rejected));
+    assert_eq!(lost("other").into_parts().unwrap_err().loss(), Some(Loss::Rejected));
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn a_lease_is_handed_over() {
 #[test]
 fn nodes_are_declared_fresh() {
     let cluster = Cluster::start(3);
-    let builder = redlatch::Redlatch::builder().connect_timeout(PATIENCE).restart_guard(FOREVER);
+    let builder = client_builder().restart_guard(FOREVER);
     let builder = cluster.urls().iter().fold(builder, |builder, url| builder.node(url));
     let redlatch: Redlatch = builder.build().expect("a client").into();
     assert_eq!(redlatch.declare_fresh().len(), 3);

@@ -1,8 +1,8 @@
 //! More calls at once than the nodes can take.
 
 use futures_util::future::join_all;
-use redlatch::{Redlatch, Resources};
-use redlatch_tests::{RedisServer, eventually};
+use redlatch::Resources;
+use redlatch_tests::{RedisServer, client_builder, eventually, in_virtual_time, new_client};
 
 use super::support::{FOREVER, endless, ends, load_scripts};
 
@@ -13,7 +13,7 @@ const MANY: usize = 20_000;
 async fn each_lock_of_a_burst_is_granted_and_released_with_one_command_even_without_batches() {
     let server = RedisServer::start();
     load_scripts(&server);
-    let redlatch = Redlatch::builder()
+    let redlatch = client_builder()
         .node(server.url())
         .accept_other_nodes()
         .without_batches()
@@ -30,30 +30,35 @@ async fn each_lock_of_a_burst_is_granted_and_released_with_one_command_even_with
     assert!(stats.contains(&format!("cmdstat_evalsha:calls={},", 2 * MANY)), "{stats}");
 }
 
-#[tokio::test]
-async fn shutdown_returns_what_it_could_not_release() {
-    let server = RedisServer::start();
-    let redlatch = Redlatch::new([server.url()]).expect("a client");
-    let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
-    server.kill();
-    drop(guard);
-    assert_eq!(redlatch.shutdown().await, [Resources::from("job")]);
+#[test]
+fn shutdown_returns_what_it_could_not_release() {
+    in_virtual_time(async {
+        let server = RedisServer::start();
+        let redlatch = new_client([server.url()]);
+        let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
+        server.kill();
+        drop(guard);
+        assert_eq!(redlatch.shutdown().await, [Resources::from("job")]);
+    });
 }
 
-#[tokio::test]
-async fn of_many_waiters_a_few_ask_the_nodes_and_all_get_the_lock() {
-    let server = RedisServer::start();
-    let redlatch = Redlatch::new([server.url()]).expect("a client");
-    let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
-    let waiters = (0..200).map(|_| redlatch.using("job", endless().wait(FOREVER), async |_| {}));
-    let release = async {
-        let queued = || server.query::<usize>(&["ZCARD", "redlatch:queue:{job}"]);
-        eventually("the first ones are in the queue", async || queued() >= 16).await;
-        let brief = endless().wait(std::time::Duration::from_millis(50));
-        assert!(redlatch.acquire("job", brief).await.expect_err("it is held").is_contended());
-        eventually("no others are", async || queued() == 16).await;
-        guard.release().await
-    };
-    let (results, released) = ends(async { tokio::join!(join_all(waiters), release) }).await;
-    assert_eq!(results.into_iter().chain([released]).find(Result::is_err), None);
+#[test]
+fn of_many_waiters_a_few_ask_the_nodes_and_all_get_the_lock() {
+    in_virtual_time(async {
+        let server = RedisServer::start();
+        let redlatch = new_client([server.url()]);
+        let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
+        let waiters =
+            (0..200).map(|_| redlatch.using("job", endless().wait(FOREVER), async |_| {}));
+        let release = async {
+            let queued = || server.query::<usize>(&["ZCARD", "redlatch:queue:{job}"]);
+            eventually("the first ones are in the queue", async || queued() >= 16).await;
+            let brief = endless().wait(std::time::Duration::from_millis(50));
+            assert!(redlatch.acquire("job", brief).await.expect_err("it is held").is_contended());
+            eventually("no others are", async || queued() == 16).await;
+            guard.release().await
+        };
+        let (results, released) = ends(async { tokio::join!(join_all(waiters), release) }).await;
+        assert_eq!(results.into_iter().chain([released]).find(Result::is_err), None);
+    });
 }

@@ -8,11 +8,11 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-use redlatch::{Error, Options, Redlatch};
+use redlatch::{Builder, Error, Options, Redlatch};
 use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE};
 use redlatch_tests::{
-    Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, eventually,
-    unique_resource,
+    Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
+    eventually, in_virtual_time, new_client, timers_started, unique_resource,
 };
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -23,10 +23,8 @@ use super::support::{
     run_in_child, runs, settled, take,
 };
 
-/// Patience with nodes that are known to be silent, and the first interval after which they are
-/// asked again: tests wait for it, so it is short; nodes that are well must answer within it, so it
-/// is not shorter.
-const IMPATIENT: Duration = Duration::from_millis(800);
+/// The node timeout in virtual time, and the first interval after which nodes are asked again.
+const IMPATIENT: Duration = Duration::from_millis(200);
 
 /// A lock whose nodes are asked again soon.
 fn impatient() -> Options {
@@ -90,169 +88,181 @@ impl Held {
 }
 
 /// R6. With redlock-rb and pottery such keys live for their full ttl (experiments B2, P4).
-#[tokio::test]
-async fn an_acquire_that_arrives_after_its_release_is_released_again() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("late");
-    let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-    let held = Held::on(proxy);
-    let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("two nodes");
-    ends(guard.release()).await.expect("two nodes");
-    held.overtaken(proxy).await;
-    assert_eq!(server.owner_of(&resource), Owner::Nobody);
-    held.deliver().await;
-    nodes.freed(&resource).await;
+#[test]
+fn an_acquire_that_arrives_after_its_release_is_released_again() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("late");
+        let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
+        let held = Held::on(proxy);
+        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("two nodes");
+        ends(guard.release()).await.expect("two nodes");
+        held.overtaken(proxy).await;
+        assert_eq!(server.owner_of(&resource), Owner::Nobody);
+        held.deliver().await;
+        nodes.freed(&resource).await;
+    });
 }
 
 /// R4, R6: the same after an attempt that got nothing.
-#[tokio::test]
-async fn a_late_acquire_of_a_failed_attempt_is_released() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("late");
-    let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-    let held = Held::on(proxy);
-    take(&nodes.servers[0], &resource);
-    take(&nodes.servers[1], &resource);
-    let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error}");
-    held.overtaken(proxy).await;
-    assert_eq!(server.owner_of(&resource), Owner::Nobody);
-    held.deliver().await;
-    eventually("the node is free", async || server.owner_of(&resource) == Owner::Nobody).await;
-    assert_eq!(nodes.servers.holds(&resource, STRANGER), 2);
+#[test]
+fn a_late_acquire_of_a_failed_attempt_is_released() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("late");
+        let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
+        let held = Held::on(proxy);
+        take(&nodes.servers[0], &resource);
+        take(&nodes.servers[1], &resource);
+        let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("taken");
+        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        held.overtaken(proxy).await;
+        assert_eq!(server.owner_of(&resource), Owner::Nobody);
+        held.deliver().await;
+        eventually("the node is free", async || server.owner_of(&resource) == Owner::Nobody).await;
+        assert_eq!(nodes.servers.holds(&resource, STRANGER), 2);
+    });
 }
 
 /// R3, R6: a late acquire of an earlier attempt is neither a vote of the present one nor left.
-#[tokio::test]
-async fn a_late_acquire_of_an_earlier_attempt_is_released() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("late");
-    let proxy = &nodes.proxies[2];
-    let held = Held::on(proxy);
-    take(&nodes.servers[0], &resource);
-    take(&nodes.servers[1], &resource);
-    let waiting = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        // A short patience may cost attempts, and there are enough of them.
-        let options = impatient().node_timeout(ms(100)).wait(FOREVER);
-        async move { redlatch.acquire(&resource, options).await }
+#[test]
+fn a_late_acquire_of_an_earlier_attempt_is_released() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("late");
+        let proxy = &nodes.proxies[2];
+        let held = Held::on(proxy);
+        take(&nodes.servers[0], &resource);
+        take(&nodes.servers[1], &resource);
+        let waiting = tokio::spawn({
+            let (redlatch, resource) = (redlatch.clone(), resource.clone());
+            let options = impatient().wait(FOREVER);
+            async move { redlatch.acquire(&resource, options).await }
+        });
+        held.overtaken(proxy).await;
+        held.deliver().await;
+        eventually("it tries on", async || count(&nodes.proxies[0], ACQUIRE) > 4).await;
+        for server in nodes.servers.iter().take(2) {
+            server.command(&["DEL", &resource]);
+        }
+        drop(ends(waiting).await.expect("no panic").expect("a free lock"));
+        nodes.freed(&resource).await;
     });
-    held.overtaken(proxy).await;
-    held.deliver().await;
-    eventually("it tries on", async || count(&nodes.proxies[0], ACQUIRE) > 4).await;
-    for server in nodes.servers.iter().take(2) {
-        server.command(&["DEL", &resource]);
-    }
-    drop(ends(waiting).await.expect("no panic").expect("a free lock"));
-    nodes.freed(&resource).await;
 }
 
 /// R3. redsync, RedLock.net and others use one token for all attempts: there the release of the
 /// first, still on its way, deletes the key that the second was granted with.
-#[tokio::test]
-async fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("late");
-    take(&nodes.servers[0], &resource);
-    take(&nodes.servers[1], &resource);
-    let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-    // What comes behind it waits as well, so the next attempts reach the node by another
-    // connection.
-    let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
-    let waiting = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        let options = impatient().wait(FOREVER);
-        async move { redlatch.acquire(&resource, options).await }
+#[test]
+fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("late");
+        take(&nodes.servers[0], &resource);
+        take(&nodes.servers[1], &resource);
+        let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
+        // What comes behind it waits as well, so the next attempts reach the node by another
+        // connection.
+        let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
+        let waiting = tokio::spawn({
+            let (redlatch, resource) = (redlatch.clone(), resource.clone());
+            let options = impatient().wait(FOREVER);
+            async move { redlatch.acquire(&resource, options).await }
+        });
+        held.wait_struck(1).await;
+        eventually("the release of a later attempt frees the node", async || {
+            server.owner_of(&resource) == Owner::Nobody
+        })
+        .await;
+        for server in nodes.servers.iter().take(2) {
+            server.command(&["DEL", &resource]);
+        }
+        let guard = ends(waiting).await.expect("no panic").expect("a free lock");
+        let has_voted = async || {
+            let owners = nodes.servers.owner_of(&resource);
+            is_token(&owners[2]) && owners[..2].contains(&owners[2])
+        };
+        eventually("the node has the token of the grant", has_voted).await;
+        let granted = server.owner_of(&resource);
+        held.release();
+        held.wait_answered(1).await;
+        assert_eq!(server.owner_of(&resource), granted);
+        ends(guard.extend()).await.expect("two nodes");
+        ends(guard.release()).await.expect("two nodes");
+        nodes.freed(&resource).await;
     });
-    held.wait_struck(1).await;
-    eventually("the release of a later attempt frees the node", async || {
-        server.owner_of(&resource) == Owner::Nobody
-    })
-    .await;
-    for server in nodes.servers.iter().take(2) {
-        server.command(&["DEL", &resource]);
-    }
-    let guard = ends(waiting).await.expect("no panic").expect("a free lock");
-    let has_voted = async || {
-        let owners = nodes.servers.owner_of(&resource);
-        is_token(&owners[2]) && owners[..2].contains(&owners[2])
-    };
-    eventually("the node has the token of the grant", has_voted).await;
-    let granted = server.owner_of(&resource);
-    held.release();
-    held.wait_answered(1).await;
-    assert_eq!(server.owner_of(&resource), granted);
-    ends(guard.extend()).await.expect("two nodes");
-    ends(guard.release()).await.expect("two nodes");
-    nodes.freed(&resource).await;
 }
 
 /// A client that is cut off cannot undo what arrives later: that node has the key until its ttl,
 /// the others give the lock.
-#[tokio::test]
-async fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("cut");
-    let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-    let held = Held::on(proxy);
-    let options = Options::new(ms(5_000)).node_timeout(IMPATIENT);
-    let guard = ends(redlatch.try_acquire(&resource, &options)).await.expect("two nodes");
-    ends(guard.release()).await.expect("two nodes");
-    held.overtaken(proxy).await;
-    settled(&redlatch).await;
-    drop(redlatch);
-    proxy.reset_all();
-    held.deliver().await;
-    assert!(matches!(server.owner_of(&resource), Owner::Token(_)));
+#[test]
+fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("cut");
+        let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
+        let held = Held::on(proxy);
+        let options = Options::new(ms(5_000)).node_timeout(IMPATIENT);
+        let guard = ends(redlatch.try_acquire(&resource, &options)).await.expect("two nodes");
+        ends(guard.release()).await.expect("two nodes");
+        held.overtaken(proxy).await;
+        settled(&redlatch).await;
+        drop(redlatch);
+        proxy.reset_all();
+        held.deliver().await;
+        assert!(matches!(server.owner_of(&resource), Owner::Token(_)));
 
-    let other = nodes.bystander();
-    let guard = ends(other.try_acquire(&resource, endless())).await.expect("two nodes");
-    ends(guard.release()).await.expect("two nodes");
-    nodes.freed(&resource).await;
+        let other = nodes.bystander();
+        let guard = ends(other.try_acquire(&resource, endless())).await.expect("two nodes");
+        ends(guard.release()).await.expect("two nodes");
+        nodes.freed(&resource).await;
+    });
 }
 
 /// R4, R5: a node that applied and could not say so is unknown, and is released all the same.
 /// upstash/lock and Redisson leave it.
-#[tokio::test]
-async fn a_key_whose_reply_was_lost_is_released() {
-    for is_plain in [false, true] {
-        let nodes = Nodes::start(3);
-        let urls: Vec<_> = nodes.proxies.iter().map(FaultProxy::url).collect();
-        let builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
-        let builder = if is_plain { builder.plain() } else { builder };
-        let redlatch = builder.build().expect("a client");
-        connected(&redlatch).await;
-        let acquires = || if is_plain { Match::command("SET") } else { runs(ACQUIRE) };
-        let lose = |proxy: &FaultProxy| {
-            // The command is repeated once; both replies are lost.
-            [1, 2].map(|_| proxy.inject(acquires().nth(1), Fault::DropReply(Then::Reset)))
-        };
+#[test]
+fn a_key_whose_reply_was_lost_is_released() {
+    in_virtual_time(async {
+        for is_plain in [false, true] {
+            let nodes = Nodes::start(3);
+            let urls: Vec<_> = nodes.proxies.iter().map(FaultProxy::url).collect();
+            let builder = urls.iter().fold(client_builder(), |builder, url| builder.node(url));
+            let builder = if is_plain { builder.plain() } else { builder };
+            let redlatch = builder.build().expect("a client");
+            connected(&redlatch).await;
+            let acquires = || if is_plain { Match::command("SET") } else { runs(ACQUIRE) };
+            let lose = |proxy: &FaultProxy| {
+                // The command is repeated once; both replies are lost.
+                [1, 2].map(|_| proxy.inject(acquires().nth(1), Fault::DropReply(Then::Reset)))
+            };
 
-        // A minority: the lock is had, and freed everywhere.
-        let lost = lose(&nodes.proxies[2]);
-        let resource = unique_resource("lost-reply");
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
-        for rule in &lost {
-            rule.wait_answered(1).await;
+            // A minority: the lock is had, and freed everywhere.
+            let lost = lose(&nodes.proxies[2]);
+            let resource = unique_resource("lost-reply");
+            let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
+            for rule in &lost {
+                rule.wait_answered(1).await;
+            }
+            assert!(matches!(nodes.servers[2].owner_of(&resource), Owner::Token(_)));
+            ends(guard.release()).await.expect("two nodes");
+            nodes.freed(&resource).await;
+
+            // A majority: no quorum, although two nodes have the token.
+            let lost = [lose(&nodes.proxies[1]), lose(&nodes.proxies[2])];
+            let resource = unique_resource("lost-replies");
+            let error =
+                ends(redlatch.try_acquire(&resource, endless())).await.expect_err("unknown");
+            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            assert!(lost.iter().flatten().all(|rule| rule.struck() == 1));
+            settled(&redlatch).await;
+            assert!(nodes.are_free(&resource));
         }
-        assert!(matches!(nodes.servers[2].owner_of(&resource), Owner::Token(_)));
-        ends(guard.release()).await.expect("two nodes");
-        nodes.freed(&resource).await;
-
-        // A majority: no quorum, although two nodes have the token.
-        let lost = [lose(&nodes.proxies[1]), lose(&nodes.proxies[2])];
-        let resource = unique_resource("lost-replies");
-        let error = ends(redlatch.try_acquire(&resource, endless())).await.expect_err("unknown");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
-        assert!(lost.iter().flatten().all(|rule| rule.struck() == 1));
-        settled(&redlatch).await;
-        assert!(nodes.are_free(&resource));
-    }
+    });
 }
 
 /// R4. With pottery 8 of 20 such rounds left a key on the slow node (experiments P2 to P4).
@@ -299,24 +309,26 @@ async fn a_failed_acquire_leaves_no_key() {
 
 /// R4, R6, R12. With redlock-rb the keys of two stalled nodes live for a minute, and keep everybody
 /// out (experiment B2).
-#[tokio::test]
-async fn stalled_nodes_keep_nothing_when_they_go_on() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.bystander();
-    connected(&redlatch).await;
-    let resource = unique_resource("stalled");
-    nodes.servers[1].pause();
-    nodes.servers[2].pause();
-    let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("one node");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
-    nodes.servers[1].resume();
-    nodes.servers[2].resume();
-    let other = nodes.bystander();
-    let guard = ends(other.acquire(&resource, endless().wait(FOREVER))).await.expect("free");
-    ends(guard.release()).await.expect("three nodes");
-    settled(&redlatch).await;
-    settled(&other).await;
-    assert!(nodes.are_free(&resource));
+#[test]
+fn stalled_nodes_keep_nothing_when_they_go_on() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.bystander();
+        connected(&redlatch).await;
+        let resource = unique_resource("stalled");
+        nodes.servers[1].pause();
+        nodes.servers[2].pause();
+        let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("one node");
+        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+        nodes.servers[1].resume();
+        nodes.servers[2].resume();
+        let other = nodes.bystander();
+        let guard = ends(other.acquire(&resource, endless().wait(FOREVER))).await.expect("free");
+        ends(guard.release()).await.expect("three nodes");
+        settled(&redlatch).await;
+        settled(&other).await;
+        assert!(nodes.are_free(&resource));
+    });
 }
 
 // Futures that are dropped.
@@ -453,44 +465,46 @@ async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
 }
 
 /// R18: in whatever order the releases come that waited for a connection.
-#[tokio::test]
-async fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
-    let nodes = Nodes::start(3);
-    // A server that is known to keep the order of commands gets no repeated release while the last
-    // one is pending, so their number would depend on how its answers are split into packets.
-    nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
-    let urls = nodes.proxies.iter().map(FaultProxy::url);
-    let builder = urls.fold(Redlatch::builder(), |builder, url| builder.node(url));
-    let redlatch = builder.connect_timeout(FOREVER).build().expect("a client");
-    connected(&redlatch).await;
-    let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
-    nodes.servers.iter().for_each(|server| take(server, &warm));
-    wait_in_vain(&redlatch, &nodes.servers, &warm).await;
-    nodes.proxies.iter().for_each(FaultProxy::clear_log);
-    take(&nodes.servers[1], &resource);
-    take(&nodes.servers[2], &resource);
-    // The first release to the second node breaks its connection, and the next one takes its time.
-    let broken = nodes.proxies[1].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Reset));
-    nodes.proxies[1].connections(Connections::Hang);
-    // The first node owes answers until all have been asked to forget the waiter.
-    let owed = nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
-    let releases = async |node: usize, times| {
-        let asked = async || count(&nodes.proxies[node], RELEASE) == times;
-        eventually("so many releases", asked).await;
-    };
-    let options = endless().retry_delay(FOREVER, FOREVER).wait(10 * FOREVER);
-    let refused = async {
-        broken.wait_struck(1).await;
-        releases(2, 1).await;
-    };
-    drop_when(redlatch.acquire(&resource, options), refused).await;
-    releases(2, 2).await;
-    owed.release();
-    // Its yes came late, so it is asked once more.
-    releases(0, 3).await;
-    nodes.proxies[1].connections(Connections::Pass);
-    settled(&redlatch).await;
-    assert_eq!(nodes.servers.iter().map(|it| places(it, &resource)).sum::<usize>(), 0);
+#[test]
+fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        // A server that is known to keep the order of commands gets no repeated release while the last
+        // one is pending, so their number would depend on how its answers are split into packets.
+        nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
+        let urls = nodes.proxies.iter().map(FaultProxy::url);
+        let builder = urls.fold(client_builder(), |builder, url| builder.node(url));
+        let redlatch = builder.connect_timeout(FOREVER).build().expect("a client");
+        connected(&redlatch).await;
+        let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
+        nodes.servers.iter().for_each(|server| take(server, &warm));
+        wait_in_vain(&redlatch, &nodes.servers, &warm).await;
+        nodes.proxies.iter().for_each(FaultProxy::clear_log);
+        take(&nodes.servers[1], &resource);
+        take(&nodes.servers[2], &resource);
+        // The first release to the second node breaks its connection, and the next one takes its time.
+        let broken = nodes.proxies[1].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Reset));
+        nodes.proxies[1].connections(Connections::Hang);
+        // The first node owes answers until all have been asked to forget the waiter.
+        let owed = nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
+        let releases = async |node: usize, times| {
+            let asked = async || count(&nodes.proxies[node], RELEASE) == times;
+            eventually("so many releases", asked).await;
+        };
+        let options = endless().retry_delay(FOREVER, FOREVER).wait(10 * FOREVER);
+        let refused = async {
+            broken.wait_struck(1).await;
+            releases(2, 1).await;
+        };
+        drop_when(redlatch.acquire(&resource, options), refused).await;
+        releases(2, 2).await;
+        owed.release();
+        // Its yes came late, so it is asked once more.
+        releases(0, 3).await;
+        nodes.proxies[1].connections(Connections::Pass);
+        settled(&redlatch).await;
+        assert_eq!(nodes.servers.iter().map(|it| places(it, &resource)).sum::<usize>(), 0);
+    });
 }
 
 /// R18: as well where it is repeated because the node did not have the script.
@@ -524,7 +538,7 @@ async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
 async fn a_node_that_is_slow_at_a_handover_gets_the_lock_all_the_same() {
     let nodes = Nodes::start(3);
     nodes.proxies[2].connections(Connections::Hang);
-    let redlatch = Redlatch::new(nodes.proxies.iter().map(FaultProxy::url)).expect("a client");
+    let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
     let resource = unique_resource("handover");
     let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
     let parts = guard.into_parts().expect("it is held");
@@ -651,12 +665,12 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
     let guard = {
         let application = tokio::runtime::Runtime::new().expect("a runtime");
         let redlatch = application.block_on(nodes.connect());
-        let options = Options::new(Duration::from_secs(6)).renew_up_to(FOREVER);
+        let options = endless().ttl(Duration::from_secs(15)).renew_up_to(FOREVER);
         application.block_on(redlatch.try_acquire(&resource, options)).expect("three nodes")
     };
     // It is renewed, and can be extended and released, without that runtime and without the client.
     watching.block_on(async {
-        eventually("it is renewed", async || count(&nodes.proxies[0], EXTEND) >= 2).await;
+        eventually("it is renewed", async || count(&nodes.proxies[0], EXTEND) >= 1).await;
     });
     assert!(guard.is_valid());
     watching.block_on(guard.extend()).expect("three nodes");
@@ -697,79 +711,88 @@ async fn a_lock_is_not_held_while_it_is_released() {
 }
 
 /// R9, R12.
-#[tokio::test]
-async fn a_node_that_hangs_at_the_release_is_freed_when_it_goes_on() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    for options in [endless(), impatient()] {
-        let resource = unique_resource("hangs");
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-        nodes.taken(&resource).await;
-        ends(guard.release()).await.expect("three nodes");
-        nodes.freed(&resource).await;
+#[test]
+fn a_node_that_hangs_at_the_release_is_freed_when_it_goes_on() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        for options in [endless(), impatient()] {
+            let resource = unique_resource("hangs");
+            let guard =
+                ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+            nodes.taken(&resource).await;
+            ends(guard.release()).await.expect("three nodes");
+            nodes.freed(&resource).await;
 
-        let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
-        nodes.taken(&resource).await;
-        nodes.servers[2].pause();
-        ends(guard.release()).await.expect("two nodes");
-        nodes.servers[2].resume();
-        nodes.freed(&resource).await;
-    }
-    settled(&redlatch).await;
+            let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
+            nodes.taken(&resource).await;
+            nodes.servers[2].pause();
+            ends(guard.release()).await.expect("two nodes");
+            nodes.servers[2].resume();
+            nodes.freed(&resource).await;
+        }
+        settled(&redlatch).await;
+    });
 }
 
 /// R5, R12.
-#[tokio::test]
-async fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("unreachable");
-    let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
-    nodes.taken(&resource).await;
-    nodes.proxies[2].connections(Connections::Refuse);
-    nodes.proxies[2].reset_all();
-    ends(guard.release()).await.expect("two nodes");
-    assert!(is_token(&nodes.servers[2].owner_of(&resource)));
-    nodes.proxies[2].connections(Connections::Pass);
-    nodes.freed(&resource).await;
+#[test]
+fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("unreachable");
+        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
+        nodes.taken(&resource).await;
+        nodes.proxies[2].connections(Connections::Refuse);
+        nodes.proxies[2].reset_all();
+        ends(guard.release()).await.expect("two nodes");
+        assert!(is_token(&nodes.servers[2].owner_of(&resource)));
+        nodes.proxies[2].connections(Connections::Pass);
+        nodes.freed(&resource).await;
+    });
 }
 
 /// R5: a release that too few nodes answered is not called one; the rest is done when they are
 /// back.
-#[tokio::test]
-async fn an_unconfirmed_release_is_told_and_finished() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("unconfirmed");
-    let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
-    let view = guard.view();
-    for proxy in nodes.proxies.iter().take(2) {
-        proxy.connections(Connections::Refuse);
-        proxy.reset_all();
-    }
-    let error = ends(guard.release()).await.expect_err("one node");
-    assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
-    assert!(!view.is_valid());
-    nodes.heal();
-    nodes.freed(&resource).await;
+#[test]
+fn an_unconfirmed_release_is_told_and_finished() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("unconfirmed");
+        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
+        let view = guard.view();
+        for proxy in nodes.proxies.iter().take(2) {
+            proxy.connections(Connections::Refuse);
+            proxy.reset_all();
+        }
+        let error = ends(guard.release()).await.expect_err("one node");
+        assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
+        assert!(!view.is_valid());
+        nodes.heal();
+        nodes.freed(&resource).await;
+    });
 }
 
 /// R13, R12: the release of a lease that is over asks nobody in vain. node-redlock tries eleven
 /// times, for two seconds, and then throws (experiment E8).
-#[tokio::test]
-async fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("expired");
-    let options = Options::new(ms(1_000)).node_timeout(FOREVER);
-    let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
-    ends(guard.lost()).await;
-    nodes.freed(&resource).await;
-    eventually("clean-up is over", async || count(&nodes.proxies[0], RELEASE) == 1).await;
-    let error = ends(guard.release()).await.expect_err("over");
-    assert!(matches!(error, Error::Lost { .. }), "{error}");
-    settled(&redlatch).await;
-    assert_eq!(count(&nodes.proxies[0], RELEASE), 1);
+#[test]
+fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("expired");
+        let options = Options::new(ms(1_000)).node_timeout(FOREVER);
+        let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
+        ends(guard.lost()).await;
+        nodes.freed(&resource).await;
+        eventually("clean-up is over", async || count(&nodes.proxies[0], RELEASE) == 1).await;
+        let error = ends(guard.release()).await.expect_err("over");
+        assert!(matches!(error, Error::Lost { .. }), "{error}");
+        settled(&redlatch).await;
+        assert_eq!(count(&nodes.proxies[0], RELEASE), 1);
+    });
 }
 
 // The end of a client.
@@ -794,63 +817,67 @@ async fn a_shutdown_waits_for_releases() {
     assert!(matches!(error, Error::Closed), "{error}");
 }
 
-#[tokio::test]
-async fn a_shutdown_ends_whatever_the_nodes_do() {
-    // Hung nodes.
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.bystander();
-    connected(&redlatch).await;
-    let resource = unique_resource("hung");
-    drop(ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes"));
-    nodes.freed(&resource).await;
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-    nodes.servers.iter().for_each(RedisServer::pause);
-    drop(guard);
-    ends(redlatch.shutdown()).await;
+#[test]
+fn a_shutdown_ends_whatever_the_nodes_do() {
+    in_virtual_time(async {
+        // Hung nodes.
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.bystander();
+        connected(&redlatch).await;
+        let resource = unique_resource("hung");
+        drop(ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes"));
+        nodes.freed(&resource).await;
+        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+        nodes.servers.iter().for_each(RedisServer::pause);
+        drop(guard);
+        ends(redlatch.shutdown()).await;
 
-    // Black holes, and a guard that is still alive.
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-    nodes.black_hole();
-    let held = ends(redlatch.shutdown_within(ms(100))).await;
-    assert_eq!(held, [redlatch::Resources::from(&resource)]);
-    assert!(!guard.is_valid());
+        // Black holes, and a guard that is still alive.
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+        nodes.black_hole();
+        let held = ends(redlatch.shutdown_within(ms(100))).await;
+        assert_eq!(held, [redlatch::Resources::from(&resource)]);
+        assert!(!guard.is_valid());
 
-    // Nodes that never were there.
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.bystander();
-    nodes.servers.iter().for_each(RedisServer::kill);
-    ends(redlatch.try_acquire(&resource, endless())).await.expect_err("nobody");
-    ends(redlatch.shutdown()).await;
+        // Nodes that never were there.
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.bystander();
+        nodes.servers.iter().for_each(RedisServer::kill);
+        ends(redlatch.try_acquire(&resource, endless())).await.expect_err("nobody");
+        ends(redlatch.shutdown()).await;
+    });
 }
 
-#[tokio::test]
-async fn a_shutdown_releases_what_is_still_held() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let (held, waited_for) = (unique_resource("held"), unique_resource("taken"));
-    let guard = ends(redlatch.try_acquire(&held, endless())).await.expect("three nodes");
-    nodes.taken(&held).await;
-    let other = nodes.connect().await;
-    let _other = ends(other.try_acquire(&waited_for, endless())).await.expect("three nodes");
-    let waiter = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), waited_for.clone());
-        async move { redlatch.acquire(&resource, endless()).await }
+#[test]
+fn a_shutdown_releases_what_is_still_held() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let (held, waited_for) = (unique_resource("held"), unique_resource("taken"));
+        let guard = ends(redlatch.try_acquire(&held, endless())).await.expect("three nodes");
+        nodes.taken(&held).await;
+        let other = nodes.connect().await;
+        let _other = ends(other.try_acquire(&waited_for, endless())).await.expect("three nodes");
+        let waiter = tokio::spawn({
+            let (redlatch, resource) = (redlatch.clone(), waited_for.clone());
+            async move { redlatch.acquire(&resource, endless()).await }
+        });
+        eventually("it waits", async || {
+            nodes.servers.iter().all(|server| !keys(server, "redlatch:queue:").is_empty())
+        })
+        .await;
+        let mut left = ends(redlatch.shutdown_within(ms(100))).await;
+        left.sort_by_key(ToString::to_string);
+        let mut expected = [held.as_str(), waited_for.as_str()].map(redlatch::Resources::from);
+        expected.sort_by_key(ToString::to_string);
+        assert_eq!(left, expected);
+        assert!(!guard.is_valid());
+        nodes.freed(&held).await;
+        let error = ends(waiter).await.expect("no panic").expect_err("the client has gone");
+        assert!(matches!(error, Error::Closed), "{error}");
     });
-    eventually("it waits", async || {
-        nodes.servers.iter().all(|server| !keys(server, "redlatch:queue:").is_empty())
-    })
-    .await;
-    let mut left = ends(redlatch.shutdown_within(ms(100))).await;
-    left.sort_by_key(ToString::to_string);
-    let mut expected = [held.as_str(), waited_for.as_str()].map(redlatch::Resources::from);
-    expected.sort_by_key(ToString::to_string);
-    assert_eq!(left, expected);
-    assert!(!guard.is_valid());
-    nodes.freed(&held).await;
-    let error = ends(waiter).await.expect("no panic").expect_err("the client has gone");
-    assert!(matches!(error, Error::Closed), "{error}");
 }
 
 #[tokio::test]
@@ -877,10 +904,10 @@ async fn no_connection_outlives_its_client() {
     connected(&redlatch).await;
     nodes.servers[0].pause();
     let resource = unique_resource("connection");
-    let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("two nodes");
-    let mut acquire = pin!(redlatch.acquire(&resource, impatient()));
+    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
+    let mut acquire = pin!(redlatch.acquire(&resource, endless()));
     assert!(begin(acquire.as_mut()).await.is_pending());
-    acquire.set(redlatch.acquire(&resource, impatient()));
+    acquire.set(redlatch.acquire(&resource, endless()));
     drop((guard, redlatch.clone()));
     nodes.servers[0].resume();
     nodes.freed(&resource).await;
@@ -927,7 +954,7 @@ async fn two_thousand_locks_use_one_connection_per_node() {
 async fn a_runtime_that_never_ran_closes_its_client() {
     let nodes = Nodes::start(1);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let builder = Redlatch::builder().node(nodes.servers[0].url()).accept_other_nodes();
+    let builder = client_builder().node(nodes.servers[0].url()).accept_other_nodes();
     let redlatch = builder.runtime(runtime.handle().clone()).build().expect("a client");
     runtime.shutdown_background();
     assert!(matches!(ends(redlatch.acquire("job", endless())).await, Err(Error::Closed)));
@@ -974,14 +1001,19 @@ fn no_thread_outlives_its_client() {
         drop(guard);
         eventually("the thread ends", gone).await;
         drop(view);
-        // With nodes that hang.
-        let redlatch = nodes.bystander();
+        // With nodes that hang, for which it waits as long as its timeouts say.
+        let hurried = || {
+            let builder = Redlatch::builder().accept_other_nodes();
+            nodes.servers.urls().iter().fold(builder, Builder::node).build().expect("a client")
+        };
+        let redlatch = hurried();
         connected(&redlatch).await;
-        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("free");
+        let guard =
+            ends(redlatch.acquire(&resource, impatient().wait(FOREVER))).await.expect("free");
         nodes.servers.iter().for_each(RedisServer::pause);
         drop((guard, redlatch));
         eventually("the thread ends", gone).await;
-        let redlatch = nodes.bystander();
+        let redlatch = hurried();
         ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("nobody");
         drop(redlatch);
         eventually("the thread ends", gone).await;
@@ -991,17 +1023,13 @@ fn no_thread_outlives_its_client() {
 
 /// A driver that waits for a silent node sleeps. It looks at its deadlines, and not at the clock
 /// all the time.
-#[cfg(target_os = "linux")]
 #[test]
 fn waiting_for_a_silent_node_costs_nothing() {
-    if !is_alone("waiting_for_a_silent_node_costs_nothing") {
-        return;
-    }
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(async {
+    in_virtual_time(async {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("asleep");
+
         // The lock is released, and its driver lingers for as long as an acquire might come late.
         // Just before the end of that it does come, and the node is silent again.
         let options = Options::new(ms(4_000)).node_timeout(ms(400));
@@ -1012,24 +1040,15 @@ fn waiting_for_a_silent_node_costs_nothing() {
         ends(guard.release()).await.expect("two nodes");
         let gone = async || nodes.are_free(&resource);
         eventually("it is freed by another connection", gone).await;
+
         tokio::time::sleep(ms(3_500)).await;
         nodes.servers[2].pause();
         late.release();
-        let before = wake_ups();
+        let before = timers_started();
         tokio::time::sleep(ms(3_000)).await;
-        let woken = wake_ups() - before;
-        // Some dozens for timers; about two thousand if it looks every millisecond.
-        assert!(woken < 300, "woken {woken} times in three seconds of silence");
+        let timers = timers_started() - before;
+        assert!(timers < 100, "{timers} timers in three seconds of silence");
     });
-}
-
-/// How often the only client's thread has gone to sleep.
-fn wake_ups() -> u64 {
-    let [thread] = &threads()[..] else { panic!("one client") };
-    let status = std::fs::read_to_string(format!("/proc/self/task/{thread}/status"));
-    let status = status.expect("the thread lives");
-    let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-    line.expect("a count").trim().parse().expect("a number")
 }
 
 /// A connection that is being made goes with the client, even if that may take for ever.

@@ -10,13 +10,10 @@ use futures_util::StreamExt;
 use redlatch::{Credentials, Error, Guard, Options, Redlatch};
 use redlatch_tests::{
     ClientAuth, Cluster, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Then,
-    eventually,
+    client_builder, connect, eventually, in_virtual_time, new_client,
 };
 use tokio::task::JoinHandle;
 
-/// Longest time in which anything may end. No test measures time: this only tells an end from a
-/// hang, on a machine however slow.
-const LIMIT: Duration = Duration::from_secs(30);
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -36,7 +33,7 @@ fn often() -> Options {
 }
 
 fn client(cluster: &Cluster) -> Redlatch {
-    Redlatch::new(cluster.urls()).expect("a client")
+    new_client(cluster.urls())
 }
 
 type Waiting = JoinHandle<Result<Guard, Error>>;
@@ -53,7 +50,6 @@ async fn hold<'a>(
     nodes: impl IntoIterator<Item = &'a RedisServer>,
     resource: &str,
 ) -> Guard {
-    // On a busy machine, connecting may take longer than a node has as a rule.
     let options = Options::new(FOREVER).node_timeout(PATIENCE);
     let guard = redlatch.acquire(resource, options).await.expect("a free lock");
     for node in nodes {
@@ -64,7 +60,7 @@ async fn hold<'a>(
 }
 
 async fn granted(waiting: Waiting) -> Guard {
-    let ended = tokio::time::timeout(LIMIT, waiting).await;
+    let ended = tokio::time::timeout(PATIENCE, waiting).await;
     ended.expect("it ends").expect("no panic").expect("the lock")
 }
 
@@ -187,32 +183,35 @@ async fn a_node_that_is_down_calls_nobody_and_delays_nobody() {
 }
 
 /// Clients estimate the nodes' clocks, so those that come within a round trip have any order.
-#[tokio::test]
-async fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
-    const WAITERS: usize = 6;
-    let cluster = Cluster::start(3);
-    let guard = hold(&client(&cluster), &cluster, "job").await;
-    let clients = [listener(&cluster).await, listener(&cluster).await, listener(&cluster).await];
-    let order = Arc::new(Mutex::new(Vec::new()));
-    let (mut turns, mut expected) = (Vec::new(), Vec::new());
-    for turn in 0..WAITERS {
-        let before = queue(&cluster[0], "job");
-        let waiting = wait(&clients[turn % clients.len()], "job", hourly());
-        queued(&cluster, "job", turn + 1).await;
-        let place = queue(&cluster[0], "job").iter().position(|it| !before.contains(it));
-        expected.insert(place.expect("a new waiter"), turn);
-        let order = order.clone();
-        turns.push(tokio::spawn(async move {
-            let guard = granted(waiting).await;
-            order.lock().expect("no panic").push(turn);
-            guard.release().await.expect("a release");
-        }));
-    }
-    guard.release().await.expect("a release");
-    for turn in turns {
-        turn.await.expect("its turn");
-    }
-    assert_eq!(*order.lock().expect("no panic"), expected);
+#[test]
+fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
+    in_virtual_time(async {
+        const WAITERS: usize = 6;
+        let cluster = Cluster::start(3);
+        let guard = hold(&client(&cluster), &cluster, "job").await;
+        let clients =
+            [listener(&cluster).await, listener(&cluster).await, listener(&cluster).await];
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let (mut turns, mut expected) = (Vec::new(), Vec::new());
+        for turn in 0..WAITERS {
+            let before = queue(&cluster[0], "job");
+            let waiting = wait(&clients[turn % clients.len()], "job", hourly());
+            queued(&cluster, "job", turn + 1).await;
+            let place = queue(&cluster[0], "job").iter().position(|it| !before.contains(it));
+            expected.insert(place.expect("a new waiter"), turn);
+            let order = order.clone();
+            turns.push(tokio::spawn(async move {
+                let guard = granted(waiting).await;
+                order.lock().expect("no panic").push(turn);
+                guard.release().await.expect("a release");
+            }));
+        }
+        guard.release().await.expect("a release");
+        for turn in turns {
+            turn.await.expect("its turn");
+        }
+        assert_eq!(*order.lock().expect("no panic"), expected);
+    });
 }
 
 /// Nobody listens for a client that was killed.
@@ -232,41 +231,47 @@ async fn a_waiter_whose_client_is_gone_is_passed_over() {
 }
 
 /// R18: a key that is kept for somebody who does not come is free again by itself.
-#[tokio::test]
-async fn a_key_is_not_kept_for_long_for_a_waiter_that_does_not_come() {
-    let server = RedisServer::start();
-    let redlatch = Redlatch::new([server.url()]).expect("a client");
-    let guard = hold(&redlatch, [&server], "job").await;
-    let subscriber = redis::Client::open(server.url()).expect("a client");
-    let mut subscriber = subscriber.get_async_pubsub().await.expect("a connection");
-    let channel = format!("redlatch:notify:{}", &NONCE[..16]);
-    subscriber.subscribe(&channel).await.expect("a subscription");
-    server.command(&["ZADD", &queue_of("job"), "1", NONCE]);
-    guard.release().await.expect("a release");
-    let called = subscriber.on_message().next().await.expect("a call");
-    assert_eq!(called.get_payload::<String>().expect("text"), NONCE);
-    let guard = granted(wait(&redlatch, "job", often())).await;
-    assert!(guard.is_valid());
+#[test]
+fn a_key_is_not_kept_for_long_for_a_waiter_that_does_not_come() {
+    in_virtual_time(async {
+        let server = RedisServer::start();
+        let redlatch = new_client([server.url()]);
+        let guard = hold(&redlatch, [&server], "job").await;
+        let subscriber = redis::Client::open(server.url()).expect("a client");
+        let mut subscriber = subscriber.get_async_pubsub().await.expect("a connection");
+        let channel = format!("redlatch:notify:{}", &NONCE[..16]);
+        subscriber.subscribe(&channel).await.expect("a subscription");
+        server.command(&["ZADD", &queue_of("job"), "1", NONCE]);
+        guard.release().await.expect("a release");
+        let called = subscriber.on_message().next().await.expect("a call");
+        assert_eq!(called.get_payload::<String>().expect("text"), NONCE);
+        let guard = granted(wait(&redlatch, "job", often())).await;
+        assert!(guard.is_valid());
+    });
 }
 
-#[tokio::test]
-async fn messages_that_are_no_calls_are_ignored() {
-    let cluster = Cluster::start(1);
-    let redlatch = listener(&cluster).await;
-    let guard = hold(&redlatch, &cluster, "job").await;
-    let waiting = wait(&redlatch, "job", hourly());
-    queued(&cluster, "job", 1).await;
-    let [channel] = &*channels(&cluster[0]) else { panic!("one client listens") };
-    let client = channel.strip_prefix("redlatch:notify:").expect("the prefix");
-    let asked = calls_of(&cluster[0], "evalsha");
-    for message in ["", "nonsense", NONCE, &format!("{client}0000000000000000"), &"z".repeat(32)] {
-        let heard: u32 = cluster[0].query(&["PUBLISH", channel, message]);
-        assert_eq!(heard, 1);
-    }
-    guard.release().await.expect("a release");
-    let _guard = granted(waiting).await;
-    // The call is heard after them, and nothing was begun before it: one release and one acquire.
-    assert_eq!(calls_of(&cluster[0], "evalsha"), asked + 2);
+#[test]
+fn messages_that_are_no_calls_are_ignored() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(1);
+        let redlatch = listener(&cluster).await;
+        let guard = hold(&redlatch, &cluster, "job").await;
+        let waiting = wait(&redlatch, "job", hourly());
+        queued(&cluster, "job", 1).await;
+        let [channel] = &*channels(&cluster[0]) else { panic!("one client listens") };
+        let client = channel.strip_prefix("redlatch:notify:").expect("the prefix");
+        let asked = calls_of(&cluster[0], "evalsha");
+        for message in
+            ["", "nonsense", NONCE, &format!("{client}0000000000000000"), &"z".repeat(32)]
+        {
+            let heard: u32 = cluster[0].query(&["PUBLISH", channel, message]);
+            assert_eq!(heard, 1);
+        }
+        guard.release().await.expect("a release");
+        let _guard = granted(waiting).await;
+        // The call is heard after them, and nothing was begun before it: one release and one acquire.
+        assert_eq!(calls_of(&cluster[0], "evalsha"), asked + 2);
+    });
 }
 
 // Calls that are lost.
@@ -291,8 +296,8 @@ async fn a_client_that_was_cut_off_listens_again() {
 async fn a_node_that_was_away_queues_waiters_again() {
     let server = RedisServer::start();
     let proxy = FaultProxy::start(&server);
-    let ours = Redlatch::new([server.url()]).expect("a client");
-    let theirs = Redlatch::new([proxy.url()]).expect("a client");
+    let ours = new_client([server.url()]);
+    let theirs = new_client([proxy.url()]);
     listening(&theirs, [&server]).await;
     let guard = hold(&ours, [&server], "job").await;
     let early = wait(&theirs, "job", hourly());
@@ -316,7 +321,7 @@ async fn a_node_that_was_away_queues_waiters_again() {
 async fn a_connection_that_breaks_while_it_is_made_does_not_end_the_next() {
     let server = RedisServer::start();
     let proxy = FaultProxy::start(&server);
-    let redlatch = Redlatch::new([proxy.url()]).expect("a client");
+    let redlatch = new_client([proxy.url()]);
     let first = Match::command("SUBSCRIBE").nth(1);
     let broken = proxy.inject(first, Fault::DropRequest(Then::Reset));
     listening(&redlatch, [&server]).await;
@@ -334,8 +339,7 @@ async fn who_misses_its_call_polls() {
         builder.user("locker", PASSWORD, &["~*", "&*", "+@all"])
     });
     let ours = client(&cluster);
-    let theirs = Redlatch::new(cluster.iter().map(|node| node.url_as("locker")));
-    let theirs = theirs.expect("a client");
+    let theirs = new_client(cluster.iter().map(|node| node.url_as("locker")));
     listening(&theirs, &cluster).await;
     let guard = hold(&ours, &cluster, "job").await;
     let waiting = wait(&theirs, "job", often());
@@ -353,8 +357,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
     let cluster = Cluster::start_with(3, |_, builder| {
         builder.user("locker", PASSWORD, &["~*", "resetchannels", "+@all"])
     });
-    let locker = Redlatch::new(cluster.iter().map(|node| node.url_as("locker")));
-    let locker = locker.expect("a client");
+    let locker = new_client(cluster.iter().map(|node| node.url_as("locker")));
     let guard = hold(&locker, &cluster, "job").await;
     // There is somebody to call, which it may not.
     let other = listener(&cluster).await;
@@ -390,14 +393,14 @@ async fn calls_come_by_both_versions_of_the_protocol() {
     let server = RedisServer::start();
     for protocol in ["resp2", "resp3"] {
         let url = format!("{}?protocol={protocol}", server.url());
-        assert_called(&Redlatch::new([url]).expect("a client"), &server).await;
+        assert_called(&new_client([url]), &server).await;
     }
 }
 
 #[tokio::test]
 async fn calls_come_over_a_unix_socket() {
     let server = RedisServer::builder().password(PASSWORD).unix_only().start();
-    assert_called(&Redlatch::new([server.unix_url()]).expect("a client"), &server).await;
+    assert_called(&new_client([server.unix_url()]), &server).await;
 }
 
 #[tokio::test]
@@ -406,7 +409,7 @@ async fn calls_come_over_tls() {
     let root_cert = Some(std::fs::read(server.certificates().ca()).expect("a certificate"));
     let certificates = redis::TlsCertificates { client_tls: None, root_cert };
     let client = redis::Client::build_with_tls(server.tls_url(), certificates).expect("a client");
-    let redlatch = Redlatch::builder().client(client).build().expect("a client");
+    let redlatch = client_builder().client(client).build().expect("a client");
     assert_called(&redlatch, &server).await;
 }
 
@@ -416,7 +419,7 @@ async fn calls_come_to_whoever_the_credentials_name() {
         .user("locker", PASSWORD, &["~*", "&redlatch:notify:*", "+@all"])
         .without_default_user()
         .start();
-    let redlatch = Redlatch::builder()
+    let redlatch = client_builder()
         .node(format!("redis://{}", server.addr()))
         .credentials(|_: &str| async { Ok::<_, String>(Credentials::new("locker", PASSWORD)) })
         .build();
@@ -427,12 +430,9 @@ async fn calls_come_to_whoever_the_credentials_name() {
 #[tokio::test]
 async fn connections_of_the_application_are_polled() {
     let server = RedisServer::start();
-    let client = redis::Client::open(server.url()).expect("a client");
-    let connect = move || {
-        let client = client.clone();
-        async move { client.get_multiplexed_async_connection().await }
-    };
-    let redlatch = Redlatch::builder().connector("mine", connect).build().expect("a client");
+    let url = server.url();
+    let connect = move || connect(url.clone());
+    let redlatch = client_builder().connector("mine", connect).build().expect("a client");
     let guard = hold(&redlatch, [&server], "job").await;
     let waiting = wait(&redlatch, "job", often());
     let asked = calls_of(&server, "evalsha");
@@ -466,7 +466,7 @@ async fn who_waits_for_several_resources_polls() {
 async fn whoever_released_several_resources_calls_those_who_wait_for_one() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = redlatch.acquire(["{a}:1", "{a}:2"], FOREVER).await.expect("free locks");
+    let guard = redlatch.acquire(["{a}:1", "{a}:2"], often()).await.expect("free locks");
     for node in &cluster {
         let is_taken = || node.owner_of("{a}:1") != Owner::Nobody;
         eventually("the node has the keys", async || is_taken()).await;
@@ -507,7 +507,7 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
     queued_by_majority(&cluster, "job").await;
     guard.release().await.expect("a release");
     granted(another).await.release().await.expect("a release");
-    let ended = tokio::time::timeout(LIMIT, them).await;
+    let ended = tokio::time::timeout(PATIENCE, them).await;
     ended.expect("it ends").expect("theirs got it as well");
 }
 
@@ -530,19 +530,21 @@ async fn who_gives_up_leaves_the_queues() {
     assert!(guard.is_valid());
 }
 
-#[tokio::test]
-async fn whose_wait_has_passed_leaves_the_queues() {
-    let cluster = Cluster::start(3);
-    let redlatch = listener(&cluster).await;
-    let before: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
-    let _guard = hold(&redlatch, &cluster, "job").await;
-    let few = often().max_attempts(3.try_into().expect("not zero"));
-    let error = redlatch.acquire("job", few).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    queued(&cluster, "job", 0).await;
-    let after =
-        || cluster.iter().zip(&before).all(|(node, before)| calls_of(node, "zadd") > *before);
-    assert!(after(), "it was in the queues");
+#[test]
+fn whose_wait_has_passed_leaves_the_queues() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = listener(&cluster).await;
+        let before: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
+        let _guard = hold(&redlatch, &cluster, "job").await;
+        let few = often().max_attempts(3.try_into().expect("not zero"));
+        let error = redlatch.acquire("job", few).await.expect_err("it is taken");
+        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        queued(&cluster, "job", 0).await;
+        let after =
+            || cluster.iter().zip(&before).all(|(node, before)| calls_of(node, "zadd") > *before);
+        assert!(after(), "it was in the queues");
+    });
 }
 
 #[tokio::test]
@@ -590,7 +592,7 @@ async fn who_does_not_wait_is_not_listened_for() {
     let redlatch = client(&cluster);
     let guard = hold(&redlatch, &cluster, "job").await;
     for _ in 0..20 {
-        redlatch.try_acquire("job", FOREVER).await.expect_err("it is taken");
+        redlatch.try_acquire("job", often()).await.expect_err("it is taken");
     }
     guard.release().await.expect("a release");
     redlatch.shutdown().await;

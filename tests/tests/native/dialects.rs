@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use redlatch::{Builder, Error, InvalidInput, LockState, Loss, Options, Outcome, Redlatch};
-use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, eventually};
+use redlatch_tests::{
+    Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, client_builder, eventually,
+};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -62,7 +64,7 @@ fn newer() -> impl Iterator<Item = (Kind, &'static str)> {
 }
 
 fn builder(cluster: &Cluster) -> Builder {
-    let builder = Redlatch::builder().connect_timeout(PATIENCE);
+    let builder = client_builder();
     cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
 }
 
@@ -244,7 +246,7 @@ fn grant(server: &RedisServer, rights: &[String]) {
 /// A lock that is taken, refused, looked at, extended and released by the user `locker`.
 async fn round_trip(server: &RedisServer) -> Result<(), String> {
     let url = format!("redis://locker:{PASSWORD}@{}", server.addr());
-    let redlatch = Redlatch::builder().connect_timeout(PATIENCE).node(url).plain().build();
+    let redlatch = client_builder().node(url).plain().build();
     let redlatch = redlatch.expect("a client");
     let guard = redlatch.try_acquire("job:1", options()).await.map_err(|e| e.to_string())?;
     let inspection = redlatch.inspect("job:1").await.map_err(|e| e.to_string())?;
@@ -372,7 +374,7 @@ async fn the_least_rights_of_the_plain_dialect_suffice_for_once_and_revoke() {
         let rights = format!("ACL SETUSER app on >{PASSWORD} ~job* +set +{delete} +info +pttl");
         server.command(&rights.split(' ').collect::<Vec<_>>());
         let url = server.url().replace("://", &format!("://app:{PASSWORD}@"));
-        let builder = Redlatch::builder().connect_timeout(PATIENCE).node(url).plain();
+        let builder = client_builder().node(url).plain();
         let redlatch = builder.build().expect("a client");
         let once = || redlatch.run_once("job", 1, options(), async |_| Ok::<_, Error>(()));
         assert_eq!(once().await, Ok(Outcome::Ran(())), "{kind:?}");

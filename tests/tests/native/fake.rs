@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use redlatch::{Error, Guard, LockState, NodeState, Options, Redlatch};
-use redlatch_tests::{Cluster, PATIENCE};
+use redlatch_tests::{Cluster, PATIENCE, client_builder};
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
+use super::support::{FOREVER, endless};
 /// What the story locks: two that share a key with a third, and one that no fence can belong to.
 const SUBJECTS: [&[&str]; 4] = [&["{a}:1"], &["{a}:2"], &["{a}:1", "{a}:2"], &["a}b"]];
 const STEPS: usize = 400;
@@ -115,7 +114,7 @@ impl Teller {
 async fn the_nodes_of_a_fake_answer_as_redis_does() {
     for seed in [1, 2, 3] {
         let cluster = Cluster::start(3);
-        let builder = Redlatch::builder().connect_timeout(PATIENCE);
+        let builder = client_builder();
         let builder = cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url));
         let (fake, _commands) = Redlatch::fake().expect("a fake");
         let mut real = Teller::new(builder.build().expect("a client"));
@@ -145,8 +144,8 @@ async fn the_nodes_of_a_fake_call_those_who_wait() {
     const HOUR: Duration = Duration::from_secs(3600);
     const WAITERS: usize = 4;
     let (redlatch, _commands) = Redlatch::fake().expect("a fake");
-    let guard = redlatch.acquire("job", FOREVER).await.expect("a free lock");
-    let options = Options::new(FOREVER).wait(10 * HOUR).retry_delay(HOUR, HOUR);
+    let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
+    let options = endless().wait(10 * HOUR).retry_delay(HOUR, HOUR);
     let waiting: Vec<_> = (0..WAITERS)
         .map(|_| {
             let (redlatch, options) = (redlatch.clone(), options.clone());

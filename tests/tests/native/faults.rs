@@ -4,23 +4,24 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redlatch::{Drift, Error, InvalidInput, Loss, Options, Redlatch, Vote};
 use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, SCRIPTS, Script};
 use redlatch_core::{ConfigError, Ttl};
 use redlatch_tests::{
     Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
-    eventually, unique_resource,
+    client_builder, eventually, in_virtual_time, new_client, unique_resource,
 };
+
+use tokio::time::Instant;
 
 use super::support::{
     FOREVER, Nodes, STRANGER, connected, count, endless, ends, is_run, load_scripts, runs, settled,
     take,
 };
 
-/// Patience with nodes that are known to be silent: a test waits for all of it, so it is short, and
-/// nothing that has to succeed depends on it.
+/// The node timeout in virtual time, or where no node is expected to answer.
 const IMPATIENT: Duration = Duration::from_millis(200);
 
 const fn ms(millis: u64) -> Duration {
@@ -58,7 +59,7 @@ fn assert_names_all<'a>(error: &Error, addresses: impl Iterator<Item = &'a Redis
 async fn a_dead_minority_changes_nothing() {
     for (nodes, dead) in [(3, 1), (5, 2)] {
         let servers = Cluster::start(nodes);
-        let redlatch = Redlatch::new(servers.urls()).expect("a client");
+        let redlatch = new_client(servers.urls());
         servers.iter().take(dead).for_each(RedisServer::kill);
         let resource = unique_resource("minority");
         live(&redlatch, &resource, endless()).await;
@@ -98,7 +99,7 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     let nodes = Nodes::start(3);
     nodes.servers[1].kill();
     nodes.servers[2].kill();
-    let redlatch = Redlatch::new(nodes.proxies.iter().map(FaultProxy::url)).expect("a client");
+    let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
     let resource = unique_resource("alone");
     let options = endless().wait(FOREVER);
     let acquired = tokio::spawn({
@@ -116,7 +117,7 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
 #[tokio::test]
 async fn a_node_that_comes_back_votes_again() {
     let servers = Cluster::start(3);
-    let redlatch = Redlatch::new(servers.urls()).expect("a client");
+    let redlatch = new_client(servers.urls());
     let options = endless();
     // Each node in turn is down and comes back, and then a majority needs it.
     for down in 0..3 {
@@ -135,7 +136,7 @@ async fn a_node_that_comes_back_votes_again() {
 #[tokio::test]
 async fn a_restart_between_two_commands_costs_no_vote() {
     let server = RedisServer::builder().append_only().start();
-    let redlatch = Redlatch::new([server.url()]).expect("a client");
+    let redlatch = new_client([server.url()]);
     for round in 0..5 {
         let resource = unique_resource("restart");
         let guard = ends(redlatch.try_acquire(&resource, endless())).await;
@@ -155,7 +156,7 @@ async fn a_connection_that_breaks_while_it_is_made_costs_no_vote() {
     for fault in [Fault::DropRequest(Then::Reset), Fault::DropReply(Then::Reset)] {
         let server = RedisServer::start();
         let proxy = FaultProxy::start(&server);
-        let redlatch = Redlatch::new([proxy.url()]).expect("a client");
+        let redlatch = new_client([proxy.url()]);
         let cut = proxy.inject(Match::command("INFO").nth(1), fault);
         live(&redlatch, &unique_resource("made"), endless()).await;
         assert_eq!(cut.struck(), 1, "it did not break");
@@ -168,7 +169,7 @@ async fn a_node_that_forgot_does_not_vote() {
     let nodes = Nodes::start(3);
     let client = || {
         let urls = nodes.servers.urls();
-        let builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
+        let builder = urls.iter().fold(client_builder(), |builder, url| builder.node(url));
         builder.restart_guard(FOREVER).build().expect("a client")
     };
     let (holder, rival) = (client(), client());
@@ -226,105 +227,113 @@ async fn a_node_that_hangs_while_it_holds_a_key_is_not_waited_for() {
 }
 
 /// R4, R5, R8.
-#[tokio::test]
-async fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
-    for is_connected in [true, false] {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.bystander();
-        if is_connected {
-            connected(&redlatch).await;
+#[test]
+fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
+    in_virtual_time(async {
+        for is_connected in [true, false] {
+            let nodes = Nodes::start(3);
+            let redlatch = nodes.bystander();
+            if is_connected {
+                connected(&redlatch).await;
+            }
+            nodes.servers[0].pause();
+            nodes.servers[1].pause();
+            let resource = unique_resource("silence");
+            let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+            let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
+            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            assert_names_all(&error, nodes.servers.iter());
+            for (_, vote) in error.votes().expect("votes").iter().take(2) {
+                assert!(matches!(vote, Vote::NoAnswer), "{error}");
+            }
+            nodes.freed(&resource).await;
+            nodes.servers[0].resume();
+            nodes.servers[1].resume();
+            nodes.freed(&resource).await;
+            recovers(&redlatch, endless()).await;
+            settled(&redlatch).await;
+            assert!(nodes.are_free(&resource));
         }
-        nodes.servers[0].pause();
-        nodes.servers[1].pause();
-        let resource = unique_resource("silence");
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
-        let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
-        assert_names_all(&error, nodes.servers.iter());
-        for (_, vote) in error.votes().expect("votes").iter().take(2) {
-            assert!(matches!(vote, Vote::NoAnswer), "{error}");
-        }
-        nodes.freed(&resource).await;
-        nodes.servers[0].resume();
-        nodes.servers[1].resume();
-        nodes.freed(&resource).await;
-        recovers(&redlatch, endless()).await;
-        settled(&redlatch).await;
-        assert!(nodes.are_free(&resource));
-    }
+    });
 }
 
 /// R8, R9. node-redlock never comes back from black holes, without a timeout of its own (E5).
-#[tokio::test]
-async fn when_all_nodes_are_black_holes_everything_ends() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let (held, wanted) = (unique_resource("held"), unique_resource("wanted"));
-    let options = Options::new(FOREVER).node_timeout(IMPATIENT);
-    let guard = ends(redlatch.acquire(&held, &options)).await.expect("three nodes");
-    let released = ends(redlatch.acquire(&wanted, &options)).await.expect("three nodes");
-    let fresh = Redlatch::new(nodes.proxies.iter().map(FaultProxy::url)).expect("a client");
-    nodes.black_hole();
+#[test]
+fn when_all_nodes_are_black_holes_everything_ends() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let (held, wanted) = (unique_resource("held"), unique_resource("wanted"));
+        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let guard = ends(redlatch.acquire(&held, &options)).await.expect("three nodes");
+        let released = ends(redlatch.acquire(&wanted, &options)).await.expect("three nodes");
+        let fresh = new_client(nodes.proxies.iter().map(FaultProxy::url));
+        nodes.black_hole();
 
-    let unheard = unique_resource("unheard");
-    for client in [&redlatch, &fresh] {
-        let error = ends(client.try_acquire(&unheard, &options)).await.expect_err("nobody");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
-        let options = options.clone().wait(ms(500));
-        let error = ends(client.acquire(&unheard, options)).await.expect_err("nobody");
-        let ended = matches!(error, Error::NoQuorum { .. } | Error::DeadlineExceeded { .. });
-        assert!(ended, "{error}");
-        let inspection = ends(client.inspect(&unheard)).await.expect("a good name");
-        assert!(inspection.nodes.iter().all(|node| node.state.is_err()));
-    }
-    let error = ends(released.extend()).await.expect_err("nobody");
-    assert!(matches!(error, Error::AtRisk { .. }), "{error}");
-    ends(released.release()).await.expect_err("nobody confirms");
-    assert!(guard.is_valid());
-    ends(fresh.shutdown()).await;
+        let unheard = unique_resource("unheard");
+        for client in [&redlatch, &fresh] {
+            let error = ends(client.try_acquire(&unheard, &options)).await.expect_err("nobody");
+            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            let options = options.clone().wait(ms(500));
+            let error = ends(client.acquire(&unheard, options)).await.expect_err("nobody");
+            let ended = matches!(error, Error::NoQuorum { .. } | Error::DeadlineExceeded { .. });
+            assert!(ended, "{error}");
+            let inspection = ends(client.inspect(&unheard)).await.expect("a good name");
+            assert!(inspection.nodes.iter().all(|node| node.state.is_err()));
+        }
+        let error = ends(released.extend()).await.expect_err("nobody");
+        assert!(matches!(error, Error::AtRisk { .. }), "{error}");
+        ends(released.release()).await.expect_err("nobody confirms");
+        assert!(guard.is_valid());
+        ends(fresh.shutdown()).await;
 
-    nodes.heal();
-    drop(guard);
-    recovers(&redlatch, options).await;
-    for resource in [held, wanted, unheard] {
-        nodes.freed(&resource).await;
-    }
+        nodes.heal();
+        drop(guard);
+        recovers(&redlatch, options).await;
+        for resource in [held, wanted, unheard] {
+            nodes.freed(&resource).await;
+        }
+    });
 }
 
 /// A path that swallows bytes looks like a hung node, and nothing ever closes the connection.
-#[tokio::test]
-async fn a_connection_that_went_silent_is_replaced() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let silent = nodes.inject(|| Match::any().nth(1), Fault::DropRequest(Then::Hang));
-    let options = Options::new(FOREVER).node_timeout(IMPATIENT);
-    let resource = unique_resource("silent");
-    let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("silence");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
-    assert!(silent.iter().all(|rule| rule.struck() == 1));
-    recovers(&redlatch, options).await;
+#[test]
+fn a_connection_that_went_silent_is_replaced() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let silent = nodes.inject(|| Match::any().nth(1), Fault::DropRequest(Then::Hang));
+        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let resource = unique_resource("silent");
+        let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("silence");
+        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+        assert!(silent.iter().all(|rule| rule.struck() == 1));
+        recovers(&redlatch, options).await;
+    });
 }
 
 /// The same while somebody waits for a lock and asks more often than silence is borne for.
-#[tokio::test]
-async fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("silent");
-    take(&nodes.servers[0], &resource);
-    take(&nodes.servers[1], &resource);
-    nodes.proxies[2].inject(Match::any().nth(1), Fault::DropRequest(Then::Hang));
-    let options = Options::new(FOREVER).node_timeout(ms(1_000)).retry_delay(ms(10), ms(20));
-    let waiting = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        async move { redlatch.acquire(&resource, options.wait(FOREVER)).await }
+#[test]
+fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("silent");
+        take(&nodes.servers[0], &resource);
+        take(&nodes.servers[1], &resource);
+        nodes.proxies[2].inject(Match::any().nth(1), Fault::DropRequest(Then::Hang));
+        let options = Options::new(FOREVER).node_timeout(ms(1_000)).retry_delay(ms(10), ms(20));
+        let waiting = tokio::spawn({
+            let (redlatch, resource) = (redlatch.clone(), resource.clone());
+            async move { redlatch.acquire(&resource, options.wait(FOREVER)).await }
+        });
+        eventually("it asks on another connection", async || {
+            let log = nodes.proxies[2].log();
+            log.iter().any(|command| is_run(command, ACQUIRE) && command.connection() > 1)
+        })
+        .await;
+        waiting.abort();
     });
-    eventually("it asks on another connection", async || {
-        let log = nodes.proxies[2].log();
-        log.iter().any(|command| is_run(command, ACQUIRE) && command.connection() > 1)
-    })
-    .await;
-    waiting.abort();
 }
 
 #[tokio::test]
@@ -409,7 +418,7 @@ async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
     let nodes = Nodes::start(3);
     let others: Vec<_> = nodes.servers.iter().map(FaultProxy::start).collect();
     let one = nodes.connect().await;
-    let two = Redlatch::new(others.iter().map(FaultProxy::url)).expect("a client");
+    let two = new_client(others.iter().map(FaultProxy::url));
     connected(&two).await;
     nodes.servers[2].kill();
     let resource = unique_resource("minorities");
@@ -443,28 +452,30 @@ async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
 }
 
 /// rslock panics on a delay of zero.
-#[tokio::test]
-async fn a_retry_delay_of_zero_is_legal() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("at-once");
-    nodes.servers.iter().for_each(|server| take(server, &resource));
-    let options = endless().retry_delay(Duration::ZERO, Duration::ZERO);
-    let error = ends(redlatch.acquire(&resource, options.clone().wait(ms(100)))).await;
-    let error = error.expect_err("taken");
-    let is_taken = matches!(error, Error::Contended { .. } | Error::DeadlineExceeded { .. });
-    assert!(is_taken, "{error}");
+#[test]
+fn a_retry_delay_of_zero_is_legal() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("at-once");
+        nodes.servers.iter().for_each(|server| take(server, &resource));
+        let options = endless().retry_delay(Duration::ZERO, Duration::ZERO);
+        let error = ends(redlatch.acquire(&resource, options.clone().wait(ms(100)))).await;
+        let error = error.expect_err("taken");
+        let is_taken = matches!(error, Error::Contended { .. } | Error::DeadlineExceeded { .. });
+        assert!(is_taken, "{error}");
 
-    nodes.proxies.iter().for_each(FaultProxy::clear_log);
-    let waiting = redlatch.acquire(&resource, options.wait(FOREVER));
-    let freeing = async {
-        eventually("it waits", async || count(&nodes.proxies[0], ACQUIRE) > 2).await;
-        for server in &nodes.servers {
-            server.command(&["DEL", &resource]);
-        }
-    };
-    let (guard, ()) = ends(async { tokio::join!(waiting, freeing) }).await;
-    drop(guard.expect("a free lock"));
+        nodes.proxies.iter().for_each(FaultProxy::clear_log);
+        let waiting = redlatch.acquire(&resource, options.wait(FOREVER));
+        let freeing = async {
+            eventually("it waits", async || count(&nodes.proxies[0], ACQUIRE) > 2).await;
+            for server in &nodes.servers {
+                server.command(&["DEL", &resource]);
+            }
+        };
+        let (guard, ()) = ends(async { tokio::join!(waiting, freeing) }).await;
+        drop(guard.expect("a free lock"));
+    });
 }
 
 /// One attempt is made, however short the wait. pottery makes none (experiment P2).
@@ -483,103 +494,114 @@ async fn no_wait_is_one_attempt() {
 }
 
 /// R13. redlock-rb reports an error of an early attempt when the last one was refused.
-#[tokio::test]
-async fn the_last_cause_is_reported() {
-    let nodes = Nodes::start(1);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("cause");
-    take(&nodes.servers[0], &resource);
-    // The first attempt breaks its connection, and the one that replaces it.
-    let broken = [1, 2]
-        .map(|_| nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::DropRequest(Then::Reset)));
-    let options = endless().wait(FOREVER).max_attempts(NonZeroU32::new(2).expect("two"));
-    let error = ends(redlatch.acquire(&resource, options)).await.expect_err("taken");
-    assert!(broken.iter().all(|rule| rule.struck() == 1), "{broken:?}");
-    assert!(matches!(error, Error::Contended { .. }), "{error}");
+#[test]
+fn the_last_cause_is_reported() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(1);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("cause");
+        take(&nodes.servers[0], &resource);
+        // The first attempt breaks its connection, and the one that replaces it.
+        let broken = [1, 2].map(|_| {
+            nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::DropRequest(Then::Reset))
+        });
+        let options = endless().wait(FOREVER).max_attempts(NonZeroU32::new(2).expect("two"));
+        let error = ends(redlatch.acquire(&resource, options)).await.expect_err("taken");
+        assert!(broken.iter().all(|rule| rule.struck() == 1), "{broken:?}");
+        assert!(matches!(error, Error::Contended { .. }), "{error}");
+    });
 }
 
 // Validity.
 
 /// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms (experiments E2, R2),
 /// and Redisson does not ask; rslock notices, and leaves its keys.
-#[tokio::test]
-async fn replies_after_the_ttl_are_no_success() {
-    for (ttl, fault) in [
-        (ms(300), Fault::HoldReply),
-        (ms(300), Fault::DelayReply(ms(400))),
-        (ms(300), Fault::DelayRequest(ms(400))),
-        (ms(50), Fault::DelayReply(ms(50))),
-    ] {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let rules = nodes.inject(|| runs(ACQUIRE), fault);
-        let resource = unique_resource("late");
-        let options = Options::new(ttl).node_timeout(FOREVER);
-        let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("late");
-        let is_late = matches!(error, Error::NoQuorum { .. } | Error::TooLate { .. });
-        assert!(is_late, "{fault:?}: {error}");
-        // What to do about it, and about whom.
-        let text = error.to_string();
-        let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
-        assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
-        rules.iter().for_each(redlatch_tests::Rule::release);
-        settled(&redlatch).await;
-        assert!(nodes.are_free(&resource));
-    }
+#[test]
+fn replies_after_the_ttl_are_no_success() {
+    in_virtual_time(async {
+        for (ttl, fault, delay) in [
+            (ms(300), Fault::HoldReply, ms(2_000)),
+            (ms(300), Fault::HoldReply, ms(400)),
+            (ms(300), Fault::HoldRequest, ms(400)),
+            (ms(50), Fault::HoldReply, ms(50)),
+        ] {
+            let nodes = Nodes::start(3);
+            let redlatch = nodes.connect().await;
+            let rules = nodes.inject(|| runs(ACQUIRE), fault);
+            let resource = unique_resource("late");
+
+            let acquire = redlatch.try_acquire(&resource, endless().ttl(ttl));
+            let (result, ()) = tokio::join!(ends(acquire), async {
+                tokio::time::sleep(delay).await;
+                rules.iter().for_each(redlatch_tests::Rule::release);
+            });
+            let error = result.expect_err("late");
+            let is_late = matches!(error, Error::NoQuorum { .. } | Error::TooLate { .. });
+            assert!(is_late, "{fault:?}: {error}");
+            // What to do about it, and about whom.
+            let text = error.to_string();
+            let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
+            assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
+            settled(&redlatch).await;
+            assert!(nodes.are_free(&resource));
+        }
+    });
 }
 
 /// R1: whatever the nodes take to answer is taken off. The holder never believes for longer than a
 /// majority of keys lives.
-#[tokio::test]
-async fn validity_counts_from_before_the_first_byte() {
-    let ttl = Duration::from_secs(20);
-    let margin = Drift::DEFAULT.margin(Ttl::new(ttl).expect("a ttl"));
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("validity");
-    let late = || {
-        let left = nodes.servers.pttl_ms(&resource);
-        left.iter().all(|left| left.is_some_and(|left| (0..19_000).contains(&left)))
-    };
-    let assert_honest = |guard: &redlatch::Guard, answered: Instant| {
-        let mut keys: Vec<_> = nodes.servers.pttl_ms(&resource).into_iter().flatten().collect();
-        keys.sort_unstable();
-        let majority = ms(keys[1].try_into().expect("the key lives"));
-        let elapsed = answered.elapsed();
-        let remaining = guard.remaining();
-        assert!(remaining + elapsed <= ttl - margin, "{remaining:?} left after {elapsed:?}");
-        assert!(remaining <= majority, "{remaining:?} left of {majority:?}");
-    };
+#[test]
+fn validity_counts_from_before_the_first_byte() {
+    in_virtual_time(async {
+        let ttl = Duration::from_secs(20);
+        let margin = Drift::DEFAULT.margin(Ttl::new(ttl).expect("a ttl"));
+        let nodes = Nodes::start(3);
+        let redlatch = nodes.connect().await;
+        let resource = unique_resource("validity");
+        let late = || {
+            let left = nodes.servers.pttl_ms(&resource);
+            left.iter().all(|left| left.is_some_and(|left| (0..19_000).contains(&left)))
+        };
+        let assert_honest = |guard: &redlatch::Guard, answered: Instant| {
+            let mut keys: Vec<_> = nodes.servers.pttl_ms(&resource).into_iter().flatten().collect();
+            keys.sort_unstable();
+            let majority = ms(keys[1].try_into().expect("the key lives"));
+            let elapsed = answered.elapsed();
+            let remaining = guard.remaining();
+            assert!(remaining + elapsed <= ttl - margin, "{remaining:?} left after {elapsed:?}");
+            assert!(remaining <= majority, "{remaining:?} left of {majority:?}");
+        };
 
-    let replies = nodes.inject(|| runs(ACQUIRE), Fault::HoldReply);
-    let acquired = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        let options = Options::new(ttl).node_timeout(FOREVER);
-        async move { redlatch.try_acquire(&resource, options).await }
-    });
-    for reply in &replies {
-        reply.wait_answered(1).await;
-    }
-    // Nothing was sent after this.
-    let answered = Instant::now();
-    eventually("a second of the ttl is gone", async || late()).await;
-    replies.iter().for_each(redlatch_tests::Rule::release);
-    let guard = ends(acquired).await.expect("no panic").expect("in time");
-    assert_honest(&guard, answered);
-
-    let replies = nodes.inject(|| runs(EXTEND), Fault::HoldReply);
-    let (extended, answered) = tokio::join!(guard.extend(), async {
+        let replies = nodes.inject(|| runs(ACQUIRE), Fault::HoldReply);
+        let acquired = tokio::spawn({
+            let (redlatch, resource) = (redlatch.clone(), resource.clone());
+            let options = Options::new(ttl).node_timeout(FOREVER);
+            async move { redlatch.try_acquire(&resource, options).await }
+        });
         for reply in &replies {
             reply.wait_answered(1).await;
         }
+        // Nothing was sent after this.
         let answered = Instant::now();
         eventually("a second of the ttl is gone", async || late()).await;
         replies.iter().for_each(redlatch_tests::Rule::release);
-        answered
+        let guard = ends(acquired).await.expect("no panic").expect("in time");
+        assert_honest(&guard, answered);
+
+        let replies = nodes.inject(|| runs(EXTEND), Fault::HoldReply);
+        let (extended, answered) = tokio::join!(guard.extend(), async {
+            for reply in &replies {
+                reply.wait_answered(1).await;
+            }
+            let answered = Instant::now();
+            eventually("a second of the ttl is gone", async || late()).await;
+            replies.iter().for_each(redlatch_tests::Rule::release);
+            answered
+        });
+        extended.expect("in time");
+        assert_honest(&guard, answered);
+        ends(guard.release()).await.expect("three nodes");
     });
-    extended.expect("in time");
-    assert_honest(&guard, answered);
-    ends(guard.release()).await.expect("three nodes");
 }
 
 /// R2: no arithmetic wraps around, and no node is asked in vain.
@@ -691,7 +713,7 @@ async fn a_flushed_lock_is_lost_with_the_next_extension() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
     let resource = unique_resource("flushed");
-    let guard = ends(redlatch.acquire(&resource, FOREVER)).await.expect("three nodes");
+    let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
     let lost = guard.lost();
     // An acquire that is still on its way would not be flushed.
     nodes.taken(&resource).await;
@@ -772,7 +794,7 @@ impl Ailing {
         load_scripts(&well);
         let proxy = FaultProxy::start(&well);
         // A server may reject the name of the client with another error.
-        let builder = Redlatch::builder().anonymous().node(proxy.url()).node(&self.url);
+        let builder = client_builder().anonymous().node(proxy.url()).node(&self.url);
         let redlatch = builder.build().expect("a client");
         // Both servers are the test's own, so the name may be short: an error that repeats
         // arguments has room for the token then.
@@ -902,7 +924,7 @@ async fn a_server_that_may_not_write_is_unknown() {
 #[tokio::test]
 async fn a_server_without_memory_is_unknown_and_can_still_release() {
     let ailing = Ailing::start("OOM", |builder| builder);
-    let redlatch = Redlatch::new([ailing.server.url()]).expect("a client");
+    let redlatch = new_client([ailing.server.url()]);
     let resource = unique_resource("memory");
     let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("the node");
     ailing.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -953,7 +975,7 @@ async fn a_server_that_is_loading_is_unknown() {
 #[tokio::test]
 async fn a_key_of_another_type_is_unknown() {
     let servers = Cluster::start(3);
-    let redlatch = Redlatch::new(servers.urls()).expect("a client");
+    let redlatch = new_client(servers.urls());
     let resource = unique_resource("list");
     for server in servers.iter().take(2) {
         server.command(&["LPUSH", &resource, "data"]);
@@ -972,7 +994,7 @@ async fn a_key_of_another_type_is_unknown() {
 #[tokio::test]
 async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     let nodes = Nodes::start(3);
-    let redlatch = Redlatch::new(nodes.proxies.iter().map(FaultProxy::url)).expect("a client");
+    let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
     nodes.proxies[0].connections(Connections::Refuse);
     // Room for the fixture and for nobody beside it, once this connection is there.
     let client = redis::Client::open(nodes.servers[0].url()).expect("a client");

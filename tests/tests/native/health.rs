@@ -6,14 +6,12 @@ use std::time::Duration;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
 use redlatch::{Builder, Diagnostic, HealthReport, Options, Problem, Property, Redlatch, Severity};
-use redlatch_tests::{Cluster, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{
+    Cluster, PATIENCE, RedisServer, client_builder, connect, eventually, in_virtual_time,
+};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
-
-fn builder() -> Builder {
-    Redlatch::builder().connect_timeout(PATIENCE)
-}
 
 /// What a server has with which nothing is wrong.
 const SAFE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
@@ -61,7 +59,7 @@ impl Heard {
 async fn a_listener_hears_once_of_each_problem_of_a_node() {
     let server = RedisServer::start();
     let heard = Heard::default();
-    let redlatch = heard.listen(builder().named_node("attic", server.url()));
+    let redlatch = heard.listen(client_builder().named_node("attic", server.url()));
     let redlatch = redlatch.build().expect("a client");
     let round_trip = async || {
         let guard = redlatch.acquire("job", options()).await.expect("a free lock");
@@ -94,7 +92,9 @@ async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
         heard.listen(builder).build().expect("a client")
     };
     let safe = safe_cluster(3);
-    for redlatch in [client(&safe, builder()), client(&guarded, builder().restart_guard(FOREVER))] {
+    for redlatch in
+        [client(&safe, client_builder()), client(&guarded, client_builder().restart_guard(FOREVER))]
+    {
         redlatch.declare_fresh().await;
         let guard = redlatch.acquire("job", options()).await.expect("a free lock");
         guard.release().await.expect("a release");
@@ -102,7 +102,8 @@ async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
     }
     // By now all are connected and judged; the last to be heard is of a client that knows better.
     let unsafe_server = RedisServer::start();
-    let redlatch = heard.listen(builder().node(unsafe_server.url())).build().expect("a client");
+    let redlatch =
+        heard.listen(client_builder().node(unsafe_server.url())).build().expect("a client");
     redlatch.inspect("job").await.expect("a name");
     heard.wait_for("not_persistent").await;
     assert_eq!(kinds(&heard.0.lock().expect("a list")), ["not_persistent"]);
@@ -118,7 +119,7 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
     })
     .await;
     let heard = Heard::default();
-    let redlatch = heard.listen(builder().node(node.url()).node(node.unix_url()));
+    let redlatch = heard.listen(client_builder().node(node.url()).node(node.unix_url()));
     let redlatch = redlatch.build().expect("a client");
     redlatch.inspect("job").await.expect("a name");
     heard.wait_for("has_replicas").await;
@@ -127,51 +128,53 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
 
 /// Two of the nodes 0, 1, 2 and two of the nodes 0, 1, 3 can be different ones. One node more or
 /// less is fine.
-#[tokio::test]
-async fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
-    let cluster = safe_cluster(5);
-    let listener = Heard::default();
-    let client = |nodes: &[usize], builder: Builder| {
-        let add = |builder: Builder, node: &usize| {
-            // Machines may have different names for a node.
-            builder.named_node(format!("{node} of {}", nodes.len()), cluster[*node].url())
+#[test]
+fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
+    in_virtual_time(async {
+        let cluster = safe_cluster(5);
+        let listener = Heard::default();
+        let client = |nodes: &[usize], builder: Builder| {
+            let add = |builder: Builder, node: &usize| {
+                // Machines may have different names for a node.
+                builder.named_node(format!("{node} of {}", nodes.len()), cluster[*node].url())
+            };
+            nodes.iter().fold(listener.listen(builder), add).build().expect("a client")
         };
-        nodes.iter().fold(listener.listen(builder), add).build().expect("a client")
-    };
-    let lock = async |redlatch: &Redlatch| {
-        redlatch.acquire("job", options()).await.expect("a free lock").release().await
-    };
-    let settings =
-        |node: usize| cluster[node].query::<Option<String>>(&["GET", "redlatch:settings"]);
-    let ids = |node: usize| settings(node)?.split(' ').nth(2).map(str::to_owned);
+        let lock = async |redlatch: &Redlatch| {
+            redlatch.acquire("job", options()).await.expect("a free lock").release().await
+        };
+        let settings =
+            |node: usize| cluster[node].query::<Option<String>>(&["GET", "redlatch:settings"]);
+        let ids = |node: usize| settings(node)?.split(' ').nth(2).map(str::to_owned);
 
-    let mut previous = None;
-    for nodes in [&[0, 1, 2][..], &[0, 1, 2, 3]] {
-        lock(&client(nodes, builder())).await.expect("a release");
-        eventually("all nodes have the settings", async || {
-            ids(0) != previous && nodes.iter().all(|node| ids(*node) == ids(0))
-        })
-        .await;
-        previous = ids(0);
-    }
-    assert_eq!(kinds(&listener.0.lock().expect("a list")), Vec::<&str>::new());
-    // The doctor changes nothing, so it finds the same again.
-    for _ in 0..2 {
-        let report = check(&client(&[0, 1, 4], builder().restart_guard(FOREVER))).await;
-        let ours = report.diagnostics.into_iter().filter(|diagnostic| {
-            matches!(
-                diagnostic.problem,
-                Problem::OtherNodes { .. } | Problem::OtherRestartGuard { .. }
-            )
-        });
-        let ours: Vec<_> = ours.map(|it| (it.node.expect("a node"), it.problem)).collect();
-        let first: Arc<str> = "0 of 3".into();
-        let nodes = Problem::OtherNodes { ours: 3, theirs: 3, common: 2 };
-        let guard = Problem::OtherRestartGuard { ours: FOREVER, theirs: Duration::ZERO };
-        assert_eq!(ours, [(first.clone(), nodes), (first, guard)]);
-    }
-    lock(&client(&[0, 1, 4], builder())).await.expect("a release");
-    listener.wait_for("other_nodes").await;
+        let mut previous = None;
+        for nodes in [&[0, 1, 2][..], &[0, 1, 2, 3]] {
+            lock(&client(nodes, client_builder())).await.expect("a release");
+            eventually("all nodes have the settings", async || {
+                ids(0) != previous && nodes.iter().all(|node| ids(*node) == ids(0))
+            })
+            .await;
+            previous = ids(0);
+        }
+        assert_eq!(kinds(&listener.0.lock().expect("a list")), Vec::<&str>::new());
+        // The doctor changes nothing, so it finds the same again.
+        for _ in 0..2 {
+            let report = check(&client(&[0, 1, 4], client_builder().restart_guard(FOREVER))).await;
+            let ours = report.diagnostics.into_iter().filter(|diagnostic| {
+                matches!(
+                    diagnostic.problem,
+                    Problem::OtherNodes { .. } | Problem::OtherRestartGuard { .. }
+                )
+            });
+            let ours: Vec<_> = ours.map(|it| (it.node.expect("a node"), it.problem)).collect();
+            let first: Arc<str> = "0 of 3".into();
+            let nodes = Problem::OtherNodes { ours: 3, theirs: 3, common: 2 };
+            let guard = Problem::OtherRestartGuard { ours: FOREVER, theirs: Duration::ZERO };
+            assert_eq!(ours, [(first.clone(), nodes), (first, guard)]);
+        }
+        lock(&client(&[0, 1, 4], client_builder())).await.expect("a release");
+        listener.wait_for("other_nodes").await;
+    });
 }
 
 #[tokio::test]
@@ -181,7 +184,7 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
     server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
     let (release, blocked) = std::sync::mpsc::channel::<()>();
     let blocked = Mutex::new(blocked);
-    let builder = builder().node(server.url()).on_diagnostic(move |diagnostic| {
+    let builder = client_builder().node(server.url()).on_diagnostic(move |diagnostic| {
         if diagnostic.problem.kind() == "evicts" {
             // Until the test has ended.
             let ended = blocked.lock().expect("nobody else waits").recv();
@@ -201,34 +204,41 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
 
 // Examinations.
 
-#[tokio::test]
-async fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
-    let cluster = safe_cluster(3);
-    let redlatch = cluster.urls().into_iter().fold(builder(), |builder, url| builder.node(url));
-    let redlatch = redlatch.build().expect("a client");
-    assert_eq!(check(&redlatch).await.diagnostics, []);
-    cluster[0].command(&["CONFIG", "SET", "appendonly", "no"]);
-    cluster[1].pause();
-    let report = check(&redlatch).await;
-    let [first, second] = report.diagnostics.as_slice() else { panic!("{report:?}") };
-    assert_eq!(first.node.as_deref(), Some(&*cluster[0].addr().to_string()));
-    assert_eq!(first.problem, Problem::NotPersistent);
-    assert_eq!(second.node.as_deref(), Some(&*cluster[1].addr().to_string()));
-    // It had connected, so it is the answer that does not come.
-    assert_eq!(second.problem, Problem::Unreachable { error: "no answer within 1 s".to_owned() });
-    cluster[0].command(&["CONFIG", "SET", "appendonly", "yes"]);
-    cluster[1].resume();
-    assert_eq!(check(&redlatch).await.diagnostics, []);
-    // A connection that broke meanwhile is no diagnostic.
-    cluster[2].command(&["CLIENT", "KILL", "TYPE", "normal"]);
-    assert_eq!(check(&redlatch).await.diagnostics, []);
-    assert_eq!(check(&redlatch).await.nodes.len(), 3);
+#[test]
+fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
+    in_virtual_time(async {
+        let cluster = safe_cluster(3);
+        let redlatch =
+            cluster.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
+        let redlatch = redlatch.build().expect("a client");
+        assert_eq!(check(&redlatch).await.diagnostics, []);
+        cluster[0].command(&["CONFIG", "SET", "appendonly", "no"]);
+        cluster[1].pause();
+        let report = check(&redlatch).await;
+        let [first, second] = report.diagnostics.as_slice() else { panic!("{report:?}") };
+        assert_eq!(first.node.as_deref(), Some(&*cluster[0].addr().to_string()));
+        assert_eq!(first.problem, Problem::NotPersistent);
+        assert_eq!(second.node.as_deref(), Some(&*cluster[1].addr().to_string()));
+        // It had connected, so it is the answer that does not come.
+        assert_eq!(
+            second.problem,
+            Problem::Unreachable { error: "no answer within 1 s".to_owned() }
+        );
+        cluster[0].command(&["CONFIG", "SET", "appendonly", "yes"]);
+        cluster[1].resume();
+        assert_eq!(check(&redlatch).await.diagnostics, []);
+        // A connection that broke meanwhile is no diagnostic.
+        cluster[2].command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        assert_eq!(check(&redlatch).await.diagnostics, []);
+        assert_eq!(check(&redlatch).await.nodes.len(), 3);
+    });
 }
 
 #[tokio::test]
 async fn a_health_check_leaves_no_key() {
     let cluster = safe_cluster(3);
-    let redlatch = cluster.urls().into_iter().fold(builder(), |builder, url| builder.node(url));
+    let redlatch =
+        cluster.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
     let redlatch = redlatch.restart_guard(FOREVER).build().expect("a client");
     assert_eq!(check(&redlatch).await.diagnostics, []);
     for server in &cluster {
@@ -239,7 +249,7 @@ async fn a_health_check_leaves_no_key() {
 #[test]
 fn programs_without_async_can_examine() {
     let server = RedisServer::start();
-    let redlatch = builder().node(server.url()).build().expect("a client");
+    let redlatch = client_builder().node(server.url()).build().expect("a client");
     let report = redlatch::blocking::Redlatch::from(redlatch).check_health(options());
     let report = report.expect("options that fit");
     assert_eq!(kinds(&report.diagnostics), ["not_persistent", "one_node"]);
@@ -279,8 +289,7 @@ impl ConnectionLike for Disguised {
 }
 
 async fn disguised(server: &RedisServer, disguise: fn(&str, Value) -> Value) -> Disguised {
-    let client = redis::Client::open(server.url()).expect("an address");
-    let connection = client.get_multiplexed_async_connection().await.expect("a connection");
+    let connection = connect(server.url()).await.expect("a connection");
     Disguised { connection, disguise }
 }
 
@@ -302,39 +311,44 @@ fn shifted(value: Value, by: i64) -> Value {
 }
 
 async fn client_of(servers: &Cluster, disguises: &[fn(&str, Value) -> Value]) -> Redlatch {
-    let mut builder = builder();
+    let mut builder = client_builder();
     for (index, (server, disguise)) in servers.iter().zip(disguises).enumerate() {
         builder = builder.connection(format!("node {index}"), disguised(server, *disguise).await);
     }
     builder.build().expect("a client")
 }
 
-#[tokio::test]
-async fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
-    let cluster = safe_cluster(3);
-    let ahead = |name: &str, value| if name == "TIME" { shifted(value, 7) } else { value };
-    let behind = |name: &str, value| if name == "TIME" { shifted(value, -3600) } else { value };
-    let redlatch = client_of(&cluster, &[ahead, undisguised, behind]).await;
-    // Of 10 s, 102 ms.
-    let report = redlatch.check_health(Duration::from_secs(10)).await.expect("a ttl");
-    let diagnostics = &report.diagnostics;
-    let [one, other] = diagnostics.as_slice() else { panic!("{report:?}") };
-    for (diagnostic, node, apart) in [(one, "node 2", 3600), (other, "node 0", 7)] {
-        assert_eq!(diagnostic.node.as_deref(), Some(node));
-        let Problem::ClockDiffers { by, from, allowance } = &diagnostic.problem else {
-            panic!("{report:?}")
-        };
-        assert_eq!((&**from, *allowance), ("node 1", Duration::from_millis(102)));
-        // Less what the questions took.
-        let apart = Duration::from_secs(apart);
-        assert!(*by <= apart + Duration::from_millis(1) && *by + PATIENCE >= apart, "{diagnostic}");
-    }
-    let readings: Vec<_> = report.nodes.iter().flat_map(|node| node.clock).collect();
-    assert!(readings[0].ahead_us > readings[1].ahead_us, "{readings:?}");
-    assert!(readings[2].ahead_us < readings[1].ahead_us, "{readings:?}");
-    // Of 800 s, 8.002 s: the one that is 7 s ahead may be.
-    let longer = redlatch.check_health(Duration::from_secs(800)).await.expect("a ttl");
-    assert_eq!(kinds(&longer.diagnostics), ["clock_differs"], "{longer:?}");
+#[test]
+fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
+    in_virtual_time(async {
+        let cluster = safe_cluster(3);
+        let ahead = |name: &str, value| if name == "TIME" { shifted(value, 7) } else { value };
+        let behind = |name: &str, value| if name == "TIME" { shifted(value, -3600) } else { value };
+        let redlatch = client_of(&cluster, &[ahead, undisguised, behind]).await;
+        // Of 10 s, 102 ms.
+        let report = redlatch.check_health(Duration::from_secs(10)).await.expect("a ttl");
+        let diagnostics = &report.diagnostics;
+        let [one, other] = diagnostics.as_slice() else { panic!("{report:?}") };
+        for (diagnostic, node, apart) in [(one, "node 2", 3600), (other, "node 0", 7)] {
+            assert_eq!(diagnostic.node.as_deref(), Some(node));
+            let Problem::ClockDiffers { by, from, allowance } = &diagnostic.problem else {
+                panic!("{report:?}")
+            };
+            assert_eq!((&**from, *allowance), ("node 1", Duration::from_millis(102)));
+            // Less what the questions took.
+            let apart = Duration::from_secs(apart);
+            assert!(
+                *by <= apart + Duration::from_millis(1) && *by + PATIENCE >= apart,
+                "{diagnostic}"
+            );
+        }
+        let readings: Vec<_> = report.nodes.iter().flat_map(|node| node.clock).collect();
+        assert!(readings[0].ahead_us > readings[1].ahead_us, "{readings:?}");
+        assert!(readings[2].ahead_us < readings[1].ahead_us, "{readings:?}");
+        // Of 800 s, 8.002 s: the one that is 7 s ahead may be.
+        let longer = redlatch.check_health(Duration::from_secs(800)).await.expect("a ttl");
+        assert_eq!(kinds(&longer.diagnostics), ["clock_differs"], "{longer:?}");
+    });
 }
 
 #[tokio::test]

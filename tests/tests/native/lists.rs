@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, InvalidInput, Problem, Redlatch};
-use redlatch_core::lists::{Comparison, Registration, Schedule};
 use redlatch_core::wire::{ACQUIRE, LISTS, VERSIONS, all_scripts};
-use redlatch_core::{Instant, Quorum};
-use redlatch_tests::{Cluster, Fault, FaultProxy, Owner, PATIENCE, RedisServer, Then, eventually};
+use redlatch_tests::{
+    Cluster, Fault, FaultProxy, Owner, PATIENCE, RedisServer, Then, client_builder, eventually,
+    in_virtual_time,
+};
 
 use super::support::{Nodes, connected, count, endless, ends, is_run, runs};
 
@@ -17,7 +17,7 @@ const KEY: &str = "redlatch:settings";
 
 fn builder(cluster: &Cluster, nodes: &[usize]) -> Builder {
     // However busy the machine is, the common node answers in time.
-    let builder = Redlatch::builder().first_wait(PATIENCE);
+    let builder = client_builder().first_wait(PATIENCE);
     nodes.iter().fold(builder, |builder, node| builder.node(cluster[*node].url()))
 }
 
@@ -80,14 +80,16 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
     second.using("job", endless(), async |_| {}).await.expect("the holder is gone");
 }
 
-#[tokio::test]
-async fn no_registered_list_refuses_a_lock() {
-    let cluster = Cluster::start(5);
-    for nodes in [&[0][..], &[0, 1, 2], &[2, 3, 4], &[0, 1, 2, 3, 4]] {
-        let redlatch = client(builder(&cluster, nodes)).await;
-        assert_eq!(redlatch.using("job", endless(), async |_| {}).await, Ok(()));
-        registered(&cluster, nodes).await;
-    }
+#[test]
+fn no_registered_list_refuses_a_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(5);
+        for nodes in [&[0][..], &[0, 1, 2], &[2, 3, 4], &[0, 1, 2, 3, 4]] {
+            let redlatch = client(builder(&cluster, nodes)).await;
+            assert_eq!(redlatch.using("job", endless(), async |_| {}).await, Ok(()));
+            registered(&cluster, nodes).await;
+        }
+    });
 }
 
 #[tokio::test]
@@ -99,60 +101,66 @@ async fn clients_outlive_servers_that_restart_empty_one_by_one() {
         cluster[node].restart();
         assert_eq!(service.using("other", endless(), async |_| {}).await, Ok(()));
         assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
-        assert_eq!(lock((0..3).map(alias).fold(Redlatch::builder(), Builder::node)).await, Ok(()));
+        assert_eq!(lock((0..3).map(alias).fold(client_builder(), Builder::node)).await, Ok(()));
     }
 }
 
-#[tokio::test]
-async fn the_first_lock_waits_for_nothing_but_its_acquire() {
-    let nodes = Nodes::start(3);
-    // On one thread: the client's own could finish both rounds while the test's is not scheduled.
-    let builder = Redlatch::builder().runtime(tokio::runtime::Handle::current());
-    let urls = nodes.proxies.iter().map(|proxy| proxy.url());
-    let redlatch = client(urls.fold(builder, Builder::node)).await;
-    // A lock that waited for the first round of the comparison would come after the second.
-    let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
-    for proxy in &nodes.proxies {
-        eventually("all is sent", async || (count(proxy, LISTS), count(proxy, ACQUIRE)) == (2, 1))
+#[test]
+fn the_first_lock_waits_for_nothing_but_its_acquire() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(3);
+        let builder = client_builder();
+        let urls = nodes.proxies.iter().map(|proxy| proxy.url());
+        let redlatch = client(urls.fold(builder, Builder::node)).await;
+        // A lock that waited for the first round of the comparison would come after the second.
+        let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
+        for proxy in &nodes.proxies {
+            eventually("all is sent", async || {
+                (count(proxy, LISTS), count(proxy, ACQUIRE)) == (2, 1)
+            })
             .await;
-        let last = |script| proxy.log().iter().rposition(|command| is_run(command, script));
-        assert!(last(ACQUIRE) < last(LISTS), "{:#?}", proxy.log());
-    }
+            let last = |script| proxy.log().iter().rposition(|command| is_run(command, script));
+            assert!(last(ACQUIRE) < last(LISTS), "{:#?}", proxy.log());
+        }
+    });
 }
 
-#[tokio::test]
-async fn one_server_that_is_listed_twice_is_refused() {
-    let cluster = Cluster::start(2);
-    // Without `INFO`, only the scripts can find it.
-    let users = [("all", "+info"), ("blind", "-info"), ("released", "-info -eval")];
-    for (user, rights) in users {
-        for server in &cluster {
-            let head = ["ACL", "SETUSER", user, "on", ">password", "~*", "+@all"];
-            server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
-            server.command(&["SCRIPT", "FLUSH"]);
-            let is_released = |sha1| VERSIONS.iter().any(|it| it.released.contains(&sha1));
-            for script in all_scripts().filter(|script| is_released(script.sha1)) {
-                server.command(&["SCRIPT", "LOAD", script.text]);
+#[test]
+fn one_server_that_is_listed_twice_is_refused() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(2);
+        // Without `INFO`, only the scripts can find it.
+        let users = [("all", "+info"), ("blind", "-info"), ("released", "-info -eval")];
+        for (user, rights) in users {
+            for server in &cluster {
+                let head = ["ACL", "SETUSER", user, "on", ">password", "~*", "+@all"];
+                server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
+                server.command(&["SCRIPT", "FLUSH"]);
+                let is_released = |sha1| VERSIONS.iter().any(|it| it.released.contains(&sha1));
+                for script in all_scripts().filter(|script| is_released(script.sha1)) {
+                    server.command(&["SCRIPT", "LOAD", script.text]);
+                }
             }
+            let twin = FaultProxy::start(&cluster[0]);
+            let client = |addresses: &[std::net::SocketAddr]| {
+                let urls =
+                    addresses.iter().map(|address| format!("redis://{user}:password@{address}"));
+                urls.fold(builder(&cluster, &[]), Builder::node).build().expect("a client")
+            };
+            let twice = client(&[cluster[0].addr(), twin.addr(), cluster[1].addr()]);
+            for _ in 0..2 {
+                let error = twice.acquire("job", endless()).await.expect_err(user);
+                assert!(
+                    matches!(error, Error::Invalid(InvalidInput::SameServer(..))),
+                    "{user}: {error}"
+                );
+            }
+            let is_free = || cluster.owner_of("job").iter().all(|owner| *owner == Owner::Nobody);
+            eventually("nothing is left", async || is_free()).await;
+            let once = client(&[twin.addr(), cluster[1].addr()]);
+            assert_eq!(once.using("job", endless(), async |_| {}).await, Ok(()), "{user}");
         }
-        let twin = FaultProxy::start(&cluster[0]);
-        let client = |addresses: &[std::net::SocketAddr]| {
-            let urls = addresses.iter().map(|address| format!("redis://{user}:password@{address}"));
-            urls.fold(builder(&cluster, &[]), Builder::node).build().expect("a client")
-        };
-        let twice = client(&[cluster[0].addr(), twin.addr(), cluster[1].addr()]);
-        for _ in 0..2 {
-            let error = twice.acquire("job", endless()).await.expect_err(user);
-            assert!(
-                matches!(error, Error::Invalid(InvalidInput::SameServer(..))),
-                "{user}: {error}"
-            );
-        }
-        let is_free = || cluster.owner_of("job").iter().all(|owner| *owner == Owner::Nobody);
-        eventually("nothing is left", async || is_free()).await;
-        let once = client(&[twin.addr(), cluster[1].addr()]);
-        assert_eq!(once.using("job", endless(), async |_| {}).await, Ok(()), "{user}");
-    }
+    });
 }
 
 #[tokio::test]
@@ -163,20 +171,26 @@ async fn a_repeated_command_is_not_taken_for_a_second_name() {
     assert!(repeats.iter().any(|rule| rule.struck() == 1));
 }
 
-#[tokio::test]
-async fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
-    let cluster = Cluster::start(4);
-    let leader = client(builder(&cluster, &[0, 1, 2, 3])).await;
-    let _held = leader.acquire("role", endless()).await.expect("a free lock");
-    let standby = client(builder(&cluster, &[0, 1, 2])).await;
-    tokio::select! {
-        _ = standby.acquire("role", endless().wait(6 * PATIENCE)) => panic!("two leaders"),
-        () = registered(&cluster, &[0, 1, 2]) => {}
-    }
-    let report = client(builder(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
-    assert!(
-        report.expect("a report").diagnostics.iter().any(|it| it.problem.kind() == "other_nodes")
-    );
+#[test]
+fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(4);
+        let leader = client(builder(&cluster, &[0, 1, 2, 3])).await;
+        let _held = leader.acquire("role", endless()).await.expect("a free lock");
+        let standby = client(builder(&cluster, &[0, 1, 2])).await;
+        tokio::select! {
+            _ = standby.acquire("role", endless().wait(6 * PATIENCE)) => panic!("two leaders"),
+            () = registered(&cluster, &[0, 1, 2]) => {}
+        }
+        let report = client(builder(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
+        assert!(
+            report
+                .expect("a report")
+                .diagnostics
+                .iter()
+                .any(|it| it.problem.kind() == "other_nodes")
+        );
+    });
 }
 
 #[tokio::test]
@@ -195,108 +209,46 @@ async fn settings_of_the_first_release_count_for_an_hour() {
     }
 }
 
-#[tokio::test]
-async fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
-    let cluster = Cluster::start(5);
-    let steps: [&[usize]; 5] = [&[0, 1, 2], &[0, 1, 2, 3], &[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]];
-    let is_safe = async |nodes| {
-        let report = client(builder(&cluster, nodes)).await.check_health(endless()).await;
-        report.expect("a report").diagnostics.iter().all(|it| it.problem.kind() != "other_nodes")
-    };
-    let holders = AtomicUsize::new(0);
-    let work = async |nodes| {
-        let redlatch = client(builder(&cluster, nodes)).await;
-        for _ in 0..5 {
-            let turn = redlatch.using("job", endless().wait(6 * PATIENCE), async |_| {
-                assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
-                tokio::task::yield_now().await;
-                holders.fetch_sub(1, Ordering::SeqCst);
-            });
-            turn.await.expect("a lock");
-        }
-        registered(&cluster, nodes).await;
-    };
-    for (step, pair) in steps.windows(2).enumerate() {
-        assert!(is_safe(pair[1]).await, "step {step}");
-        join_all([pair[0], pair[0], pair[1], pair[1]].map(&work)).await;
-        // From three nodes to three others. Two lists of four always meet in their three.
-        if step % 2 == 0 {
-            assert!(!is_safe(steps[step + 2]).await, "the old list still counts");
-        }
-        // The old clients have stopped, and their list expires.
-        for server in cluster.iter().filter(|server| !settings(server).is_empty()) {
-            let expired = settings(server).replace(&format!("list={}/", pair[0].len()), "list=0/");
-            server.command(&["SET", KEY, &expired, "KEEPTTL"]);
-        }
-    }
-}
-
-/// The core and the real script, with the time as an argument. Each of three clients has other
-/// names for the nodes, whose clocks are a day apart. A minority is down, loses its data, or is
-/// restored from a backup.
 #[test]
-fn a_week_of_moves_raises_no_false_alarm() {
-    let server = RedisServer::start();
-    let mut redis =
-        redis::Client::open(server.url()).and_then(|it| it.get_connection()).expect("up");
-    let mut random = fastrand::Rng::with_seed(31);
-    let mut schedules = [Schedule::default(); 3];
-    let mut backup = (0, None::<String>);
-    for minute in (0..7 * 24 * 60_u64).step_by(2) {
-        // A step every three hours, which reaches one client every ten minutes.
-        let list = |client: u64| {
-            let step = minute.saturating_sub(10 * client) / 180;
-            step / 2..step / 2 + 3 + step % 2
+fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(5);
+        let steps: [&[usize]; 5] =
+            [&[0, 1, 2], &[0, 1, 2, 3], &[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]];
+        let is_safe = async |nodes| {
+            let report = client(builder(&cluster, nodes)).await.check_health(endless()).await;
+            report
+                .expect("a report")
+                .diagnostics
+                .iter()
+                .all(|it| it.problem.kind() != "other_nodes")
         };
-        let node = random.u64(list(0));
-        let key = format!("n{node}");
-        match (minute % 20, random.u8(..3)) {
-            (0, 0) => drop(server.command(&["DEL", &key])),
-            (0, 1) => backup = (node, server.query(&["GET", &key])),
-            (0, _) => {
-                if let (node, Some(text)) = &backup {
-                    server.command(&["SET", &format!("n{node}"), text, "EX", "999"]);
-                }
+        let holders = AtomicUsize::new(0);
+        let work = async |nodes| {
+            let redlatch = client(builder(&cluster, nodes)).await;
+            for _ in 0..5 {
+                let turn = redlatch.using("job", endless().wait(6 * PATIENCE), async |_| {
+                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
+                    tokio::task::yield_now().await;
+                    holders.fetch_sub(1, Ordering::SeqCst);
+                });
+                turn.await.expect("a lock");
             }
-            _ => {}
-        }
-        let down = (random.u8(..10) == 0).then_some(node);
-        let mut conflicts = |client: u64, nodes: std::ops::Range<u64>, keep: Duration| {
-            let names: Vec<_> = nodes.clone().map(|node| format!("{client}.{node}")).collect();
-            let quorum = Quorum::of(names.len()).expect("a few");
-            let mut comparison =
-                Comparison::new(quorum, names.iter().map(String::as_bytes), minute);
-            let own = Registration { restart_guard_ms: 0, client: b"", keep };
-            [None, Some(&own)].into_iter().any(|registration| {
-                let ask = |(id, node): (_, u64)| {
-                    let mut args = Vec::new();
-                    let mut push =
-                        |arg: &[u8]| args.push(String::from_utf8_lossy(arg).into_owned());
-                    comparison.encode(format!("n{node}").as_bytes(), id, registration, &mut push);
-                    args[1] = args[1]
-                        .replace("redis.call('TIME')[1]", "table.remove(ARGV)")
-                        .replace("redis.pcall('INFO','server')", &format!("'run_id:a{node:039}'"));
-                    let command =
-                        redis::Cmd::new().arg(args).arg(node * 86_400 + minute * 60).clone();
-                    if down == Some(node) {
-                        String::new()
-                    } else {
-                        command.query(&mut redis).expect("a text")
-                    }
-                };
-                let answers: Vec<String> =
-                    quorum.nodes().iter().zip(nodes.clone()).map(ask).collect();
-                comparison.judge(&answers).is_some()
-            })
+            registered(&cluster, nodes).await;
         };
-        for (client, schedule) in (0..).zip(&mut schedules) {
-            let now = Instant::from_duration(Duration::from_secs(minute * 60));
-            if let Some(keep) = schedule.poll(now, Duration::from_secs(30)) {
-                assert!(!conflicts(client, list(client), keep), "minute {minute}, c{client}");
-                schedule.finish(true);
+        for (step, pair) in steps.windows(2).enumerate() {
+            assert!(is_safe(pair[1]).await, "step {step}");
+            join_all([pair[0], pair[0], pair[1], pair[1]].map(&work)).await;
+            // From three nodes to three others. Two lists of four always meet in their three.
+            if step % 2 == 0 {
+                assert!(!is_safe(steps[step + 2]).await, "the old list still counts");
+            }
+            // The old clients have stopped, and their list expires.
+            for server in cluster.iter().filter(|server| !settings(server).is_empty()) {
+                let expired =
+                    settings(server).replace(&format!("list={}/", pair[0].len()), "list=0/");
+                server.command(&["SET", KEY, &expired, "KEEPTTL"]);
             }
         }
-        let laptop = list(0).start..list(0).start + 1;
-        assert!(down.is_some() || conflicts(9, laptop, Duration::ZERO), "minute {minute}");
-    }
+    });
 }

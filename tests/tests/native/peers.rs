@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redlatch::{Error, LockState, Loss, Options, Redlatch};
-use redlatch_tests::{Cluster, Owner, PATIENCE, eventually, unique_resource};
+use redlatch_tests::{Cluster, Owner, PATIENCE, client_builder, eventually, unique_resource};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -17,7 +17,7 @@ const FOREVER: Duration = Duration::from_secs(600);
 /// Ours, in both dialects.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
     let builder = || {
-        let builder = Redlatch::builder().connect_timeout(PATIENCE);
+        let builder = client_builder();
         cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
     };
     [builder(), builder().plain()].map(|builder| builder.build().expect("a client"))

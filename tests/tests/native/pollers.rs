@@ -1,11 +1,14 @@
 //! R18, R19: waiters that get no notifications have places in the same queue.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Options, Redlatch};
 use redlatch_core::wire::{RELEASE, Script, VERSIONS, all_scripts};
-use redlatch_tests::{Cluster, Owner, RedisServer, eventually};
+use redlatch_tests::{
+    Cluster, Owner, RedisServer, client_builder, connect, eventually, in_virtual_time,
+};
 use tokio::task::JoinHandle;
 
 use super::support::{FOREVER, connected, endless, ends, load_scripts};
@@ -14,17 +17,16 @@ const QUEUE: &str = "redlatch:queue:{db}";
 
 /// A client with connections of the application, on which it cannot subscribe.
 async fn poller(cluster: &Cluster) -> Redlatch {
-    let mut builder = Redlatch::builder();
+    let mut builder = client_builder();
     for server in cluster {
-        let client = redis::Client::open(server.url()).expect("a URL");
-        let connection = client.get_multiplexed_async_connection().await.expect("a connection");
+        let connection = connect(server.url()).await.expect("a connection");
         builder = builder.connection(server.addr().to_string(), connection);
     }
     ready(builder).await
 }
 
 async fn listener(cluster: &Cluster) -> Redlatch {
-    ready(cluster.urls().iter().fold(Redlatch::builder(), Builder::node)).await
+    ready(cluster.urls().iter().fold(client_builder(), Builder::node)).await
 }
 
 fn user(cluster: &Cluster, rights: &str) -> Builder {
@@ -33,7 +35,7 @@ fn user(cluster: &Cluster, rights: &str) -> Builder {
         server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
     }
     let urls = cluster.iter().map(|server| format!("redis://user:password@{}", server.addr()));
-    urls.fold(Redlatch::builder(), Builder::node)
+    urls.fold(client_builder(), Builder::node)
 }
 
 async fn ready(builder: Builder) -> Redlatch {
@@ -63,6 +65,8 @@ impl Line {
             redlatch.using("db", options.wait(FOREVER), work).await.expect("its turn");
         }));
         eventually("it has a place", async || cluster.iter().all(|it| waiters(it) > number)).await;
+        // Clients know the nodes' time only to within a round trip.
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
     async fn turns(self) -> Vec<usize> {
@@ -71,75 +75,88 @@ impl Line {
     }
 }
 
-#[tokio::test]
-async fn pollers_and_listeners_take_turns_in_the_order_in_which_they_came() {
-    let cluster = Cluster::start(3);
-    let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
-    let held = listener.acquire("db", endless()).await.expect("a free lock");
-    let mut line = Line::default();
-    for client in [&poller, &listener, &poller, &poller, &listener] {
-        line.join(&cluster, client, endless()).await;
-    }
-    assert_eq!(listener.inspect("db").await.expect("a name").waiters.len(), 5);
-    held.release().await.expect("a release");
-    assert_eq!(line.turns().await, [0, 1, 2, 3, 4]);
-    eventually("no place is left", async || cluster.iter().all(|it| waiters(it) == 0)).await;
-}
-
-#[tokio::test]
-async fn a_client_that_notifications_do_not_reach_keeps_its_turn() {
-    for lacking in ["-subscribe", "-publish", "-pubsub", "resetchannels"] {
-        let cluster = Cluster::start(1);
-        let limited = ready(user(&cluster, &format!("~* &* +@all {lacking}"))).await;
-        let other = listener(&cluster).await;
-        let held = other.acquire("db", endless()).await.expect("a free lock");
+#[test]
+fn pollers_and_listeners_take_turns_in_the_order_in_which_they_came() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
+        let held = listener.acquire("db", endless()).await.expect("a free lock");
         let mut line = Line::default();
-        for client in [&limited, &other] {
-            // Without a place, it would not ask again.
-            line.join(&cluster, client, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
+        for client in [&poller, &listener, &poller, &poller, &listener] {
+            line.join(&cluster, client, endless()).await;
         }
-        let first: Vec<String> = cluster[0].query(&["ZRANGE", QUEUE, "2e15", "3e15", "BYSCORE"]);
-        assert!(!first.is_empty(), "{lacking}: it polls");
+        assert_eq!(listener.inspect("db").await.expect("a name").waiters.len(), 5);
         held.release().await.expect("a release");
-        assert_eq!(line.turns().await, [0, 1], "{lacking}");
-    }
+        assert_eq!(line.turns().await, [0, 1, 2, 3, 4]);
+        eventually("no place is left", async || cluster.iter().all(|it| waiters(it) == 0)).await;
+    });
 }
 
-#[tokio::test]
-async fn readers_and_writers_share_one_order() {
-    let cluster = Cluster::start(1);
-    let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
-    let held = listener.acquire("db", endless()).await.expect("a free lock");
-    let mut line = Line::default();
-    let shared = || endless().shared();
-    let waiters =
-        [(&poller, shared()), (&listener, endless()), (&listener, shared()), (&poller, endless())];
-    for (client, options) in waiters {
-        line.join(&cluster, client, options).await;
-    }
-    held.release().await.expect("a release");
-    assert_eq!(line.turns().await, [0, 1, 2, 3]);
+#[test]
+fn a_client_that_notifications_do_not_reach_keeps_its_turn() {
+    in_virtual_time(async {
+        for lacking in ["-subscribe", "-publish", "-pubsub", "resetchannels"] {
+            let cluster = Cluster::start(1);
+            let limited = ready(user(&cluster, &format!("~* &* +@all {lacking}"))).await;
+            let other = listener(&cluster).await;
+            let held = other.acquire("db", endless()).await.expect("a free lock");
+            let mut line = Line::default();
+            for client in [&limited, &other] {
+                // Without a place, it would not ask again.
+                line.join(&cluster, client, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
+            }
+            let first: Vec<String> =
+                cluster[0].query(&["ZRANGE", QUEUE, "2e15", "3e15", "BYSCORE"]);
+            assert!(!first.is_empty(), "{lacking}: it polls");
+            held.release().await.expect("a release");
+            assert_eq!(line.turns().await, [0, 1], "{lacking}");
+        }
+    });
 }
 
-#[tokio::test]
-async fn only_writers_that_still_wait_keep_readers_out() {
-    let cluster = Cluster::start(3);
-    let (patient, other) = (poller(&cluster).await, listener(&cluster).await);
-    let read = async || other.try_acquire("db", endless().shared()).await;
-    let first = read().await.expect("a free lock");
-    // One node is free, so a writer that tries once repeats its attempt.
-    eventually("all have it", async || !cluster.owner_of("db").contains(&Owner::Nobody)).await;
-    cluster[0].command(&["FLUSHALL"]);
-    assert!(other.try_acquire("db", endless()).await.expect_err("a reader").is_contended());
-    read().await.expect("no writer waits").release().await.expect("a release");
+#[test]
+fn readers_and_writers_share_one_order() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(1);
+        let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
+        let held = listener.acquire("db", endless()).await.expect("a free lock");
+        let mut line = Line::default();
+        let shared = || endless().shared();
+        let waiters = [
+            (&poller, shared()),
+            (&listener, endless()),
+            (&listener, shared()),
+            (&poller, endless()),
+        ];
+        for (client, options) in waiters {
+            line.join(&cluster, client, options).await;
+        }
+        held.release().await.expect("a release");
+        assert_eq!(line.turns().await, [0, 1, 2, 3]);
+    });
+}
 
-    let mut line = Line::default();
-    line.join(&cluster, &patient, endless()).await;
-    let impatient = endless().wait(std::time::Duration::from_millis(200));
-    other.acquire("db", impatient).await.expect_err("a reader");
-    assert!(read().await.expect_err("the patient writer").is_contended());
-    first.release().await.expect("a release");
-    assert_eq!(line.turns().await, [0]);
+#[test]
+fn only_writers_that_still_wait_keep_readers_out() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let (patient, other) = (poller(&cluster).await, listener(&cluster).await);
+        let read = async || other.try_acquire("db", endless().shared()).await;
+        let first = read().await.expect("a free lock");
+        // One node is free, so a writer that tries once repeats its attempt.
+        eventually("all have it", async || !cluster.owner_of("db").contains(&Owner::Nobody)).await;
+        cluster[0].command(&["FLUSHALL"]);
+        assert!(other.try_acquire("db", endless()).await.expect_err("a reader").is_contended());
+        read().await.expect("no writer waits").release().await.expect("a release");
+
+        let mut line = Line::default();
+        line.join(&cluster, &patient, endless()).await;
+        let impatient = endless().wait(std::time::Duration::from_millis(200));
+        other.acquire("db", impatient).await.expect_err("a reader");
+        assert!(read().await.expect_err("the patient writer").is_contended());
+        first.release().await.expect("a release");
+        assert_eq!(line.turns().await, [0]);
+    });
 }
 
 #[tokio::test]
@@ -184,22 +201,24 @@ async fn a_released_writer_gets_a_higher_fence_than_readers_and_a_lower_one_than
     assert_eq!([answer[1], read().await], [before + 1, before + 2]);
 }
 
-#[tokio::test]
-async fn released_scripts_serve_their_listeners_beside_pollers() {
-    for release in released("release") {
-        let cluster = Cluster::start(1);
-        let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
-        let token = "a".repeat(40);
-        cluster[0].command(&["SET", "db", &token]);
-        let mut line = Line::default();
-        line.join(&cluster, &listener, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
-        let listens =
-            || cluster[0].query::<Vec<String>>(&["ZRANGE", QUEUE, "0", "1e15", "BYSCORE"]);
-        eventually("it listens", async || !listens().is_empty()).await;
-        line.join(&cluster, &poller, endless()).await;
-        cluster[0].command(&["EVAL", release.text, "2", "db", QUEUE, &token, "1"]);
-        assert_eq!(line.turns().await, [0, 1]);
-    }
+#[test]
+fn released_scripts_serve_their_listeners_beside_pollers() {
+    in_virtual_time(async {
+        for release in released("release") {
+            let cluster = Cluster::start(1);
+            let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
+            let token = "a".repeat(40);
+            cluster[0].command(&["SET", "db", &token]);
+            let mut line = Line::default();
+            line.join(&cluster, &listener, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
+            let listens =
+                || cluster[0].query::<Vec<String>>(&["ZRANGE", QUEUE, "0", "1e15", "BYSCORE"]);
+            eventually("it listens", async || !listens().is_empty()).await;
+            line.join(&cluster, &poller, endless()).await;
+            cluster[0].command(&["EVAL", release.text, "2", "db", QUEUE, &token, "1"]);
+            assert_eq!(line.turns().await, [0, 1]);
+        }
+    });
 }
 
 #[tokio::test]

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redis::Value;
-use redlatch::{Builder, Credentials, Error, Guard, InvalidInput, LockState, Options, Redlatch};
+use redlatch::{Credentials, Error, Guard, InvalidInput, LockState, Options, Redlatch};
 use redlatch_tests::{
-    Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, Sentinels, eventually, redis_cluster,
+    Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
+    eventually, redis_cluster,
 };
 
 /// Longer than any test runs.
@@ -18,10 +19,6 @@ const SENTINEL_PASSWORD: &str = "guard-dog";
 
 fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-fn builder() -> Builder {
-    Redlatch::builder().connect_timeout(PATIENCE)
 }
 
 /// All that is done to a lock, but its release.
@@ -41,7 +38,7 @@ async fn hold(redlatch: &Redlatch, resource: &str) -> Guard {
 async fn both_versions_of_the_protocol_carry_everything() {
     let server = RedisServer::start();
     for (protocol, version) in [("resp2", "resp=2"), ("resp3", "resp=3")] {
-        let node = || builder().node(format!("{}?protocol={protocol}", server.url()));
+        let node = || client_builder().node(format!("{}?protocol={protocol}", server.url()));
         let guarded = node().restart_guard(FOREVER).build().expect("a client");
         guarded.declare_fresh().await;
         for redlatch in [node().build(), node().plain().build(), Ok(guarded)] {
@@ -114,7 +111,7 @@ impl Watched {
 async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     let watched = Watched::start().await;
     let others = Cluster::start(2);
-    let builder = others.urls().iter().fold(builder(), |builder, url| builder.node(url));
+    let builder = others.urls().iter().fold(client_builder(), |builder, url| builder.node(url));
     let redlatch = builder.node(watched.url()).build().expect("a client");
     let leads = async |server: usize, resource: &str| {
         let guard = redlatch.try_acquire(resource, options()).await.expect("a majority");
@@ -159,7 +156,7 @@ async fn assert_waiter_is_notified(redlatch: &Redlatch, server: &RedisServer, gu
 #[tokio::test]
 async fn the_master_that_sentinels_name_notifies_waiters() {
     let watched = Watched::start().await;
-    let redlatch = builder().node(watched.url()).build().expect("a client");
+    let redlatch = client_builder().node(watched.url()).build().expect("a client");
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     assert_waiter_is_notified(&redlatch, &watched.servers[0], guard).await;
 
@@ -186,7 +183,7 @@ async fn waiters_are_notified_while_sentinels_disagree() {
     let answers = |it: &Sentinels| it.try_query::<Value>(SENTINEL_PASSWORD, &question).is_ok();
     eventually("both sentinels answer", async || answers(&first) && answers(&second)).await;
     let hosts = format!("{},{}", first.hosts(), second.hosts());
-    let redlatch = builder().node(sentinel_url(&hosts)).build().expect("a client");
+    let redlatch = client_builder().node(sentinel_url(&hosts)).build().expect("a client");
     second.pause();
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     second.resume();
@@ -198,7 +195,8 @@ async fn waiters_are_notified_while_sentinels_disagree() {
 #[tokio::test]
 async fn the_restart_guard_sees_a_failover() {
     let watched = Watched::start().await;
-    let redlatch = builder().node(watched.url()).restart_guard(FOREVER).build().expect("a client");
+    let redlatch =
+        client_builder().node(watched.url()).restart_guard(FOREVER).build().expect("a client");
     assert_eq!(redlatch.declare_fresh().await.len(), 1);
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     watched.fail_over().await;
@@ -219,7 +217,7 @@ async fn a_sentinel_that_hangs_or_is_down_is_in_nobodys_way() {
     let down = Cluster::start(1);
     down[0].kill();
     let hosts = format!("{hung_addr},{},{}", down[0].addr(), watched.sentinels.hosts());
-    let redlatch = builder().node(sentinel_url(&hosts)).build().expect("a client");
+    let redlatch = client_builder().node(sentinel_url(&hosts)).build().expect("a client");
     hold(&redlatch, "job").await.release().await.expect("a release");
     assert_eq!(format!("{redlatch:?}").matches(PASSWORD).count(), 0);
 }
@@ -232,7 +230,7 @@ async fn what_is_wrong_with_sentinels_is_told_without_passwords() {
     for (url, reason) in
         [(wrong_name, "knows no primary nobody"), (wrong_login, "sentinel 127.0.0.1")]
     {
-        let redlatch = builder().node(url).build().expect("a client");
+        let redlatch = client_builder().node(url).build().expect("a client");
         let error = redlatch.try_acquire("job", options()).await.expect_err("no node");
         let text = format!("{error} {error:?}");
         assert!(text.contains(reason), "{text}");
@@ -257,7 +255,7 @@ fn an_address_with_several_hosts_that_does_not_work_is_told_without_its_password
         "redis+cluster://host?s3cret=1",
     ];
     for url in table {
-        let error = Redlatch::builder().node(url).build().expect_err(url);
+        let error = client_builder().node(url).build().expect_err(url);
         assert!(
             matches!(&error, Error::Invalid(InvalidInput::Address { index: 0, .. })),
             "{url}: {error:?}"
@@ -282,8 +280,8 @@ fn cluster_url(servers: &Cluster) -> String {
 #[tokio::test]
 async fn a_redis_cluster_is_one_node() {
     let servers = three_masters().await;
-    let redlatch = builder().node(cluster_url(&servers)).build().expect("a client");
-    let plain = builder().node(cluster_url(&servers)).plain().build().expect("a client");
+    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
+    let plain = client_builder().node(cluster_url(&servers)).plain().build().expect("a client");
     // Names in slots of all three.
     for name in ["a", "b", "c", "d", "e", "f"] {
         let guard = hold(&redlatch, name).await;
@@ -315,7 +313,7 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
             let rights: Vec<_> = RIGHTS.split(' ').chain([right]).collect();
             server.command(&[&user, rights.as_slice()].concat());
         }
-        let redlatch = builder().node(&url).build().expect("a client");
+        let redlatch = client_builder().node(&url).build().expect("a client");
         let guard = redlatch.try_acquire("job:1", options()).await?;
         guard.extend().await.expect("an extension");
         guard.release().await.expect("a release");
@@ -331,7 +329,7 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
 #[tokio::test]
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
-    let redlatch = builder().node(cluster_url(&servers)).build().expect("a client");
+    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
     let guard = hold(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
@@ -361,7 +359,7 @@ async fn a_lock_follows_its_slot_to_another_server() {
 #[tokio::test]
 async fn a_lock_is_released_while_its_slot_is_being_moved() {
     let servers = three_masters().await;
-    let redlatch = builder().node(cluster_url(&servers)).build().expect("a client");
+    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
     let guard = hold(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
@@ -380,7 +378,7 @@ async fn a_server_in_the_address_of_a_redis_cluster_may_hang() {
     let hung = TcpListener::bind("127.0.0.1:0").expect("a port");
     let first = format!("://{},", hung.local_addr().expect("its address"));
     let url = cluster_url(&servers).replacen("://", &first, 1);
-    let redlatch = builder().connect_timeout(FOREVER).node(url).build().expect("a client");
+    let redlatch = client_builder().connect_timeout(FOREVER).node(url).build().expect("a client");
     hold(&redlatch, "job").await.release().await.expect("a release");
 }
 
@@ -427,7 +425,7 @@ impl Replicated {
 #[tokio::test]
 async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     let cluster = Replicated::start().await;
-    let redlatch = builder().node(cluster_url(&cluster.servers)).build().expect("a client");
+    let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
     let guard = hold(&redlatch, "job").await;
     // The master waits until the replica has everything.
     let begun = async || cluster.replica().try_query::<()>(&["CLUSTER", "FAILOVER"]).is_ok();
@@ -450,7 +448,7 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
 #[tokio::test]
 async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     let cluster = Replicated::start().await;
-    let redlatch = builder().node(cluster_url(&cluster.servers)).build().expect("a client");
+    let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
     cluster.replica().pause();
     // Whatever is written from now on does not even wait for it.
     cluster.master().command(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
@@ -471,7 +469,7 @@ async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
 
 #[test]
 fn a_redis_cluster_has_no_restart_guard() {
-    let cluster = Redlatch::builder().node("redis+cluster://host").restart_guard(FOREVER).build();
+    let cluster = client_builder().node("redis+cluster://host").restart_guard(FOREVER).build();
     assert!(matches!(cluster, Err(Error::Invalid(InvalidInput::Options(_)))), "{cluster:?}");
 }
 
@@ -488,7 +486,8 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
         let password = *given.lock().expect("no panic");
         std::future::ready(Ok::<_, String>(Credentials::new("locker", password)))
     };
-    let redlatch = builder().node(server.url()).credentials(provider).build().expect("a client");
+    let redlatch =
+        client_builder().node(server.url()).credentials(provider).build().expect("a client");
     let guard = hold(&redlatch, "job").await;
     let kill = || server.command(&["CLIENT", "KILL", "USER", "locker"]);
 
@@ -523,7 +522,7 @@ async fn a_provider_that_fails_or_panics_is_asked_again() {
         }
     };
     let url = format!("redis://{}", server.addr());
-    let redlatch = builder().node(url).credentials(provider).build().expect("a client");
+    let redlatch = client_builder().node(url).credentials(provider).build().expect("a client");
     let mut told = Vec::new();
     let let_in = async || match redlatch.try_acquire("job", options()).await {
         Ok(_) => true,
@@ -562,7 +561,7 @@ impl redis::io::AsyncDNSResolver for Names {
 async fn named(server: &RedisServer) -> (Redlatch, Arc<Mutex<Vec<SocketAddr>>>) {
     let addresses = Arc::new(Mutex::new(vec![server.addr()]));
     let names = Names(addresses.clone());
-    let node = builder().node("redis://node.example").dns_resolver(names);
+    let node = client_builder().node("redis://node.example").dns_resolver(names);
     let redlatch = node.build().expect("a client");
     hold(&redlatch, "job").await.release().await.expect("a release");
     (redlatch, addresses)
@@ -590,7 +589,7 @@ async fn memorydb_is_recognized_by_its_name() {
         [("node.memorydb.eu-west-1.amazonaws.com", true), ("node.example", false)]
     {
         let names = Names(Arc::new(Mutex::new(vec![server.addr()])));
-        let node = builder().node(format!("redis://{name}")).dns_resolver(names);
+        let node = client_builder().node(format!("redis://{name}")).dns_resolver(names);
         let report = node.build().expect("a client").check_health(options()).await;
         let diagnostics = report.expect("options that fit").diagnostics;
         let forgets = diagnostics.iter().any(|it| it.problem.kind() == "not_persistent");
@@ -617,10 +616,9 @@ async fn a_connector_is_called_for_each_connection() {
     let (counted, url) = (calls.clone(), server.url());
     let connect = move || {
         *counted.lock().expect("no panic") += 1;
-        let client = redis::Client::open(url.clone());
-        async move { client?.get_multiplexed_async_connection().await }
+        connect(url.clone())
     };
-    let redlatch = builder().connector("mine", connect).build().expect("a client");
+    let redlatch = client_builder().connector("mine", connect).build().expect("a client");
     hold(&redlatch, "job").await.release().await.expect("a release");
     assert_eq!(*calls.lock().expect("no panic"), 1);
     server.restart();

@@ -4,10 +4,10 @@
 use std::env;
 use std::time::Duration;
 
-use redlatch::{Builder, Error, LockState, Options, Redlatch};
+use redlatch::{Error, LockState, Options, Redlatch};
 use redlatch_tests::{
     Certificates, ClientAuth, Cluster, PATIENCE, RedisServer, RedisServerBuilder, Sentinels,
-    redis_cluster,
+    client_builder, redis_cluster,
 };
 use tempfile::TempDir;
 
@@ -20,10 +20,6 @@ const SENTINEL_PASSWORD: &str = "guard-dog";
 
 fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-fn builder() -> Builder {
-    Redlatch::builder().connect_timeout(PATIENCE)
 }
 
 /// All that is done to a lock.
@@ -42,14 +38,14 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
 fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     let Ok(url) = env::var(CHILD) else { return false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let redlatch = builder().node(url).build().expect("a client");
+    let redlatch = client_builder().node(url).build().expect("a client");
     runtime.expect("a runtime").block_on(work(redlatch));
     true
 }
 
 /// It says why, and nothing that is secret.
 async fn assert_not_trusted(url: &str) {
-    let redlatch = builder().node(url).build().expect("a client");
+    let redlatch = client_builder().node(url).build().expect("a client");
     let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
     let text = format!("{error} {error:?}");
@@ -75,7 +71,7 @@ async fn a_certificate_that_cannot_be_trusted_is_answered_by_what_to_do() {
     let second = second.args(&["--tls-cert-file", &certificate, "--tls-key-file", &key]).start();
     let insecure = format!("{}#insecure", server.tls_url());
     for (url, advice) in [(second.tls_url(), "CA:FALSE"), (insecure, "leave out `#insecure`")] {
-        let redlatch = builder().node(&url).build().expect("a client");
+        let redlatch = client_builder().node(&url).build().expect("a client");
         let error = redlatch.try_acquire("job", options()).await.expect_err(&url);
         assert!(error.to_string().contains(advice), "{error}");
     }

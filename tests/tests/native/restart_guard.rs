@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use redlatch::{Builder, Error, Guard, Options, Redlatch, Vote};
 use redlatch_core::wire::{MARKER, QUARANTINE};
-use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{
+    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, in_virtual_time,
+};
 
-/// The longest ttl in use, where a test waits for it.
+/// The longest ttl in use, where a test waits for it in virtual time.
 const MAX_TTL: Duration = Duration::from_secs(2);
 /// The longest ttl in use, where a test must not live to see its end.
 const FOREVER: Duration = Duration::from_secs(600);
 
 fn builder(cluster: &Cluster) -> Builder {
-    let builder = Redlatch::builder().connect_timeout(PATIENCE);
+    let builder = client_builder();
     cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
 }
 
@@ -39,13 +41,6 @@ fn assert_quarantined(result: Result<Guard, Error>, max_ttl: Duration) -> Error 
     let Error::Quarantined { remaining, .. } = &error else { panic!("{error:?}") };
     assert!(*remaining <= max_ttl, "{remaining:?}");
     error
-}
-
-/// Releases a lock whose ttl is so short that a slow machine may have lost it by now.
-async fn give_back(guard: Guard) {
-    if let Err(error) = guard.release().await {
-        assert!(matches!(error, Error::Lost { .. }), "{error:?}");
-    }
 }
 
 /// The node's own clock, in milliseconds since 1970.
@@ -129,45 +124,50 @@ async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
 }
 
 /// R16.
-#[tokio::test]
-async fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_passed() {
-    let cluster = Cluster::start(3);
-    let redlatch = fresh(&cluster, MAX_TTL).await;
-    let first = redlatch.acquire("job", options(MAX_TTL)).await.expect("a free lock");
-    for node in cluster.iter().take(2) {
-        node.kill();
-        node.restart();
-    }
-    let restarted: Vec<_> = cluster.iter().take(2).map(clock_of).collect();
-    let mut refusals = 0;
-    let second = loop {
-        match guarded(&cluster, MAX_TTL).try_acquire("job", options(MAX_TTL)).await {
-            Ok(second) => break second,
-            Err(_) => refusals += 1,
+#[test]
+fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_passed() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = fresh(&cluster, MAX_TTL).await;
+        let first = redlatch.acquire("job", options(MAX_TTL)).await.expect("a free lock");
+        for node in cluster.iter().take(2) {
+            node.kill();
+            node.restart();
         }
-    };
-    assert!(!first.is_valid(), "two holders");
-    assert!(refusals > 0);
-    // A majority of the second lock has at least one of the two, which waited by its own clock.
-    let waited = cluster
-        .iter()
-        .zip(&restarted)
-        .filter(|(node, since)| clock_of(node) - **since >= MAX_TTL.as_millis());
-    assert!(waited.count() >= 1);
-    give_back(second).await;
+        let restarted: Vec<_> = cluster.iter().take(2).map(clock_of).collect();
+        let mut refusals = 0;
+        let second = loop {
+            match guarded(&cluster, MAX_TTL).try_acquire("job", options(MAX_TTL)).await {
+                Ok(second) => break second,
+                Err(_) => refusals += 1,
+            }
+        };
+        assert!(!first.is_valid(), "two holders");
+        assert!(refusals > 0);
+        // A majority of the second lock has at least one of the two, which waited by its own clock.
+        let waited = cluster
+            .iter()
+            .zip(&restarted)
+            .filter(|(node, since)| clock_of(node) - **since >= MAX_TTL.as_millis());
+        assert!(waited.count() >= 1);
+        second.release().await.expect("a release");
+    });
 }
 
 /// R13, R16: whoever waits is let in when the nodes vote again.
-#[tokio::test]
-async fn an_acquire_waits_for_the_end_of_the_quarantine() {
-    let cluster = Cluster::start(3);
-    let redlatch = guarded(&cluster, MAX_TTL);
-    let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("the nodes vote again");
-    let waiting = cluster.iter().filter(|node| node.owner_of(text(QUARANTINE)) != Owner::Nobody);
-    assert!(waiting.count() <= 1);
-    give_back(guard).await;
-    let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("once is enough");
-    give_back(guard).await;
+#[test]
+fn an_acquire_waits_for_the_end_of_the_quarantine() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = guarded(&cluster, MAX_TTL);
+        let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("the nodes vote again");
+        let waiting =
+            cluster.iter().filter(|node| node.owner_of(text(QUARANTINE)) != Owner::Nobody);
+        assert!(waiting.count() <= 1);
+        guard.release().await.expect("a release");
+        let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("once is enough");
+        guard.release().await.expect("a release");
+    });
 }
 
 fn is_on_every_node(cluster: &Cluster) -> bool {
@@ -252,37 +252,41 @@ async fn a_node_that_was_restored_from_an_old_snapshot_is_quarantined() {
 }
 
 /// R16: no holder may rely on a key for longer than others keep away.
-#[tokio::test]
-async fn a_ttl_above_the_longest_is_refused() {
-    let cluster = Cluster::start(3);
-    let redlatch = fresh(&cluster, MAX_TTL).await;
-    let longer = options(MAX_TTL + Duration::from_millis(1));
-    let error = redlatch.try_acquire("job", longer).await.expect_err("it is too long");
-    let message = error.to_string();
-    assert!(message.contains("the ttl is longer than the restart guard"), "{message}");
-    assert_eq!(cluster.owner_of("job"), vec![Owner::Nobody; 3]);
-    let longest = options(MAX_TTL);
-    let guard = redlatch.try_acquire("job", longest).await.expect("as long as the longest");
-    give_back(guard).await;
+#[test]
+fn a_ttl_above_the_longest_is_refused() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = fresh(&cluster, MAX_TTL).await;
+        let longer = options(MAX_TTL + Duration::from_millis(1));
+        let error = redlatch.try_acquire("job", longer).await.expect_err("it is too long");
+        let message = error.to_string();
+        assert!(message.contains("the ttl is longer than the restart guard"), "{message}");
+        assert_eq!(cluster.owner_of("job"), vec![Owner::Nobody; 3]);
+        let longest = options(MAX_TTL);
+        let guard = redlatch.try_acquire("job", longest).await.expect("as long as the longest");
+        guard.release().await.expect("a release");
+    });
 }
 
 /// R16: and its votes come back without anybody's doing.
-#[tokio::test]
-async fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
-    let cluster = Cluster::start(3);
-    let redlatch = fresh(&cluster, MAX_TTL).await;
-    give_back(redlatch.try_acquire("job", options(MAX_TTL)).await.expect("it")).await;
-    cluster[0].kill();
-    cluster[0].restart();
-    let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("two are enough");
-    assert_eq!(cluster[0].owner_of("job"), Owner::Nobody);
-    give_back(guard).await;
+#[test]
+fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = fresh(&cluster, MAX_TTL).await;
+        redlatch.using("job", options(MAX_TTL), async |_| {}).await.expect("a free lock");
+        cluster[0].kill();
+        cluster[0].restart();
+        let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("two are enough");
+        assert_eq!(cluster[0].owner_of("job"), Owner::Nobody);
+        guard.release().await.expect("a release");
 
-    // Without the second node there is no majority but with the first.
-    cluster[1].kill();
-    let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("it votes again");
-    assert_ne!(cluster[0].owner_of("job"), Owner::Nobody);
-    give_back(guard).await;
+        // Without the second node there is no majority but with the first.
+        cluster[1].kill();
+        let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("it votes again");
+        assert_ne!(cluster[0].owner_of("job"), Owner::Nobody);
+        guard.release().await.expect("a release");
+    });
 }
 
 /// R16: it takes two of five to be without a majority of the rest.

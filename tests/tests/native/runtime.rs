@@ -2,14 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
-use std::time::Duration;
 
-use redlatch::{Error, Options, Redlatch};
-use redlatch_tests::{Cluster, Owner, eventually, unique_resource};
+use redlatch::{Error, Redlatch};
+use redlatch_tests::{Cluster, Owner, client_builder, connect, eventually, unique_resource};
 use tokio::runtime::{Handle, Runtime};
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
+use super::support::{FOREVER, endless};
 
 /// A runtime whose tasks run on one thread, beside that of the test.
 fn runtime() -> Runtime {
@@ -18,7 +16,7 @@ fn runtime() -> Runtime {
 }
 
 fn client_on(handle: &Handle, cluster: &Cluster) -> Redlatch {
-    let nodes = cluster.urls().into_iter().fold(Redlatch::builder(), redlatch::Builder::node);
+    let nodes = cluster.urls().into_iter().fold(client_builder(), redlatch::Builder::node);
     nodes.runtime(handle.clone()).build().expect("a client")
 }
 
@@ -30,26 +28,21 @@ fn is_free(cluster: &Cluster, resource: &str) -> bool {
 async fn locks_are_carried_on_the_runtime_that_was_given() {
     let cluster = Cluster::start(3);
     let seen: Arc<Mutex<Vec<ThreadId>>> = Arc::default();
-    let mut builder = Redlatch::builder().runtime(Handle::current());
+    let mut builder = client_builder().runtime(Handle::current());
     for (index, url) in cluster.urls().into_iter().enumerate() {
-        let (client, seen) = (redlatch_client(&url), seen.clone());
+        let seen = seen.clone();
         builder = builder.connector(format!("n{index}"), move || {
             seen.lock().expect("no panic").push(thread::current().id());
-            let client = client.clone();
-            async move { client.get_multiplexed_async_connection().await }
+            connect(url.clone())
         });
     }
     let redlatch = builder.build().expect("a client");
     let resource = unique_resource("here");
-    let guard = redlatch.acquire(&resource, FOREVER).await.expect("a lock");
+    let guard = redlatch.acquire(&resource, endless()).await.expect("a lock");
     assert!(guard.is_valid());
     guard.release().await.expect("a release");
     let seen = seen.lock().expect("no panic").clone();
     assert_eq!(seen, vec![thread::current().id(); 3], "connected on this thread");
-}
-
-fn redlatch_client(url: &str) -> redis::Client {
-    redis::Client::open(url).expect("a URL")
 }
 
 #[tokio::test]
@@ -57,7 +50,7 @@ async fn a_guard_that_is_dropped_is_released_by_the_runtime() {
     let (cluster, runtime) = (Cluster::start(3), runtime());
     let redlatch = client_on(runtime.handle(), &cluster);
     let resource = unique_resource("dropped");
-    let guard = redlatch.acquire(&resource, FOREVER).await.expect("a lock");
+    let guard = redlatch.acquire(&resource, endless()).await.expect("a lock");
     assert!(!is_free(&cluster, &resource));
     drop(guard);
     eventually("all nodes are free", async || is_free(&cluster, &resource)).await;
@@ -70,7 +63,7 @@ fn shutdown_waits_for_what_the_runtime_has_to_release() {
     let redlatch = client_on(runtime.handle(), &cluster);
     let resource = unique_resource("shutdown");
     // The caller is on no runtime at all.
-    drop(pollster::block_on(redlatch.acquire(&resource, FOREVER)).expect("a lock"));
+    drop(pollster::block_on(redlatch.acquire(&resource, endless())).expect("a lock"));
     pollster::block_on(redlatch.shutdown());
     assert!(is_free(&cluster, &resource));
 }
@@ -79,14 +72,14 @@ fn shutdown_waits_for_what_the_runtime_has_to_release() {
 fn no_lock_is_got_and_none_is_kept_after_the_runtime_has_ended() {
     let (cluster, runtime) = (Cluster::start(3), runtime());
     let redlatch = client_on(runtime.handle(), &cluster);
-    let options = Options::new(Duration::from_secs(30)).renew_up_to(FOREVER);
+    let options = endless().renew_up_to(FOREVER);
     let resource = unique_resource("ended");
     let guard = pollster::block_on(redlatch.acquire(&resource, options)).expect("a lock");
     drop(runtime);
     // Nobody renews it. It is told to be lost, rather than believed in for ever.
     pollster::block_on(guard.lost());
     let other = unique_resource("after");
-    let late = pollster::block_on(redlatch.acquire(&other, FOREVER));
+    let late = pollster::block_on(redlatch.acquire(&other, endless()));
     assert!(matches!(late, Err(Error::Closed)), "{late:?}");
     assert!(is_free(&cluster, &other));
     pollster::block_on(redlatch.shutdown());

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use redis::{ClientTlsConfig, TlsCertificates};
 use redlatch::{Builder, Error, InvalidInput, LockState, Options, Redlatch};
-use redlatch_tests::{Certificates, ClientAuth, Cluster, Owner, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{
+    Certificates, ClientAuth, Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually,
+};
 
 use super::support::{CHILD, ends, run_in_child};
 
@@ -19,12 +21,11 @@ fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
-fn builder() -> Builder {
-    Redlatch::builder().connect_timeout(PATIENCE)
-}
-
 fn client<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Redlatch {
-    urls.into_iter().fold(builder(), |builder, url| builder.node(url)).build().expect("a client")
+    urls.into_iter()
+        .fold(client_builder(), |builder, url| builder.node(url))
+        .build()
+        .expect("a client")
 }
 
 /// Everything that needs a right of its own.
@@ -114,7 +115,7 @@ fn grant(server: &RedisServer, rights: &[&str]) {
 }
 
 fn as_locker(server: &RedisServer) -> Builder {
-    builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
+    client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
 }
 
 /// That a round trip needs each of `rights` and nothing else.
@@ -236,7 +237,7 @@ async fn a_right_that_is_missing_is_named() {
 #[tokio::test]
 async fn an_acquire_ends_at_once_when_access_is_denied() {
     let server = RedisServer::start();
-    let stranger = builder().node(format!("redis://locker:wrong@{}", server.addr()));
+    let stranger = client_builder().node(format!("redis://locker:wrong@{}", server.addr()));
     let cases: [(_, &[&str], _); 3] = [
         (stranger, &[], "uthentication failed"),
         (as_locker(&server), &["~*", "+get"], "NOPERM"),
@@ -278,7 +279,8 @@ fn tls_client(
     let client = |node: &RedisServer| {
         redis::Client::build_with_tls(node.tls_url(), certificates(node)).expect("a client")
     };
-    let builder = cluster.iter().fold(builder(), |builder, node| builder.client(client(node)));
+    let builder =
+        cluster.iter().fold(client_builder(), |builder, node| builder.client(client(node)));
     builder.build().expect("a client")
 }
 
@@ -362,7 +364,7 @@ fn whoever_gives_a_client_with_tls_need_not_choose_a_crypto_provider() {
     if let Ok(url) = env::var(CHILD) {
         let certificates = TlsCertificates { client_tls: None, root_cert: None };
         let given = redis::Client::build_with_tls(url, certificates).expect("a client");
-        let redlatch = builder().client(given).build().expect("a client");
+        let redlatch = client_builder().client(given).build().expect("a client");
         assert!(rustls::crypto::CryptoProvider::get_default().is_some(), "{redlatch:?}");
         return;
     }
@@ -375,7 +377,7 @@ async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
     let server = RedisServer::builder().tls(ClientAuth::Optional).start();
     let tls_port = server.tls_url().replace("rediss", "redis");
     for url in [format!("rediss://{}", server.addr()), tls_port] {
-        let brief = Redlatch::builder().connect_timeout(Duration::from_millis(300)).node(url);
+        let brief = client_builder().connect_timeout(Duration::from_millis(300)).node(url);
         let redlatch = brief.build().expect("a client");
         let acquire = redlatch.try_acquire("job", options());
         let error = tokio::time::timeout(2 * PATIENCE, acquire).await.expect("an end");
@@ -426,7 +428,7 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
         "",
     ];
     for url in table {
-        let build = Redlatch::builder().node("redis://fine").node(url).build();
+        let build = client_builder().node("redis://fine").node(url).build();
         let error = build.expect_err(url);
         assert!(
             matches!(&error, Error::Invalid(InvalidInput::Address { index: 1, .. })),

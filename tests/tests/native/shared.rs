@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Error, Guard, LockState, Options, Redlatch};
-use redlatch_core::wire::RELEASE;
-use redlatch_tests::{Cluster, eventually};
+use redlatch_core::wire::{RELEASE, SHARED};
+use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time, new_client};
 
-use super::support::{FOREVER, connected, endless, ends};
+use tokio::time::sleep;
+
+use super::support::{FOREVER, Nodes, connected, endless, ends, runs};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
 async fn start() -> (Cluster, Redlatch) {
     let cluster = Cluster::start(1);
-    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    let redlatch = new_client(cluster.urls());
     connected(&redlatch).await;
     (cluster, redlatch)
 }
@@ -61,7 +63,7 @@ async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last
 #[tokio::test]
 async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
     let (cluster, redlatch) = start().await;
-    let polling = Redlatch::builder().node(cluster[0].url()).plain().build().unwrap();
+    let polling = client_builder().node(cluster[0].url()).plain().build().unwrap();
     for client in [&redlatch, &polling] {
         let first = read(&redlatch).await.unwrap();
         let writer = wait(client, endless());
@@ -83,18 +85,45 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
     }
 }
 
-#[tokio::test]
-async fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up() {
-    let (cluster, redlatch) = start().await;
-    let token = format!("{:040}", 2);
-    let clean_up = || cluster[0].command(&["EVAL", RELEASE.text, "2", "db", QUEUE, &token, "1"]);
-    let first = read(&redlatch).await.unwrap();
-    clean_up();
-    let _reader = wait(&redlatch, endless().shared());
-    eventually("it waits", async || redlatch.inspect("db").await.unwrap().waiters.len() == 1).await;
-    first.release().await.unwrap();
-    clean_up();
-    assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db"]), 0);
+/// R18. The reader would get in beside the first one, and the writer would wait for both.
+#[test]
+fn a_slow_answer_does_not_put_a_reader_ahead_of_a_waiting_writer() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(1);
+        let redlatch = nodes.connect().await;
+        let first = read(&redlatch).await.unwrap();
+        let writer = wait(&redlatch, endless());
+        wanted(&nodes.servers).await;
+
+        let slow = nodes.inject(|| runs(SHARED).nth(1), Fault::HoldReply);
+        let reader = wait(&redlatch, endless().shared());
+        sleep(Duration::from_millis(400)).await;
+        slow[0].release();
+        sleep(Duration::from_secs(2)).await;
+        assert!(slow[0].struck() == 1 && !reader.is_finished());
+
+        first.release().await.unwrap();
+        ends(writer).await.unwrap().release().await.unwrap();
+        ends(reader).await.unwrap().release().await.unwrap();
+    });
+}
+
+#[test]
+fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up() {
+    in_virtual_time(async {
+        let (cluster, redlatch) = start().await;
+        let token = format!("{:040}", 2);
+        let clean_up =
+            || cluster[0].command(&["EVAL", RELEASE.text, "2", "db", QUEUE, &token, "1"]);
+        let first = read(&redlatch).await.unwrap();
+        clean_up();
+        let _reader = wait(&redlatch, endless().shared());
+        eventually("it waits", async || redlatch.inspect("db").await.unwrap().waiters.len() == 1)
+            .await;
+        first.release().await.unwrap();
+        clean_up();
+        assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db"]), 0);
+    });
 }
 
 #[tokio::test]

@@ -8,13 +8,9 @@ use std::time::Duration;
 use redlatch::{Options, Redlatch};
 use redlatch_core::wire::{Script, all_scripts};
 use redlatch_tests::{
-    Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then,
-    eventually,
+    Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Rule,
+    Then, client_builder, eventually, new_client,
 };
-
-/// Longest time in which anything may end. No test measures time: this only tells an end from a
-/// hang, on a machine however slow.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// Longer than any test runs. What takes a share of this does not end within a test at all, so a
 /// test that passes has not waited for it.
@@ -41,7 +37,7 @@ impl Nodes {
 
     /// A client by way of the proxies, connected to all nodes.
     pub(crate) async fn connect(&self) -> Redlatch {
-        let redlatch = Redlatch::new(self.proxies.iter().map(FaultProxy::url)).expect("a client");
+        let redlatch = new_client(self.proxies.iter().map(FaultProxy::url));
         connected(&redlatch).await;
         redlatch
     }
@@ -49,7 +45,7 @@ impl Nodes {
     /// A client that no fault of the proxies touches, not connected yet.
     pub(crate) fn bystander(&self) -> Redlatch {
         // It has other addresses than those of the proxies, so any key of theirs would keep it out.
-        let builder = Redlatch::builder().accept_other_nodes();
+        let builder = client_builder().accept_other_nodes();
         self.servers.urls().iter().fold(builder, redlatch::Builder::node).build().expect("a client")
     }
 
@@ -119,7 +115,7 @@ pub(crate) fn endless() -> Options {
 
 /// The end of `future`, which must have one.
 pub(crate) async fn ends<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LIMIT, future).await.expect("it ends")
+    tokio::time::timeout(PATIENCE, future).await.expect("it ends")
 }
 
 /// Waits until `redlatch` has had every answer that nodes owe it, and has seen to what it learnt

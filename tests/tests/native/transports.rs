@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch::transport::{Error, Reply, Transport};
 use redlatch::{Options, Redlatch};
 use redlatch_example_fred::Fred;
-use redlatch_tests::{RedisServer, eventually};
+use redlatch_tests::{RedisServer, client_builder, eventually, new_client};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -18,7 +18,7 @@ fn fred(server: &RedisServer) -> Fred {
 }
 
 fn client(transport: impl Transport) -> Redlatch {
-    let builder = Redlatch::builder().connect_timeout(FOREVER);
+    let builder = client_builder().connect_timeout(FOREVER);
     builder.transport("a", transport).build().expect("a client")
 }
 
@@ -42,7 +42,7 @@ async fn hand_over(
     options: Options,
     is_ready: impl Fn(&[String]) -> bool,
 ) {
-    let holder = Redlatch::new([server.url()]).expect("a client");
+    let holder = new_client([server.url()]);
     let held = ends(holder.acquire("job", endless())).await.expect("it is free");
     let fence = held.fence();
     let release = async {
@@ -155,7 +155,7 @@ impl Transport for Scripted {
 async fn late_acquires_that_are_answered_together_are_all_released() {
     let (gate, may_answer) = watch::channel(false);
     let late_releases = Arc::new(AtomicUsize::new(0));
-    let builder = Redlatch::builder().plain().accept_other_nodes().anonymous();
+    let builder = client_builder().plain().accept_other_nodes().anonymous();
     let builder = (0..5).fold(builder.runtime(Handle::current()), |builder, node| {
         let (may_answer, late_releases) = (may_answer.clone(), late_releases.clone());
         let acquires = AtomicUsize::new(0);

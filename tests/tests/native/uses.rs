@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
 use redlatch::{Error, Inspection, LockState, Loss, Problem, Redlatch};
-use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
+use redlatch_tests::{
+    Cluster, client_builder, eventually, in_virtual_time, new_client, unique_resource,
+};
 use tokio::sync::oneshot;
 
 use super::support::{FOREVER, endless, ends};
 
 fn client(cluster: &Cluster, name: &str) -> Redlatch {
-    let builder = Redlatch::builder().connect_timeout(PATIENCE).client_name(name);
+    let builder = client_builder().client_name(name);
     cluster.urls().into_iter().fold(builder, |it, url| it.node(url)).build().expect("a client")
 }
 
@@ -34,84 +36,91 @@ async fn waiting(redlatch: &Redlatch, resource: &str, count: usize) -> Inspectio
 
 // Once.
 
-#[tokio::test]
-async fn one_of_many_replicas_runs_a_job() {
-    let cluster = Cluster::start(3);
-    let job = unique_resource("job");
-    let runs = AtomicUsize::new(0);
-    for run in ["monday", "tuesday"] {
-        let replicas = clients(&cluster, 8);
-        let outputs = replicas.iter().map(|redlatch| {
-            redlatch.once(&job, run, endless(), async |_| {
-                runs.fetch_add(1, Ordering::Relaxed);
-                Ok::<_, Error>(run)
-            })
-        });
-        let outputs = join_all(outputs).await;
-        let outputs: Vec<_> = outputs.into_iter().filter_map(|it| it.expect("no error")).collect();
-        assert_eq!(outputs, [run]);
-        // A replica that is late finds that the job was done.
-        let late = client(&cluster, "late");
-        let late = late.once(&job, run, endless(), async |_| Ok::<_, Error>(()));
-        assert_eq!(late.await.expect("no error"), None);
-    }
-    assert_eq!(runs.load(Ordering::Relaxed), 2);
+#[test]
+fn one_of_many_replicas_runs_a_job() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let job = unique_resource("job");
+        let runs = AtomicUsize::new(0);
+        for run in ["monday", "tuesday"] {
+            let replicas = clients(&cluster, 8);
+            let outputs = replicas.iter().map(|redlatch| {
+                redlatch.once(&job, run, endless(), async |_| {
+                    runs.fetch_add(1, Ordering::Relaxed);
+                    Ok::<_, Error>(run)
+                })
+            });
+            let outputs = join_all(outputs).await;
+            let outputs: Vec<_> =
+                outputs.into_iter().filter_map(|it| it.expect("no error")).collect();
+            assert_eq!(outputs, [run]);
+            // A replica that is late finds that the job was done.
+            let late = client(&cluster, "late");
+            let late = late.once(&job, run, endless(), async |_| Ok::<_, Error>(()));
+            assert_eq!(late.await.expect("no error"), None);
+        }
+        assert_eq!(runs.load(Ordering::Relaxed), 2);
+    });
 }
 
 // Lead.
 
-#[tokio::test]
-async fn the_next_candidate_leads_when_the_leader_stops_or_loses_its_lock() {
-    let cluster = Cluster::start(3);
-    let role = unique_resource("role");
-    let terms = Arc::new(Mutex::new(Vec::new()));
-    let candidate = |redlatch: Redlatch| {
-        let (stop, stopped) = oneshot::channel::<()>();
-        let (role, terms) = (role.clone(), terms.clone());
-        let stopped = async move { drop(stopped.await) };
-        let leading = tokio::spawn(async move {
-            let lead = redlatch.lead(role, Duration::from_secs(5), stopped, |lock| {
-                terms.lock().expect("a list").push(lock.fence());
-                pending::<()>()
+#[test]
+fn the_next_candidate_leads_when_the_leader_stops_or_loses_its_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let role = unique_resource("role");
+        let terms = Arc::new(Mutex::new(Vec::new()));
+        let candidate = |redlatch: Redlatch| {
+            let (stop, stopped) = oneshot::channel::<()>();
+            let (role, terms) = (role.clone(), terms.clone());
+            let stopped = async move { drop(stopped.await) };
+            let leading = tokio::spawn(async move {
+                let lead = redlatch.lead(role, Duration::from_secs(5), stopped, |lock| {
+                    terms.lock().expect("a list").push(lock.fence());
+                    pending::<()>()
+                });
+                lead.await
             });
-            lead.await
-        });
-        (stop, leading)
-    };
-    let elections = |count: usize| {
-        let terms = terms.clone();
-        let what = format!("election {count}");
-        async move {
-            eventually(&what, async || terms.lock().expect("a list").len() == count).await;
-        }
-    };
-    let (stop_first, first) = candidate(client(&cluster, "first"));
-    elections(1).await;
-    let observer = client(&cluster, "observer");
-    let (stop_second, second) = candidate(client(&cluster, "second"));
-    waiting(&observer, &role, 1).await;
-    // Both stay candidates whatever happens to the lock.
-    assert!(observer.revoke_now(&*role).await.expect("a majority"));
-    elections(2).await;
-    waiting(&observer, &role, 1).await;
-    let leader = inspect(&observer, &role).await.holder.expect("a name");
-    assert_eq!(&*leader.name, "second");
-    drop(stop_second);
-    assert_eq!(ends(second).await.expect("no panic").expect("no error"), None);
-    elections(3).await;
-    drop(stop_first);
-    assert_eq!(ends(first).await.expect("no panic").expect("no error"), None);
-    eventually("nobody leads", async || inspect(&observer, &role).await.state == LockState::Free)
+            (stop, leading)
+        };
+        let elections = |count: usize| {
+            let terms = terms.clone();
+            let what = format!("election {count}");
+            async move {
+                eventually(&what, async || terms.lock().expect("a list").len() == count).await;
+            }
+        };
+        let (stop_first, first) = candidate(client(&cluster, "first"));
+        elections(1).await;
+        let observer = client(&cluster, "observer");
+        let (stop_second, second) = candidate(client(&cluster, "second"));
+        waiting(&observer, &role, 1).await;
+        // Both stay candidates whatever happens to the lock.
+        assert!(observer.revoke_now(&*role).await.expect("a majority"));
+        elections(2).await;
+        waiting(&observer, &role, 1).await;
+        let leader = inspect(&observer, &role).await.holder.expect("a name");
+        assert_eq!(&*leader.name, "second");
+        drop(stop_second);
+        assert_eq!(ends(second).await.expect("no panic").expect("no error"), None);
+        elections(3).await;
+        drop(stop_first);
+        assert_eq!(ends(first).await.expect("no panic").expect("no error"), None);
+        eventually("nobody leads", async || {
+            inspect(&observer, &role).await.state == LockState::Free
+        })
         .await;
-    let terms = terms.lock().expect("a list");
-    assert!(terms.is_sorted_by(|a, b| a < b), "{terms:?}");
+        let terms = terms.lock().expect("a list");
+        assert!(terms.is_sorted_by(|a, b| a < b), "{terms:?}");
+    });
 }
 
 #[tokio::test]
 async fn a_leader_that_has_done_its_work_returns_it() {
     let cluster = Cluster::start(1);
     let redlatch = client(&cluster, "leader");
-    let lead = redlatch.lead("role", FOREVER, pending(), async |lock| lock.is_valid());
+    let lead = redlatch.lead("role", endless(), pending(), async |lock| lock.is_valid());
     assert_eq!(ends(lead).await.expect("no error"), Some(true));
     let error = redlatch.lead("", FOREVER, pending(), async |_| ()).await.expect_err("no name");
     assert!(matches!(error, Error::Invalid(_)), "{error:?}");
@@ -148,28 +157,30 @@ async fn a_semaphore_lets_so_many_in_and_everybody_in_the_end() {
     assert!((1..=PERMITS).contains(&most.load(Ordering::SeqCst)), "{most:?}");
 }
 
-#[tokio::test]
-async fn a_permit_that_is_released_goes_to_the_client_that_waits() {
-    let cluster = Cluster::start(3);
-    let name = unique_resource("exports");
-    let (holder, waiter) = (client(&cluster, "holder"), client(&cluster, "waiter"));
-    let [held, wanted] = [&holder, &waiter].map(|it| it.semaphore(&*name, 2).expect("permits"));
-    let _kept = held.acquire(endless()).await.expect("a permit");
-    let released = held.acquire(endless()).await.expect("a permit");
-    let error = wanted.try_acquire(endless()).await.expect_err("there are two");
-    assert!(
-        matches!(&error, Error::Contended { resources, .. } if *resources == (&name).into()),
-        "{error:?}"
-    );
+#[test]
+fn a_permit_that_is_released_goes_to_the_client_that_waits() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let name = unique_resource("exports");
+        let (holder, waiter) = (client(&cluster, "holder"), client(&cluster, "waiter"));
+        let [held, wanted] = [&holder, &waiter].map(|it| it.semaphore(&*name, 2).expect("permits"));
+        let _kept = held.acquire(endless()).await.expect("a permit");
+        let released = held.acquire(endless()).await.expect("a permit");
+        let error = wanted.try_acquire(endless()).await.expect_err("there are two");
+        assert!(
+            matches!(&error, Error::Contended { resources, .. } if *resources == (&name).into()),
+            "{error:?}"
+        );
 
-    let one = released.resources().to_string();
-    let release = async {
-        waiting(&holder, &one, 1).await;
-        released.release().await.expect("a release");
-    };
-    let acquire = wanted.acquire(endless().wait(FOREVER));
-    let (permit, ()) = ends(futures_util::future::join(acquire, release)).await;
-    assert_eq!(permit.expect("a permit").resources().to_string(), one);
+        let one = released.resources().to_string();
+        let release = async {
+            waiting(&holder, &one, 1).await;
+            released.release().await.expect("a release");
+        };
+        let acquire = wanted.acquire(endless().wait(FOREVER));
+        let (permit, ()) = ends(futures_util::future::join(acquire, release)).await;
+        assert_eq!(permit.expect("a permit").resources().to_string(), one);
+    });
 }
 
 #[tokio::test]
@@ -177,7 +188,7 @@ async fn clients_with_another_number_of_permits_are_reported() {
     let cluster = Cluster::start(1);
     let heard = Arc::new(Mutex::new(Vec::new()));
     let listener = heard.clone();
-    let builder = Redlatch::builder().node(&cluster.urls()[0]).on_diagnostic(move |diagnostic| {
+    let builder = client_builder().node(&cluster.urls()[0]).on_diagnostic(move |diagnostic| {
         listener.lock().expect("a list").push(diagnostic.problem.clone());
     });
     let redlatch = builder.build().expect("a client");
@@ -193,53 +204,49 @@ async fn clients_with_another_number_of_permits_are_reported() {
 
 /// Waits in vain for a lock that is taken, and returns the error.
 async fn refusal(redlatch: &Redlatch, resource: &str) -> Error {
-    loop {
-        let wait = endless().wait(Duration::from_millis(20));
-        let error = redlatch.acquire(resource, wait).await.expect_err("it is taken");
-        // Tries again if this machine was too slow for an answer.
-        if !matches!(error, Error::DeadlineExceeded { .. }) {
-            return error;
-        }
-    }
+    let wait = endless().wait(Duration::from_millis(100));
+    redlatch.acquire(resource, wait).await.expect_err("it is taken")
 }
 
-#[tokio::test]
-async fn whoever_waited_in_vain_learns_who_holds_the_lock() {
-    let cluster = Cluster::start(3);
-    let (holder, other) = (client(&cluster, "exporter on worker-7"), client(&cluster, "other"));
-    let resource = unique_resource("report");
-    let guard = holder.acquire(&*resource, endless()).await.expect("a free lock");
-    let named = async || {
-        let error = refusal(&other, &resource).await;
-        let Error::Contended { holder, .. } = &error else { panic!("{error:?}") };
-        holder.as_ref().is_some_and(|holder| {
-            let text = format!("lock {resource} is held by exporter on worker-7 for ");
-            assert!(error.to_string().starts_with(&text), "{error}");
-            holder.since.is_some()
-        })
-    };
-    // The name is written in the background.
-    eventually("the error names the holder", named).await;
+#[test]
+fn whoever_waited_in_vain_learns_who_holds_the_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let (holder, other) = (client(&cluster, "exporter on worker-7"), client(&cluster, "other"));
+        let resource = unique_resource("report");
+        let guard = holder.acquire(&*resource, endless()).await.expect("a free lock");
+        let named = async || {
+            let error = refusal(&other, &resource).await;
+            let Error::Contended { holder, .. } = &error else { panic!("{error:?}") };
+            holder.as_ref().is_some_and(|holder| {
+                let text = format!("lock {resource} is held by exporter on worker-7 for ");
+                assert!(error.to_string().starts_with(&text), "{error}");
+                holder.since.is_some()
+            })
+        };
+        // The name is written in the background.
+        eventually("the error names the holder", named).await;
 
-    // Locks are not re-entrant.
-    let text = refusal(&holder, &resource).await.to_string();
-    assert!(text.contains("is held by this client, and expires in"), "{text}");
+        // Locks are not re-entrant.
+        let text = refusal(&holder, &resource).await.to_string();
+        assert!(text.contains("is held by this client, and expires in"), "{text}");
 
-    let patient = tokio::spawn({
-        let (other, resource) = (other.clone(), resource.clone());
-        async move { other.acquire(resource, endless().wait(FOREVER)).await }
+        let patient = tokio::spawn({
+            let (other, resource) = (other.clone(), resource.clone());
+            async move { other.acquire(resource, endless().wait(FOREVER)).await }
+        });
+        let inspection = waiting(&holder, &resource, 1).await;
+        assert_eq!(inspection.waiters, [Arc::<str>::from("other")]);
+        assert_eq!(&*inspection.holder.expect("a name").name, "exporter on worker-7");
+        guard.release().await.expect("a release");
+        drop(ends(patient).await.expect("no panic").expect("the lock"));
     });
-    let inspection = waiting(&holder, &resource, 1).await;
-    assert_eq!(inspection.waiters, [Arc::<str>::from("other")]);
-    assert_eq!(&*inspection.holder.expect("a name").name, "exporter on worker-7");
-    guard.release().await.expect("a release");
-    drop(ends(patient).await.expect("no panic").expect("the lock"));
 }
 
 #[tokio::test]
 async fn an_anonymous_client_tells_nobody_its_name() {
     let cluster = Cluster::start(1);
-    let anonymous = Redlatch::builder().node(&cluster.urls()[0]).anonymous().build();
+    let anonymous = client_builder().node(&cluster.urls()[0]).anonymous().build();
     let anonymous = anonymous.expect("a client");
     let _guard = anonymous.acquire("job", endless()).await.expect("a free lock");
     let settings = || cluster[0].query::<Option<String>>(&["GET", "redlatch:settings"]);
@@ -289,7 +296,7 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
 async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
     use super::support::{FOREVER, endless, ends};
     let cluster = Cluster::start(3);
-    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    let redlatch = new_client(cluster.urls());
     let ask = async |_| redlatch.is_done("hook", 7).await;
     assert_eq!(redlatch.once("hook", 7, endless(), ask).await, Ok(Some(false)));
     assert_eq!(redlatch.is_done("hook", 7).await, Ok(true));

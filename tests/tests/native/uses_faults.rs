@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use redlatch::{Error, Redlatch};
 use redlatch_harness::live::rehearsal::Rehearsal;
-use redlatch_tests::{PATIENCE, eventually};
+use redlatch_tests::{client_builder, eventually};
 use tokio::sync::oneshot;
 
 use super::support::{FOREVER, endless, ends};
@@ -21,7 +21,7 @@ async fn while_nodes_fail<T>(work: impl AsyncFn(Vec<Redlatch>) -> T) -> Vec<T> {
     for scenario in ["two-hung", "restart-with-data"] {
         let cluster = Rehearsal::start(5).expect("five servers");
         let replica = || {
-            let builder = Redlatch::builder().connect_timeout(PATIENCE);
+            let builder = client_builder();
             let builder = cluster.urls().into_iter().fold(builder, |it, url| it.node(url));
             builder.build().expect("a client")
         };

@@ -5,7 +5,7 @@ use super::*;
 use std::net::SocketAddr;
 
 use redlatch_core::{Cause, Config, Quorum, Renewal, Retry};
-use redlatch_tests::{Cluster, eventually};
+use redlatch_tests::{Cluster, PATIENCE, eventually};
 
 #[expect(dead_code, reason = "it has a `main`, for people")]
 #[path = "../../../crates/redlatch-core/examples/custom_transport.rs"]
@@ -22,9 +22,10 @@ fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 }
 
 fn config(nodes: usize) -> Config {
-    Config::new(Quorum::of(nodes).expect("a quorum"), ttl(10_000))
-        .expect("a legal ttl")
-        .with_retry(Retry::within(Duration::from_secs(5)))
+    Config::new(Quorum::of(nodes).expect("a quorum"), ttl(15_000))
+        .and_then(|config| config.with_node_timeout(Duration::from_secs(10)))
+        .expect("legal times")
+        .with_retry(Retry::within(PATIENCE))
         .with_renewal(Renewal::up_to(Duration::from_secs(3_600)))
 }
 
@@ -118,7 +119,7 @@ async fn the_blocking_driver_loses_a_lock_whose_keys_were_deleted() {
         eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
         node.command(&["DEL", RESOURCE]);
     }
-    assert!(guard.is_lost_within(Duration::from_secs(8)));
+    assert!(guard.is_lost_within(Duration::from_secs(12)));
 }
 
 #[tokio::test]

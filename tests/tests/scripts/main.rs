@@ -4,6 +4,7 @@
 mod acquire;
 mod cluster;
 mod custom_transport;
+mod lists;
 mod restart_guard;
 mod texts;
 

@@ -56,7 +56,7 @@ with lock('report'):
 theirs = manager.lock('report', 60_000)
 assert theirs
 os.environ['REDLATCH_CONFIG'] = 'impatient.toml'
-open('impatient.toml', 'w').write('wait = \"0s\"')
+open('impatient.toml', 'w').write('wait = \"0s\"\\nnode_timeout = \"10s\"')
 try:
     with lock('report'):
         print('together')

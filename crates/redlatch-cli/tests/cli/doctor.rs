@@ -131,7 +131,7 @@ fn each_finding_is_a_row_with_what_to_do() {
 fn a_node_that_forgets_when_it_is_restarted_is_found_unless_there_is_a_restart_guard() {
     let server = RedisServer::start();
     assert_found(&server, &server.url(), &[], &["not_persistent"]);
-    assert_found(&server, &server.url(), &["--restart-guard", "1m"], &[]);
+    assert_found(&server, &server.url(), &["--restart-guard", "10m"], &[]);
     // Snapshots are older than the latest locks.
     server.command(&["CONFIG", "SET", "save", "1 1"]);
     assert_found(&server, &server.url(), &[], &["not_persistent"]);
@@ -145,7 +145,7 @@ fn a_node_that_syncs_after_it_answers_is_found_unless_there_is_a_restart_guard()
         server.command(&["CONFIG", "SET", "appendfsync", policy]);
         let ended = assert_found(&server, &server.url(), &[], &["syncs_later"]);
         assert!(ended.stdout.contains(&format!("appendfsync {policy}")), "{ended:?}");
-        assert_found(&server, &server.url(), &["--restart-guard", "1m"], &[]);
+        assert_found(&server, &server.url(), &["--restart-guard", "10m"], &[]);
     }
     server.command(&["CONFIG", "SET", "appendfsync", "always"]);
     assert_found(&server, &server.url(), &[], &[]);
@@ -219,7 +219,7 @@ fn nodes_that_are_down_or_hang_are_found_in_bounded_time() {
         assert_eq!(kinds(&ended, &node.addr().to_string()), ["unreachable"], "{ended:?}");
     }
     assert_eq!(diagnostics(&ended).len(), 2, "{ended:?}");
-    assert!(ended.stdout.contains("not connected within 1000 ms"), "{ended:?}");
+    assert!(ended.stdout.contains("not connected within 10000 ms"), "{ended:?}");
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
     let server = RedisServer::builder().user("locker", "s3same", &rules).start();
     let url = server.url_as("locker");
     assert_found(&server, &url, &[], &["not_persistent"]);
-    assert_found(&server, &url, &["--restart-guard", "1m"], &[]);
+    assert_found(&server, &url, &["--restart-guard", "10m"], &[]);
 }
 
 #[test]

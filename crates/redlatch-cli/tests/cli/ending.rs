@@ -3,11 +3,11 @@
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
 
-use crate::support::{Running, is_free, redlatch, start};
+use crate::support::{Running, SHORT_TTL, is_free, redlatch, start};
 
 /// Starts a script under a short lock, and waits until it says that it runs.
 fn start_script(cluster: &Cluster, resource: &str, flags: &[&str], script: &str) -> Running {
-    let args = ["run", "--ttl", "1500ms"].iter().chain(flags).copied();
+    let args = ["run", "--ttl", SHORT_TTL].iter().chain(flags).copied();
     let args = args.chain([resource, "--", "sh", "-c", script]);
     let mut running = start(redlatch(&cluster.urls(), args));
     running.wait_for("started");
@@ -41,7 +41,7 @@ fn a_command_whose_lock_is_lost_is_told_to_end() {
 fn a_command_that_does_not_end_is_killed() {
     let cluster = Cluster::start(5);
     let resource = unique_resource("killed");
-    let running = start_script(&cluster, &resource, &["--grace", "2s"], DEAF);
+    let running = start_script(&cluster, &resource, &["--grace", "5s"], DEAF);
     break_majority(&cluster, |node| node.pause());
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
@@ -63,10 +63,10 @@ fn a_command_is_ended_when_the_lock_was_held_for_as_long_as_is_allowed() {
     let cluster = Cluster::start(3);
     let resource = unique_resource("hold");
     let running =
-        start_script(&cluster, &resource, &["--max-hold", "600ms", "--grace", "9s"], OBEDIENT);
+        start_script(&cluster, &resource, &["--max-hold", "12s", "--grace", "9s"], OBEDIENT);
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
-    assert!(ended.stderr.contains("it reached the limit of 600ms (--max-hold)"), "{ended:?}");
+    assert!(ended.stderr.contains("it reached the limit of 12s (--max-hold)"), "{ended:?}");
     assert!(is_free(&cluster, &resource));
 }
 
@@ -74,8 +74,8 @@ fn a_command_is_ended_when_the_lock_was_held_for_as_long_as_is_allowed() {
 fn a_lock_is_renewed_for_as_long_as_the_command_runs() {
     let cluster = Cluster::start(3);
     let resource = unique_resource("renewed");
-    // Three times the ttl of 1.5 s.
-    let script = "echo started; sleep 4.5; echo done";
+    // Longer than the ttl.
+    let script = "echo started; sleep 16; echo done";
     let running = start_script(&cluster, &resource, &["--grace", "1ms"], script);
     assert_eq!(running.end().with_code(0).stdout, "done\n");
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::{Pid, Signal, test_kill_process};
 
-use crate::support::{Running, eventually, is_free, redlatch, start};
+use crate::support::{Running, SHORT_TTL, eventually, is_free, redlatch, start};
 
 /// Starts a script whose standard input ends when the test says so.
 fn start_script(cluster: &Cluster, flags: &[&str], resource: &str, script: &str) -> Running {
@@ -68,7 +68,7 @@ fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
     let resource = unique_resource("session");
     let deaf = "trap \"\" TERM; echo started; while :; do sleep 0.01; done";
     let script = format!("setsid sh -c '{deaf}' & wait");
-    let flags = ["--ttl", "1500ms", "--grace", "200ms"];
+    let flags = ["--ttl", SHORT_TTL, "--grace", "200ms"];
     let mut running = start_script(&cluster, &flags, &resource, &script);
     running.wait_for("started");
     cluster.iter().take(2).for_each(|node| node.pause());
@@ -159,7 +159,7 @@ mod on_linux {
     fn a_log_that_nobody_reads_does_not_delay_the_stop() {
         let cluster = Cluster::start(1);
         let (_reader, writer) = pipe().expect("a pipe");
-        let args = ["run", "--max-hold", "2s", "job", "--", "sh", "-c", "echo $$; exec yes >&2"];
+        let args = ["run", "--max-hold", "10s", "job", "--", "sh", "-c", "echo $$; exec yes >&2"];
         let mut command = redlatch(&cluster.urls(), args);
         command.stderr(writer);
         let mut running = start(command);
@@ -171,7 +171,7 @@ mod on_linux {
     fn a_leader_that_loses_its_lock_while_it_stops_is_not_started_again() {
         let cluster = Cluster::start(1);
         let script = "trap 'echo stopping' TERM; echo started; while :; do sleep 0.01; done";
-        let args = ["lead", "--ttl", "3s", "job", "--", "sh", "-c", script];
+        let args = ["lead", "--ttl", SHORT_TTL, "job", "--", "sh", "-c", script];
         let mut running = start(redlatch(&cluster.urls(), args));
         running.wait_for("started");
         running.signal(Signal::TERM);
@@ -186,7 +186,7 @@ mod on_linux {
         let daemon = "trap \"echo asked; exit\" TERM; echo started; while :; do sleep 0.01; done";
         let script = format!("setsid sh -c '{daemon}' & trap '' TERM; cat");
         let mut running =
-            start_script(&cluster, &["--ttl", "3s", "--grace", "10m"], "job", &script);
+            start_script(&cluster, &["--ttl", SHORT_TTL, "--grace", "10m"], "job", &script);
         running.wait_for("started");
         run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
         running.wait_for("asked");

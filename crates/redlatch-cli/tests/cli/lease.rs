@@ -13,7 +13,7 @@ fn a_lease_goes_round_by_standard_input() {
     let nodes = cluster.urls();
     for json in [&[][..], &["--json"]] {
         let resource = unique_resource("pipe");
-        let acquire = ["acquire", "--ttl", "20s", &resource];
+        let acquire = ["acquire", "--ttl", "200s", &resource];
         let lease = run(&nodes, acquire.iter().chain(json)).with_code(0).stdout;
         let told = run(&nodes, ["status", "--json", &resource]).with_code(0).json();
         assert_eq!(told["state"], "held");
@@ -94,7 +94,7 @@ fn the_json_of_a_lease_has_the_documented_fields() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
     let (one, two) = (unique_resource("{json}:1"), unique_resource("{json}:2"));
-    let lease = run(&nodes, ["acquire", "--json", "--ttl", "20s", &one, &two]).with_code(0);
+    let lease = run(&nodes, ["acquire", "--json", "--ttl", "200s", &one, &two]).with_code(0);
     let json = lease.json();
     let names: Vec<_> = json.as_object().expect("an object").keys().cloned().collect();
     let mut expected =
@@ -105,7 +105,7 @@ fn the_json_of_a_lease_has_the_documented_fields() {
     assert_eq!(json["resources"], serde_json::json!([one, two]));
     assert_eq!(json["token"].as_str().map(str::len), Some(40));
     assert!(json["fence"].as_u64().is_some_and(|fence| fence > 0));
-    assert_eq!(json["ttl_ms"], 20_000);
+    assert_eq!(json["ttl_ms"], 200_000);
     let until = json["valid_until"].as_str().expect("a string");
     let until = humantime::parse_rfc3339(until).expect("a time by RFC 3339");
     let until = until.duration_since(std::time::UNIX_EPOCH).expect("a time after 1970");
@@ -128,8 +128,10 @@ fn a_lease_that_is_over_is_neither_extended_nor_released() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
     let resource = unique_resource("over");
-    let lease = run(&nodes, ["acquire", "--ttl", "100ms", &resource]).with_code(0).stdout;
-    crate::support::eventually("its keys have expired", || is_free(&cluster, &resource));
+    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    // As if its ttl had passed.
+    let lease = lease.replace(word(&lease, "valid_until_ms"), "1700000000000");
+    cluster.iter().for_each(|node| drop(node.command(&["DEL", &resource])));
     let next = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
     for command in ["extend", "release"] {
         let ended = run_with_input(&nodes, &[command], &lease).with_code(76);
@@ -164,7 +166,8 @@ fn a_lease_is_not_harmed_when_too_few_nodes_extend_it() {
     let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
     cluster[0].pause();
     cluster[1].pause();
-    let ended = run_with_input(&nodes, &["extend"], &lease).with_code(69);
+    let ended =
+        run_with_input(&nodes, &["extend", "--node-timeout", "500ms"], &lease).with_code(69);
     assert!(ended.stderr.contains("was not renewed, and expires in"), "{ended:?}");
     assert_eq!(ended.stdout, "");
     let unconfirmed = run_with_input(&nodes, &["status"], "").with_code(64);
@@ -196,7 +199,8 @@ fn a_release_that_is_not_confirmed_tells_when_the_lock_is_free() {
     let lease = run(&nodes, ["acquire", &unique_resource("silent")]).with_code(0).stdout;
     cluster[0].kill();
     cluster[1].kill();
-    let ended = run_with_input(&nodes, &["release"], &lease).with_code(69);
+    let ended =
+        run_with_input(&nodes, &["release", "--node-timeout", "500ms"], &lease).with_code(69);
     assert!(ended.stderr.contains("it is free in"), "{ended:?}");
 }
 

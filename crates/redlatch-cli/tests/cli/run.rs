@@ -1,6 +1,6 @@
 //! `run` where nothing goes wrong, or before the command is started.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redlatch_tests::{Cluster, Fault, FaultProxy, Match, unique_resource};
 
@@ -124,8 +124,7 @@ fn a_taken_lock_is_told_by_a_code_of_its_own() {
     let cluster = Cluster::start(5);
     let resource = unique_resource("taken");
     run(&cluster.urls(), ["acquire", &resource]).with_code(0);
-    // A node may be slow on a busy machine.
-    let flags = ["--wait", "0", "--node-timeout", "5s"];
+    let flags = ["--wait", "0"];
     let command = [resource.as_str(), "--", "echo", "ran"];
     let ended = run(&cluster.urls(), ["run"].iter().chain(&flags).chain(&command)).with_code(75);
     assert_eq!(ended.stdout, "");
@@ -150,7 +149,7 @@ fn a_wait_that_ends_while_nodes_are_slow_is_no_want_of_a_quorum() {
     for proxy in &proxies {
         proxy.inject(Match::any(), Fault::DelayReply(Duration::from_millis(150)));
     }
-    let args = ["run", "--wait", "1s", "--node-timeout", "5s", &resource, "--", "echo", "ran"];
+    let args = ["run", "--wait", "1s", &resource, "--", "echo", "ran"];
     run(&urls, args).with_code(75);
 }
 
@@ -186,7 +185,7 @@ fn a_lock_that_is_freed_while_somebody_waits_is_taken() {
     let proxy = FaultProxy::start(&cluster[0]);
     let mut nodes = cluster.urls();
     nodes[0] = proxy.url();
-    let running = start(redlatch(&nodes, ["run", "--wait", "9s", &resource, "--", "echo", "ran"]));
+    let running = start(redlatch(&nodes, ["run", &resource, "--", "echo", "ran"]));
     eventually("it was refused and has tried again", || proxy.count("EVALSHA") >= 2);
     crate::support::run_with_input(&cluster.urls(), &["release"], &lease.stdout).with_code(0);
     assert_eq!(running.end().with_code(0).stdout, "ran\n");
@@ -211,25 +210,14 @@ fn a_command_that_waits_says_who_holds_the_lock() {
 }
 
 #[test]
-fn a_hung_node_and_a_dead_one_delay_nothing() {
-    const RUNS: u32 = 5;
+fn a_hung_node_and_a_dead_one_are_not_waited_for() {
     let cluster = Cluster::start(5);
-    let time = || {
-        let begun = Instant::now();
-        for _ in 0..RUNS {
-            let resource = unique_resource("minority");
-            let ended = run(&cluster.urls(), ["run", &resource, "--", "echo", "ran"]).with_code(0);
-            assert_eq!(ended.stdout, "ran\n");
-        }
-        begun.elapsed() / RUNS
-    };
-    let all = time();
     cluster[1].pause();
     cluster[3].kill();
-    let three = time();
-    // For people: a loaded machine is no failure.
-    let ratio = three.as_secs_f64() / all.as_secs_f64();
-    println!("all five: {all:?}, one hung and one dead: {three:?}, ratio {ratio:.2}");
+    let args = ["run", "--node-timeout", "1h", "job", "--", "echo", "ran"];
+    let mut running = start(redlatch(&cluster.urls(), args));
+    eventually("it has ended", || running.has_ended());
+    assert_eq!(running.end().with_code(0).stdout, "ran\n");
 }
 
 #[test]
@@ -247,7 +235,7 @@ fn what_happens_is_told_on_request() {
 fn the_restart_guard_and_declare_fresh_go_together() {
     let cluster = Cluster::start(3);
     let resource = unique_resource("guard");
-    let flags = ["run", "--restart-guard", "1m", "--wait", "0", "--node-timeout", "5s"];
+    let flags = ["run", "--restart-guard", "10m", "--wait", "0"];
     let guarded = || flags.iter().copied().chain([resource.as_str(), "--", "echo", "ran"]);
     let refused = run(&cluster.urls(), guarded()).with_code(69);
     assert!(refused.stderr.contains("try again in"), "{refused:?}");

@@ -110,7 +110,7 @@ fn a_wait_for_a_lock_is_ended_by_a_signal_and_leaves_nothing() {
         running.signal(Signal::TERM);
         assert_eq!(running.end().with_code(143).stdout, "", "{command}");
         crate::support::run_with_input(&cluster.urls(), &["release"], &lease).with_code(0);
-        assert!(is_free(&cluster, &resource), "{command}");
+        eventually("the lock is free", || is_free(&cluster, &resource));
     }
 }
 

@@ -19,7 +19,7 @@ fn a_lock_is_free_held_and_free_again() {
     let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
     let held = run(&nodes, ["status", &resource]).with_code(0);
     assert!(held.stdout.starts_with(&format!("{resource}: held ")), "{held:?}");
-    assert!(held.stdout.matches(": held for 2").count() >= 2, "{held:?}");
+    assert!(held.stdout.matches(": held for ").count() >= 2, "{held:?}");
     for node in cluster.iter() {
         assert!(held.stdout.contains(&format!("  {}: ", node.addr())), "{held:?}");
     }
@@ -33,7 +33,7 @@ fn its_json_has_the_documented_fields() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
     let resource = unique_resource("json");
-    let args = ["run", "--node-timeout", "5s", &resource, "--", "sh", "-c"];
+    let args = ["run", &resource, "--", "sh", "-c"];
     let script = ["echo $REDLATCH_FENCE; exec sleep 600"];
     let mut running = start(redlatch(&nodes, args.iter().chain(&script)));
     let fence = running.line();
@@ -44,7 +44,7 @@ fn its_json_has_the_documented_fields() {
     assert_eq!(json["version"], 1);
     assert_eq!(json["resources"], serde_json::json!([resource]));
     assert_eq!(json["state"], "held");
-    assert!(json["remaining_ms"].as_u64().is_some_and(|left| (1..=30_000).contains(&left)));
+    assert!(json["remaining_ms"].as_u64().is_some_and(|left| (1..=600_000).contains(&left)));
     assert_eq!(json["nodes"].as_array().map(Vec::len), Some(3));
     let node = &json["nodes"][0];
     assert_eq!(node["node"], cluster[0].addr().to_string());
@@ -65,8 +65,8 @@ fn what_cannot_be_told_has_codes_of_its_own() {
     let nodes = cluster.urls();
     let resource = unique_resource("undecided");
     // One node has one token, another another: it is being taken.
-    cluster[0].command(&["SET", &resource, "one", "PX", "30000"]);
-    cluster[1].command(&["SET", &resource, "two", "PX", "30000"]);
+    cluster[0].command(&["SET", &resource, "one", "PX", "600000"]);
+    cluster[1].command(&["SET", &resource, "two", "PX", "600000"]);
     let ended = run(&nodes, ["status", &resource]).with_code(75);
     assert!(ended.stdout.starts_with(&format!("{resource}: undecided\n")), "{ended:?}");
     cluster[0].kill();

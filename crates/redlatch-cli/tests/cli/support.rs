@@ -13,6 +13,10 @@ use serde_json::Value;
 /// The command under test.
 pub(crate) const REDLATCH: &str = env!("CARGO_BIN_EXE_redlatch");
 
+/// The ttl of a lock that has to be renewed or to expire within a test. The command runs in real
+/// time, and has a third of this for each step: to renew, and to stop what it runs.
+pub(crate) const SHORT_TTL: &str = "15s";
+
 /// `redlatch` with these nodes in its environment, and nothing else of the tester's settings. It
 /// has a session of its own, and so no terminal, whoever runs the tests.
 pub(crate) fn redlatch<S: AsRef<OsStr>>(
@@ -41,14 +45,15 @@ pub(crate) fn program<S: AsRef<OsStr>>(
     command
 }
 
-/// A program without settings, and with pipes.
+/// A program with pipes, and with the settings of the tests.
 pub(crate) fn bare(program: &str) -> Command {
     let mut command = heeding_signals(program);
     for name in ["REDLATCH_NODES", "REDLATCH_CONFIG", "REDLATCH_RESOURCE", "REDLATCH_FENCE"] {
         command.env_remove(name);
     }
-    // No configuration file of the tester's either.
-    command.env("XDG_CONFIG_HOME", "/nonexistent").env("HOME", "/nonexistent");
+    // Instead of the tester's configuration file, the one beside this file.
+    let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");
+    command.env("XDG_CONFIG_HOME", settings).env("HOME", "/nonexistent");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -81,12 +86,19 @@ fn code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| Some(128 + status.signal()?))
 }
 
+/// Removes the lines in which the command says, after a second, what it is waiting for.
+fn without_progress(stderr: &str) -> String {
+    let starts = ["redlatch: waiting for ", "redlatch: the command has ended; the lock is held"];
+    let is_progress = |line: &str| starts.iter().any(|start| line.starts_with(start));
+    stderr.split_inclusive('\n').filter(|line| !is_progress(line)).collect()
+}
+
 impl From<Output> for Ended {
     fn from(output: Output) -> Self {
         Self {
             code: code(output.status),
             stdout: String::from_utf8(output.stdout).expect("UTF-8 on standard output"),
-            stderr: String::from_utf8(output.stderr).expect("UTF-8 on standard error"),
+            stderr: without_progress(str::from_utf8(&output.stderr).expect("UTF-8")),
         }
     }
 }
@@ -173,7 +185,11 @@ impl Running {
         if let Some(mut pipe) = self.child.stderr.take() {
             pipe.read_to_string(&mut stderr).expect("standard error");
         }
-        Ended { code: code(self.status()), stdout, stderr }
+        Ended { code: code(self.status()), stdout, stderr: without_progress(&stderr) }
+    }
+
+    pub(crate) fn has_ended(&mut self) -> bool {
+        self.child.try_wait().expect("the child is ours to wait for").is_some()
     }
 
     pub(crate) fn status(&mut self) -> ExitStatus {

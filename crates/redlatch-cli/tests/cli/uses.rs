@@ -3,7 +3,7 @@
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
 
-use crate::support::{Running, is_free, redlatch, run, start};
+use crate::support::{Running, SHORT_TTL, is_free, redlatch, run, start};
 
 /// Prints a line, and runs until its standard input is closed.
 const WORK: &str = "echo started; read go; exit 0";
@@ -94,7 +94,7 @@ fn the_next_host_leads_when_the_command_of_the_leader_ends() {
 fn a_leader_that_loses_its_lock_is_elected_again() {
     let cluster = Cluster::start(3);
     let role = unique_resource("role");
-    let mut leader = start_work(&cluster, &["lead", "--ttl", "1s", &role]);
+    let mut leader = start_work(&cluster, &["lead", "--ttl", SHORT_TTL, &role]);
     leader.wait_for("started");
     run(&cluster.urls(), ["revoke", &role]).with_code(0);
     leader.wait_for("started");
@@ -110,7 +110,7 @@ fn a_revoked_lock_stops_the_command_of_its_holder() {
     let resource = unique_resource("report");
     let free = run(&nodes, ["revoke", &resource]).with_code(1);
     assert!(free.stdout.starts_with(&format!("{resource}: free\n")), "{free:?}");
-    let mut running = start_work(&cluster, &["run", "--ttl", "2s", &resource]);
+    let mut running = start_work(&cluster, &["run", "--ttl", SHORT_TTL, &resource]);
     running.wait_for("started");
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let holder = format!("{resource}: held by {host} (pid {}) since 2", running.pid());

@@ -17,9 +17,10 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
     let output = redlatch.using(resource, options(), async |lease| lease.is_valid()).await;
     assert_eq!(output, Ok(true));
     drop(redlatch.acquire(resource, options()).await.expect("a free lock"));
-    let brief = options().ttl(Duration::from_millis(300));
-    let guard = redlatch.acquire(format!("{resource}:brief"), brief).await.expect("a free lock");
-    guard.lost().await;
+    let brief = options().renew_up_to(Duration::from_millis(300));
+    let endless = async |_| std::future::pending::<()>().await;
+    let lost = redlatch.using(format!("{resource}:brief"), brief, endless).await;
+    assert_eq!(lost.unwrap_err().loss(), Some(redlatch::Loss::MaxHold));
 }
 
 #[test]
@@ -144,7 +145,7 @@ fn clients_and_guards_are_shared_between_threads() {
     assert_send_sync::<Error>();
     assert_send_sync::<redlatch::Error>();
     assert_send_sync::<redlatch::Error>();
-    let redlatch = Redlatch::new(["redis://nobody.invalid"]).expect("a client");
+    let redlatch = new_client(["redis://nobody.invalid"]);
     assert_send(redlatch.acquire("job", options()));
     assert_send(redlatch.try_acquire("job", options()));
     assert_send(redlatch.inspect("job"));

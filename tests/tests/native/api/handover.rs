@@ -91,15 +91,17 @@ async fn an_adopted_lease_is_a_guard_like_any_other() {
 }
 
 /// R14.
-#[tokio::test]
-async fn an_adopted_lease_renews_itself_if_asked() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let parts = parts_of(&cluster, &redlatch, "job").await;
-    let brief = options().renew_up_to(Duration::from_millis(300));
-    let guard = redlatch.adopt(&parts, &brief).expect("a lease");
-    let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
-    assert_eq!(lost, Loss::MaxHold);
+#[test]
+fn an_adopted_lease_renews_itself_if_asked() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let parts = parts_of(&cluster, &redlatch, "job").await;
+        let brief = options().renew_up_to(Duration::from_millis(300));
+        let guard = redlatch.adopt(&parts, &brief).expect("a lease");
+        let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        assert_eq!(lost, Loss::MaxHold);
+    });
 }
 
 /// R11: somebody else may have held the lock since.
@@ -177,14 +179,16 @@ async fn parts_that_no_lock_can_have_are_refused() {
     redlatch.release(&parts).await.expect("a release");
 }
 
-#[tokio::test]
-async fn a_lost_lease_has_no_parts() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
-    let brief = options().ttl(Duration::from_millis(300));
-    let guard = redlatch.acquire("job", brief).await.expect("a free lock");
-    tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
-    assert_eq!(guard.into_parts().unwrap_err().loss(), Some(Loss::Expired));
+#[test]
+fn a_lost_lease_has_no_parts() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(1);
+        let redlatch = client(&cluster);
+        let brief = options().ttl(Duration::from_millis(300));
+        let guard = redlatch.acquire("job", brief).await.expect("a free lock");
+        tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        assert_eq!(guard.into_parts().unwrap_err().loss(), Some(Loss::Expired));
+    });
 }
 
 #[tokio::test]

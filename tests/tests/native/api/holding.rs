@@ -6,7 +6,7 @@ use std::time::Instant;
 use futures_util::FutureExt;
 use redlatch::{Drift, Error, Loss};
 
-/// A ttl that a test waits for.
+/// A ttl that a test waits for, in virtual time.
 const SHORT: Duration = Duration::from_millis(300);
 
 /// R1: counted from before the first byte was sent, with the drift taken off.
@@ -65,65 +65,67 @@ async fn extensions_asked_for_at_once_are_all_answered() {
 }
 
 /// R11: told by a deadline; no node needs to answer.
-#[tokio::test]
-async fn a_lock_that_is_not_extended_is_lost_for_good() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", options().ttl(SHORT)).await.expect("a free lock");
-    let (fence, view) = (guard.fence(), guard.view());
-    for node in &cluster {
-        node.pause();
-    }
-    let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
-    assert_eq!(lost, Loss::Expired);
-    assert!(!guard.is_valid());
-    assert!(!view.is_valid());
-    assert_eq!(guard.remaining(), Duration::ZERO);
-    assert!(guard.valid_until() <= Instant::now());
-    for node in &cluster {
-        node.resume();
-    }
-    assert_eq!(guard.extend().await.unwrap_err().loss(), Some(Loss::Expired));
-    assert_eq!(guard.lost().await, Loss::Expired, "told to whoever asks, whenever");
-    assert_eq!(view.into_lost().await, Loss::Expired);
-    assert_eq!(
-        (guard.fence(), guard.is_valid()),
-        (fence, false),
-        "what is written late is refused"
-    );
-    let error = guard.release().await.expect_err("it is lost");
-    assert_eq!(error.loss(), Some(Loss::Expired));
-    assert!(error.to_string().contains("was not extended in time"), "{error}");
+#[test]
+fn a_lock_that_is_not_extended_is_lost_for_good() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let guard = redlatch.acquire("job", options().ttl(SHORT)).await.expect("a free lock");
+        let (fence, view) = (guard.fence(), guard.view());
+        for node in &cluster {
+            node.pause();
+        }
+        let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        assert_eq!(lost, Loss::Expired);
+        assert!(!guard.is_valid());
+        assert!(!view.is_valid());
+        assert_eq!(guard.remaining(), Duration::ZERO);
+        assert!(guard.valid_until() <= Instant::now());
+        for node in &cluster {
+            node.resume();
+        }
+        assert_eq!(guard.extend().await.unwrap_err().loss(), Some(Loss::Expired));
+        assert_eq!(guard.lost().await, Loss::Expired, "told to whoever asks, whenever");
+        assert_eq!(view.into_lost().await, Loss::Expired);
+        assert_eq!(
+            (guard.fence(), guard.is_valid()),
+            (fence, false),
+            "what is written late is refused"
+        );
+        let error = guard.release().await.expect_err("it is lost");
+        assert_eq!(error.loss(), Some(Loss::Expired));
+        assert!(error.to_string().contains("was not extended in time"), "{error}");
+    });
 }
 
 /// R14.
-#[tokio::test]
-async fn a_lock_that_renews_itself_is_lost_when_it_was_held_for_as_long_as_allowed() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let renewed = options().renew_up_to(SHORT);
-    let guard = redlatch.acquire("job", renewed).await.expect("a free lock");
-    assert!(guard.remaining() <= SHORT);
-    let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
-    assert_eq!(lost, Loss::MaxHold);
-    eventually_free(&cluster, "job").await;
+#[test]
+fn a_lock_that_renews_itself_is_lost_when_it_was_held_for_as_long_as_allowed() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let renewed = options().renew_up_to(SHORT);
+        let guard = redlatch.acquire("job", renewed).await.expect("a free lock");
+        assert!(guard.remaining() <= SHORT);
+        let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        assert_eq!(lost, Loss::MaxHold);
+        eventually_free(&cluster, "job").await;
+    });
 }
 
 /// R14.
-#[tokio::test]
-async fn a_lock_that_renews_itself_outlives_its_ttl() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let renewed = options().ttl(Duration::from_secs(9)).renew_up_to(FOREVER);
-    let guard = redlatch.acquire("job", renewed).await.expect("a free lock");
-    let token = holder(&cluster, "job").expect("a majority");
-    // Too late rather than too early, and below the other way round.
-    let granted_until = guard.remaining();
-    let granted_until = Instant::now() + granted_until;
-    let renewed = || guard.valid_until() > granted_until;
-    eventually("a renewal", async || renewed()).await;
-    assert!(guard.is_valid());
-    assert_eq!(holder(&cluster, "job"), Some(token));
+#[test]
+fn a_lock_that_renews_itself_outlives_its_ttl() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let renewed = options().ttl(SHORT).renew_up_to(FOREVER);
+        let guard = redlatch.acquire("job", renewed).await.expect("a free lock");
+        let token = holder(&cluster, "job").expect("a majority");
+        tokio::time::sleep(3 * SHORT).await;
+        assert!(guard.is_valid());
+        assert_eq!(holder(&cluster, "job"), Some(token));
+    });
 }
 
 /// R12.
@@ -140,24 +142,26 @@ async fn a_guard_that_is_released_is_never_lost() {
 }
 
 /// R5: silence is no release.
-#[tokio::test]
-async fn a_release_that_a_majority_did_not_hear_says_which_nodes_were_silent() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let brief = options().node_timeout(Duration::from_secs(1));
-    let guard = redlatch.acquire("job", brief).await.expect("a free lock");
-    cluster[0].kill();
-    cluster[2].kill();
-    let error = guard.release().await.expect_err("two nodes are down");
-    let Error::Unconfirmed { expires_in, votes, .. } = &error else { panic!("{error:?}") };
-    assert!(*expires_in > Duration::ZERO);
-    assert_eq!(votes.iter().len(), 3);
-    let text = error.to_string();
-    assert!(text.contains(&cluster[0].addr().to_string()), "{text}");
-    assert!(text.contains(&cluster[2].addr().to_string()), "{text}");
-    // The one that is up is told all the same.
-    let told = || cluster[1].owner_of("job") == Owner::Nobody;
-    eventually("the third node is free", async || told()).await;
+#[test]
+fn a_release_that_a_majority_did_not_hear_says_which_nodes_were_silent() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let brief = options().node_timeout(Duration::from_secs(1));
+        let guard = redlatch.acquire("job", brief).await.expect("a free lock");
+        cluster[0].kill();
+        cluster[2].kill();
+        let error = guard.release().await.expect_err("two nodes are down");
+        let Error::Unconfirmed { expires_in, votes, .. } = &error else { panic!("{error:?}") };
+        assert!(*expires_in > Duration::ZERO);
+        assert_eq!(votes.iter().len(), 3);
+        let text = error.to_string();
+        assert!(text.contains(&cluster[0].addr().to_string()), "{text}");
+        assert!(text.contains(&cluster[2].addr().to_string()), "{text}");
+        // The one that is up is told all the same.
+        let told = || cluster[1].owner_of("job") == Owner::Nobody;
+        eventually("the third node is free", async || told()).await;
+    });
 }
 
 /// R10: a miss changes nothing.

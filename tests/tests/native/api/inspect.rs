@@ -67,18 +67,20 @@ async fn a_look_is_not_spoiled_by_connections_that_were_closed_meanwhile() {
     assert_eq!(redlatch.declare_fresh().await.len(), 3);
 }
 
-#[tokio::test]
-async fn a_look_at_silent_nodes_ends() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    redlatch.inspect("job").await.expect("a name");
-    for node in &cluster {
-        node.pause();
-    }
-    let look = tokio::time::timeout(PATIENCE, redlatch.inspect("job"));
-    let inspection = look.await.expect("an end").expect("a name");
-    assert_eq!(inspection.state, LockState::Undecided);
-    assert!(inspection.nodes.iter().all(|node| node.state.is_err()), "{inspection:?}");
+#[test]
+fn a_look_at_silent_nodes_ends() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        redlatch.inspect("job").await.expect("a name");
+        for node in &cluster {
+            node.pause();
+        }
+        let look = tokio::time::timeout(PATIENCE, redlatch.inspect("job"));
+        let inspection = look.await.expect("an end").expect("a name");
+        assert_eq!(inspection.state, LockState::Undecided);
+        assert!(inspection.nodes.iter().all(|node| node.state.is_err()), "{inspection:?}");
+    });
 }
 
 /// R5: neither free nor held.

@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use redlatch::{Builder, Error, InvalidInput, Options, Redlatch};
 use redlatch_core::Token;
-use redlatch_tests::{Cluster, Owner, PATIENCE, RedisServer, eventually};
+use redlatch_tests::{
+    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, in_virtual_time, new_client,
+};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -27,7 +29,7 @@ fn client(cluster: &Cluster) -> Redlatch {
 
 /// A builder with all nodes of `cluster`, and with a patience that no loaded machine exhausts.
 fn builder(cluster: &Cluster) -> Builder {
-    let builder = Redlatch::builder().connect_timeout(PATIENCE);
+    let builder = client_builder();
     cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
 }
 

@@ -30,8 +30,7 @@ async fn managed(server: &RedisServer) -> ConnectionManager {
 #[tokio::test]
 async fn nodes_are_given_as_urls_as_clients_and_as_connections() {
     let cluster = Cluster::start(5);
-    let redlatch = Redlatch::builder()
-        .connect_timeout(PATIENCE)
+    let redlatch = client_builder()
         .node(cluster[0].url())
         .named_node("attic", cluster[1].unix_url())
         .client(redis_client(&cluster[2]))
@@ -66,8 +65,7 @@ async fn nodes_are_given_as_urls_as_clients_and_as_connections() {
 async fn an_error_names_each_node_that_could_not_be_asked() {
     let cluster = Cluster::start(3);
     let broken = multiplexed(&cluster[2]).await;
-    let redlatch = Redlatch::builder()
-        .connect_timeout(PATIENCE)
+    let redlatch = client_builder()
         .node(cluster[0].url())
         .named_node("attic", cluster[1].url())
         .connection("cellar", broken)
@@ -91,8 +89,7 @@ async fn an_error_names_each_node_that_could_not_be_asked() {
 #[tokio::test]
 async fn a_managed_connection_finds_its_restarted_server_again() {
     let cluster = Cluster::start(1);
-    let redlatch = Redlatch::builder()
-        .connect_timeout(PATIENCE)
+    let redlatch = client_builder()
         .connection("garage", managed(&cluster[0]).await)
         .build()
         .expect("a client");
@@ -108,7 +105,7 @@ async fn one_server_under_two_names_counts_once_and_is_told() {
     let cluster = Cluster::start(2);
     let (port, url) = (cluster[0].port(), cluster[0].url());
     let twice = |other: String| {
-        let builder = Redlatch::builder().connect_timeout(PATIENCE).accept_other_nodes();
+        let builder = client_builder().accept_other_nodes();
         builder.node(&url).node(other)
     };
     for alias in [format!("redis://localhost:{port}"), cluster[0].unix_url()] {
@@ -153,7 +150,7 @@ fn an_address_given_twice_is_refused() {
         assert!(text.contains("is listed twice"), "{text}");
         assert!(!text.contains("secret"), "{text}");
     }
-    let error = Redlatch::builder().named_node("x", "redis://a").named_node("x", "redis://b");
+    let error = client_builder().named_node("x", "redis://a").named_node("x", "redis://b");
     let error = error.build().expect_err("one name");
     assert_eq!(error, Error::Invalid(InvalidInput::DuplicateNode { name: "x".into() }));
 }
@@ -172,7 +169,7 @@ fn a_number_of_nodes_that_cannot_work_is_refused() {
 #[test]
 fn options_that_contradict_each_other_are_refused() {
     let build = |change: fn(Builder) -> Builder| {
-        let error = change(Redlatch::builder().node("redis://a")).build().expect_err("no client");
+        let error = change(client_builder().node("redis://a")).build().expect_err("no client");
         assert!(matches!(error, Error::Invalid(InvalidInput::Options(_))), "{error:?}");
         error.to_string()
     };

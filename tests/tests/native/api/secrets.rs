@@ -112,7 +112,7 @@ async fn what_a_server_repeats_is_not_passed_on() {
 async fn assert_no_entry(login: &str, expected: &str) {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
     let urls = cluster.iter().map(|node| format!("redis://{login}{}", node.addr()));
-    let redlatch = Redlatch::new(urls).expect("a client");
+    let redlatch = new_client(urls);
     let error = redlatch.try_acquire("job", options()).await.expect_err("no entry");
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
     assert!(error.to_string().contains(expected), "{error}");

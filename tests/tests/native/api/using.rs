@@ -3,7 +3,6 @@
 use super::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use redlatch::{Error, LeaseView, Loss};
 
@@ -68,61 +67,63 @@ async fn work_whose_lock_is_taken_is_not_begun() {
 }
 
 /// R10, R14: the nodes forget the key, so they reject the next renewal.
-#[tokio::test]
-async fn work_whose_lock_is_lost_is_stopped() {
-    /// Tells when the work's future was dropped.
-    struct Stopped(Arc<AtomicBool>);
-    impl Drop for Stopped {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
+#[test]
+fn work_whose_lock_is_lost_is_stopped() {
+    in_virtual_time(async {
+        /// Tells when the work's future was dropped.
+        struct Stopped(Arc<AtomicBool>);
+        impl Drop for Stopped {
+            fn drop(&mut self) {
+                self.0.store(true, Ordering::Relaxed);
+            }
         }
-    }
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let stopped = Arc::new(AtomicBool::new(false));
-    let brief = options().ttl(Duration::from_secs(2));
-    let work = redlatch.using("job", brief, async |lease| {
-        let _stopped = Stopped(Arc::clone(&stopped));
-        for node in &cluster {
-            node.command(&["DEL", "job"]);
-        }
-        lease.into_lost().await;
-        std::future::pending::<()>().await;
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let stopped = Arc::new(AtomicBool::new(false));
+        let brief = options().ttl(Duration::from_secs(2));
+        let work = redlatch.using("job", brief, async |lease| {
+            let _stopped = Stopped(Arc::clone(&stopped));
+            for node in &cluster {
+                node.command(&["DEL", "job"]);
+            }
+            lease.into_lost().await;
+            std::future::pending::<()>().await;
+        });
+        let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
+        let error = output.expect_err("it is lost");
+        assert_eq!(error.loss(), Some(Loss::Rejected));
+        assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
+        assert!(stopped.load(Ordering::Relaxed));
     });
-    let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
-    let error = output.expect_err("it is lost");
-    assert_eq!(error.loss(), Some(Loss::Rejected));
-    assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
-    assert!(stopped.load(Ordering::Relaxed));
 }
 
 /// R14.
-#[tokio::test]
-async fn work_that_takes_longer_than_the_ttl_keeps_its_lock() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let renewed = options().ttl(Duration::from_secs(9));
-    let held_on = redlatch.using("job", renewed, async |lease| {
-        let token = holder(&cluster, "job").expect("a majority");
-        // Too late rather than too early, and below the other way round.
-        let granted_until = lease.remaining();
-        let granted_until = Instant::now() + granted_until;
-        let renewed = || Instant::now() + lease.remaining() > granted_until;
-        eventually("a renewal", async || renewed()).await;
-        holder(&cluster, "job") == Some(token)
+#[test]
+fn work_that_takes_longer_than_the_ttl_keeps_its_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let renewed = options().ttl(Duration::from_millis(300));
+        let held_on = redlatch.using("job", renewed, async |_| {
+            let token = holder(&cluster, "job").expect("a majority");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            holder(&cluster, "job") == Some(token)
+        });
+        assert_eq!(held_on.await, Ok(true));
     });
-    assert_eq!(held_on.await, Ok(true));
 }
 
-#[tokio::test]
-async fn work_is_bounded_by_the_longest_hold() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let bounded = options().renew_up_to(Duration::from_millis(300));
-    let work = redlatch.using("job", bounded, async |_| std::future::pending::<()>().await);
-    let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
-    assert_eq!(output.unwrap_err().loss(), Some(Loss::MaxHold));
-    eventually_free(&cluster, "job").await;
+#[test]
+fn work_is_bounded_by_the_longest_hold() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let bounded = options().renew_up_to(Duration::from_millis(300));
+        let work = redlatch.using("job", bounded, async |_| std::future::pending::<()>().await);
+        let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
+        assert_eq!(output.unwrap_err().loss(), Some(Loss::MaxHold));
+        eventually_free(&cluster, "job").await;
+    });
 }
 
 #[tokio::test]

@@ -95,36 +95,40 @@ fn stat_calls(server: &RedisServer, command: &str) -> u64 {
     value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
 }
 
-#[tokio::test]
-async fn an_acquire_waits_until_the_holders_key_expires() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    for node in &cluster {
-        node.command(&["SET", "job", "a holder that is gone", "PX", "200"]);
-    }
-    let guard = redlatch.acquire("job", options()).await.expect("the lock");
-    // A minority of the keys may have a moment left.
-    assert!(cluster.holds("job", "a holder that is gone") <= 1);
-    assert!(guard.is_valid());
+#[test]
+fn an_acquire_waits_until_the_holders_key_expires() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        for node in &cluster {
+            node.command(&["SET", "job", "a holder that is gone", "PX", "200"]);
+        }
+        let guard = redlatch.acquire("job", options()).await.expect("the lock");
+        // A minority of the keys may have a moment left.
+        assert!(cluster.holds("job", "a holder that is gone") <= 1);
+        assert!(guard.is_valid());
+    });
 }
 
 /// R13.
-#[tokio::test]
-async fn attempts_are_bounded_by_their_number() {
-    let nodes = Nodes::start(1);
-    let redlatch = nodes.connect().await;
-    take(&nodes.servers[0], "job");
-    let few = options()
-        .max_attempts(3.try_into().expect("not zero"))
-        .retry_delay(Duration::from_millis(1), Duration::from_millis(2));
-    let error = redlatch.acquire("job", few).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    redlatch.shutdown().await;
-    assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
-    // One after each acquire (R4), and one more for each change of its place: when the client
-    // begins to listen for notifications, and when it leaves.
-    let releases = count(&nodes.proxies[0], RELEASE);
-    assert!((3..=5).contains(&releases), "{releases}");
+#[test]
+fn attempts_are_bounded_by_their_number() {
+    in_virtual_time(async {
+        let nodes = Nodes::start(1);
+        let redlatch = nodes.connect().await;
+        take(&nodes.servers[0], "job");
+        let few = options()
+            .max_attempts(3.try_into().expect("not zero"))
+            .retry_delay(Duration::from_millis(1), Duration::from_millis(2));
+        let error = redlatch.acquire("job", few).await.expect_err("it is taken");
+        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        redlatch.shutdown().await;
+        assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
+        // One after each acquire (R4), and one more for each change of its place: when the client
+        // begins to listen for notifications, and when it leaves.
+        let releases = count(&nodes.proxies[0], RELEASE);
+        assert!((3..=5).contains(&releases), "{releases}");
+    });
 }
 
 /// R13: no node is asked after the time that the caller gave.
@@ -145,41 +149,57 @@ async fn a_deadline_that_has_passed_asks_no_node() {
     }
 }
 
-#[tokio::test]
-async fn a_deadline_ends_the_wait_for_a_taken_lock() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let token = holder(&cluster, "job").expect("a majority");
-    let deadline = Instant::now() + Duration::from_millis(300);
-    let error = redlatch.acquire_by(deadline, "job", options().wait(FOREVER)).await;
-    let error = error.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. } | Error::DeadlineExceeded { .. }), "{error:?}");
-    assert_eq!(holder(&cluster, "job"), Some(token));
-    assert!(guard.is_valid());
+#[test]
+fn a_deadline_ends_the_wait_for_a_taken_lock() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+        let token = holder(&cluster, "job").expect("a majority");
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let error = redlatch.acquire_by(deadline, "job", options().wait(FOREVER)).await;
+        let error = error.expect_err("it is taken");
+        assert!(
+            matches!(error, Error::Contended { .. } | Error::DeadlineExceeded { .. }),
+            "{error:?}"
+        );
+        assert_eq!(holder(&cluster, "job"), Some(token));
+        assert!(guard.is_valid());
+    });
 }
 
 /// R9: not even a node timeout that was set longer outlasts the deadline.
-#[tokio::test]
-async fn a_deadline_ends_the_wait_for_silent_nodes() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    redlatch.acquire("warm", options()).await.expect("a lock").release().await.expect("a release");
-    cluster[0].pause();
-    cluster[1].pause();
-    let deadline = Instant::now() + Duration::from_millis(300);
-    let patient = options().node_timeout(FOREVER).wait(FOREVER);
-    let acquire = redlatch.acquire_by(deadline, "job", patient);
-    let error =
-        tokio::time::timeout(PATIENCE, acquire).await.expect("an end").expect_err("silence");
-    let votes = error.votes().expect("nodes were asked");
-    assert!(matches!(error, Error::DeadlineExceeded { .. } | Error::NoQuorum { .. }), "{error:?}");
-    assert!(votes.iter().take(2).all(|(_, vote)| *vote == Vote::NoAnswer), "{votes}");
-    assert!(error.to_string().contains(&format!("{}: no answer yet", cluster[0].addr())));
-    // R4, R12: what the third node gave is given back, and so is what the others give later.
-    cluster[0].resume();
-    cluster[1].resume();
-    eventually_free(&cluster, "job").await;
+#[test]
+fn a_deadline_ends_the_wait_for_silent_nodes() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(3);
+        let redlatch = client(&cluster);
+        redlatch
+            .acquire("warm", options())
+            .await
+            .expect("a lock")
+            .release()
+            .await
+            .expect("a release");
+        cluster[0].pause();
+        cluster[1].pause();
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let patient = options().node_timeout(FOREVER).wait(FOREVER);
+        let acquire = redlatch.acquire_by(deadline, "job", patient);
+        let error =
+            tokio::time::timeout(PATIENCE, acquire).await.expect("an end").expect_err("silence");
+        let votes = error.votes().expect("nodes were asked");
+        assert!(
+            matches!(error, Error::DeadlineExceeded { .. } | Error::NoQuorum { .. }),
+            "{error:?}"
+        );
+        assert!(votes.iter().take(2).all(|(_, vote)| *vote == Vote::NoAnswer), "{votes}");
+        assert!(error.to_string().contains(&format!("{}: no answer yet", cluster[0].addr())));
+        // R4, R12: what the third node gave is given back, and so is what the others give later.
+        cluster[0].resume();
+        cluster[1].resume();
+        eventually_free(&cluster, "job").await;
+    });
 }
 
 #[tokio::test]

@@ -1,0 +1,147 @@
+//! Real servers and the real client in virtual time.
+//!
+//! The client runs on a paused runtime, and libfaketime shows its time to the servers. That time
+//! advances by one [`TICK`] whenever the test, each proxy and each server have had a turn. So an
+//! answer takes a few ticks, however slow the machine is and however long it stands still.
+
+use std::cell::RefCell;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use redlatch::environment::{self, Environment, Sleep};
+use redlatch_harness::live::node::clock_environment;
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+/// The step of virtual time. A ttl should be a multiple of it: the clocks of the servers stand
+/// still in between.
+const TICK: Duration = Duration::from_millis(5);
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<VirtualTime>>> = const { RefCell::new(None) };
+}
+
+/// Runs a test in virtual time, with the servers, proxies and [clients](crate::new_client) that it
+/// creates.
+///
+/// The test reads the time from [`tokio::time::Instant`]. Time stands still while it blocks or
+/// spins. The delays of a proxy take real time, so hold a command and release it instead.
+///
+/// # Panics
+///
+/// If libfaketime is missing.
+pub fn in_virtual_time(test: impl Future<Output = ()>) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().start_paused(true).build().expect("a runtime");
+    let time = Arc::new(VirtualTime::new(runtime.block_on(async { Instant::now() })));
+    CURRENT.set(Some(time.clone()));
+    environment::enter(time.clone(), move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = time.run() => {}
+                () = test => {}
+            }
+        });
+    });
+    CURRENT.take();
+}
+
+/// Returns how many timers the clients of this test have started.
+///
+/// # Panics
+///
+/// Outside of virtual time.
+#[must_use]
+pub fn timers_started() -> u64 {
+    VirtualTime::current().expect("virtual time").timers.load(Ordering::Relaxed)
+}
+
+/// The clock of one test.
+pub(crate) struct VirtualTime {
+    began: Instant,
+    /// The wall clock at that time.
+    wall: Duration,
+    folder: TempDir,
+    /// Each of them returns when a server or a proxy has had a turn.
+    turns: Mutex<Vec<Box<dyn Fn() + Send>>>,
+    timers: AtomicU64,
+}
+
+impl VirtualTime {
+    /// Returns the clock of the test on this thread, if that runs in virtual time.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Lets each tick wait for `turn`.
+    pub(crate) fn wait_for(&self, turn: impl Fn() + Send + 'static) {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(turn));
+    }
+
+    /// Gives a server this clock.
+    pub(crate) fn show_to(&self, server: &mut Command) {
+        let faketime = clock_environment(&self.file());
+        server.envs(faketime.expect("libfaketime, which `just setup` installs"));
+        server.env("FAKETIME_FMT", "%s").env("TZ", "UTC0");
+    }
+
+    fn new(began: Instant) -> Self {
+        let now = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
+        // In the middle of a millisecond, because libfaketime reads the fraction as a float.
+        let wall = Duration::new(now.as_secs(), 500_000);
+        // In memory, because the file is replaced at each tick.
+        let folder = TempDir::with_prefix_in("redlatch-", "/dev/shm").expect("a directory");
+        let time = Self { began, wall, folder, turns: Mutex::default(), timers: 0.into() };
+        time.set_servers(wall);
+        time
+    }
+
+    async fn run(&self) {
+        loop {
+            // A paused runtime advances to its next timer, so this one limits each step.
+            sleep(TICK).await;
+            self.set_servers(self.wall());
+            let turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            // There and back: proxies start after their servers.
+            turns.iter().rev().chain(turns.iter()).for_each(|turn| turn());
+        }
+    }
+
+    fn set_servers(&self, wall: Duration) {
+        let new = self.folder.path().join("new");
+        let text = format!("{}.{:06}\n", wall.as_secs(), wall.subsec_micros());
+        // A server must never see half of it.
+        fs::write(&new, text).and_then(|()| fs::rename(&new, self.file())).expect("a clock");
+    }
+
+    fn file(&self) -> PathBuf {
+        self.folder.path().join("clock")
+    }
+}
+
+impl Environment for VirtualTime {
+    fn now(&self) -> redlatch_core::Instant {
+        // The client takes zero for "never".
+        redlatch_core::Instant::from_duration(Duration::from_secs(1) + self.began.elapsed())
+    }
+
+    fn wall(&self) -> Duration {
+        self.wall + self.began.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> Sleep {
+        self.timers.fetch_add(1, Ordering::Relaxed);
+        Box::pin(sleep(duration))
+    }
+}
+
+impl std::fmt::Debug for VirtualTime {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("VirtualTime").finish_non_exhaustive()
+    }
+}
