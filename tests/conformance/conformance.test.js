@@ -6,9 +6,13 @@ import { join } from "node:path";
 import { after, describe, test } from "node:test";
 import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
 import { port, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { useVirtualTime } from "../../crates/redlatch-wasm/npm/test/lib/time.js";
 import { clients } from "./clients.js";
 import { Scene } from "./scene.js";
 import { table } from "./table.js";
+
+// The clients that are other programs wait in real time for keys to expire.
+useVirtualTime({ servers: false });
 
 const startNodes = async () => Promise.all([0, 1, 2].map(async () => startRedis(await port())));
 const fleets = { current: await startNodes(), released: await startNodes() };
@@ -35,7 +39,7 @@ async function check({ given = [], call, work = [], outcome, message, leaves, sc
         else if (message) assert.match(result.message, message);
         await scene.quiet();
         // A call returns when a majority has answered.
-        if (leaves) await until(`the keys are ${leaves}`, async () => assert.deepEqual(await scene.contents(), leaves) ?? true, 10_000);
+        if (leaves) await until(`the keys are ${leaves}`, async () => assert.deepEqual(await scene.contents(), leaves) ?? true);
     } finally {
         await scene.close();
     }

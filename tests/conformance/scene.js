@@ -1,7 +1,7 @@
 // The situation of one row: a name on three servers, and the links to them.
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import net from "node:net";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 import { startUpstash } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
 
@@ -36,6 +36,7 @@ export class Scene {
     /** For each node, functions that get each command before the node does. */
     #hooks = NODES.map(() => []);
     #pending = [];
+    #events = new EventEmitter();
     #links;
     #closers = [];
 
@@ -43,7 +44,7 @@ export class Scene {
         [this.#servers, this.#name, this.#client] = [servers, name, client];
     }
 
-    /** Runs a call with a new client. On a busy machine, a node may need long to answer. */
+    /** Runs a call with a new client, and with a timeout that only a hang can reach. */
     async call(call, steps = []) {
         let failure;
         const work = async () => {
@@ -111,17 +112,21 @@ export class Scene {
         for (const node of NODES) this.#hooks[node].push((text) => commands[command].test(text) && ++counts[node] === 2 && (done ??= step()));
     }
 
-    /** Each command about the name reaches this node so much later. */
-    delay(node, ms) {
+    /** The commands about the name reach this node only when the call is over. */
+    silence(node) {
         this.#hooks[node].push((text) => {
             if (!text.includes(this.#name)) return;
-            this.#pending.push(sleep(2 * ms));
-            return sleep(ms);
+            const over = once(this.#events, "over");
+            // By the answer to this, the node has the command.
+            this.#pending.push(over.then(() => nextTurn()).then(() => this.#servers[node].client.ping()));
+            return over;
         });
     }
 
-    /** Waits until the commands that were held up have arrived. */
+    /** Ends the silence of nodes, and waits until the commands that were held up have arrived. */
     async quiet() {
+        this.#hooks = NODES.map(() => []);
+        this.#events.emit("over");
         await Promise.all(this.#pending);
     }
 

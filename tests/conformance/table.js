@@ -156,8 +156,8 @@ export const table = {
             leaves: ["revoked", "revoked", "record"],
         },
         "a node that does not answer is left alone": {
-            given: [key("lock", MAJORITY), key("hash", [2]), (scene) => scene.delay(2, 1500)],
-            call: revoke,
+            given: [key("lock", MAJORITY), key("hash", [2]), (scene) => scene.silence(2)],
+            call: { ...revoke, nodeTimeout: 5000 },
             outcome: "revoked",
             leaves: ["revoked", "revoked", "hash"],
         },

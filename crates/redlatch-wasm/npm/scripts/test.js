@@ -1,5 +1,6 @@
 // Packs the package, installs the tarball in a fresh folder, and runs the tests there.
-// Arguments: test files, all unless given; `--prepare` runs none.
+// Arguments: flags of `node --test`, then test files, all unless given. `--prepare` runs none, and
+// `--prepared` uses the folder as it is.
 import { spawn, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -20,28 +21,32 @@ function run(command, args, options = {}) {
     return stdout;
 }
 
-for (const folder of [here, join(here, "test")]) {
-    if (!existsSync(join(folder, "node_modules"))) {
-        console.error(`test: ${folder}/node_modules is not there; run \`just setup\``);
-        process.exit(1);
+function prepare() {
+    for (const folder of [here, join(here, "test")]) {
+        if (!existsSync(join(folder, "node_modules"))) {
+            console.error(`test: ${folder}/node_modules is not there; run \`just setup\``);
+            process.exit(1);
+        }
     }
+    rmSync(fresh, { recursive: true, force: true });
+    mkdirSync(fresh, { recursive: true });
+    const [{ filename }] = JSON.parse(run("npm", ["pack", "--json", "--silent", "--pack-destination", base], { cwd: here }));
+
+    // What the tests use besides the package is found one folder up.
+    const modules = join(base, "node_modules");
+    rmSync(modules, { force: true });
+    symlinkSync(join(here, "test/node_modules"), modules);
+    cpSync(join(here, "test"), fresh, { recursive: true, filter: (path) => !path.includes("node_modules") && !/package(-lock)?\.json$/.test(path) });
+    cpSync(join(here, "../../../examples/worker"), join(fresh, "example-worker"), { recursive: true, filter: (path) => !path.includes("node_modules") });
+    writeFileSync(join(fresh, "package.json"), JSON.stringify({ name: "fresh", private: true, type: "module", dependencies: { redlatch: `file:../${filename}` } }));
+    run("npm", ["install", "--offline", "--no-audit", "--no-fund", "--silent"], { cwd: fresh });
 }
-rmSync(fresh, { recursive: true, force: true });
-mkdirSync(fresh, { recursive: true });
-const [{ filename }] = JSON.parse(run("npm", ["pack", "--json", "--silent", "--pack-destination", base], { cwd: here }));
 
-// What the tests use besides the package is found one folder up.
-const modules = join(base, "node_modules");
-rmSync(modules, { force: true });
-symlinkSync(join(here, "test/node_modules"), modules);
-cpSync(join(here, "test"), fresh, { recursive: true, filter: (path) => !path.includes("node_modules") && !/package(-lock)?\.json$/.test(path) });
-cpSync(join(here, "../../../examples/worker"), join(fresh, "example-worker"), { recursive: true, filter: (path) => !path.includes("node_modules") });
-writeFileSync(join(fresh, "package.json"), JSON.stringify({ name: "fresh", private: true, type: "module", dependencies: { redlatch: `file:../${filename}` } }));
-run("npm", ["install", "--offline", "--no-audit", "--no-fund", "--silent"], { cwd: fresh });
+const args = process.argv.slice(2).filter((arg) => arg !== "--prepared");
+if (!process.argv.includes("--prepared")) prepare();
+if (args[0] === "--prepare") process.exit(0);
 
-if (process.argv[2] === "--prepare") process.exit(0);
-
-const files = process.argv.length > 2 ? process.argv.slice(2) : readdirSync(fresh).filter((name) => name.endsWith(".test.js"));
+const files = args.length > 0 ? args : readdirSync(fresh).filter((name) => name.endsWith(".test.js"));
 const tests = spawn(
     process.execPath,
     ["--test", "--test-concurrency=1", "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...files],

@@ -12,8 +12,10 @@ import { createClient } from "redis";
 import { startRedis } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
 import { listen, close, send, startUpstash, text } from "./lib/stub.js";
+import { block, useVirtualTime } from "./lib/time.js";
 
-/** On a busy machine a node may need longer to answer than nodes usually get. */
+useVirtualTime();
+
 const patience = { nodeTimeout: 20_000 };
 const servers = [];
 const clients = [];
@@ -508,12 +510,14 @@ suite("work under a lock", () => {
         assert.equal(output, false, "what was released was not lost");
     });
 
+    test("may take longer than the ttl", async () => {
+        const work = () => new Promise((resolve) => setTimeout(resolve, 2500, "done"));
+        assert.equal(await new Redlatch(custom().nodes).using(resource(), 1000, work), "done");
+    });
+
     test("that kept the thread for longer than the lock is told of the loss", async () => {
         const redlatch = new Redlatch(custom().nodes);
-        const error = await rejection(redlatch.using(resource(), 300, patience, () => {
-            const end = Date.now() + 300;
-            while (Date.now() < end);
-        }));
+        const error = await rejection(redlatch.using(resource(), 300, patience, () => block(300)));
         assert.ok(error instanceof LostError, `${error}`);
     });
 });
@@ -542,6 +546,7 @@ suite("the restart guard", () => {
 suite("the end of a process", () => {
     const program = (rest) => run(process.execPath, ["--input-type=module", "-e", `
         import { Redlatch } from "redlatch";
+        (await import("./lib/time.js")).useVirtualTime({ servers: false });
         // The last node never answers, and heeds no signal.
         let token, isSilent = false, onExtension = () => {};
         const answer = async ([command, text, value]) => {
@@ -613,6 +618,7 @@ suite("what the application throws when it is told something", () => {
     const program = (rest) => run(process.execPath, ["--input-type=module", "-e", `
         import { Redlatch } from "redlatch";
         import Redlock from "redlatch/redlock";
+        (await import("./lib/time.js")).useVirtualTime({ servers: false });
         process.on("uncaughtException", ({ message }) => console.log("uncaught:", message));
         const raise = () => { throw new Error("of the application"); };
         const silence = () => new Promise(() => {});

@@ -7,6 +7,9 @@ import { createClient } from "redis";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
 import { startRedis } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const DAY = 86_400_000;
 const PATIENT = { nodeTimeout: 30_000, wait: 0 };
@@ -91,13 +94,8 @@ for (const [name, nodeOf] of Object.entries(nodes)) {
     test(`with ${name}, many locks take few commands, and each has its own fence`, async (t) => {
         const client = await untilBatches(clientOf(await nodeOf(t)));
         let held;
-        let locks;
-        // On a busy machine, a proposal may be too old for a batch when it reaches the server.
-        await until("a round takes few commands", async () => {
-            client.commands = 0;
-            locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
-            return client.commands < 10;
-        });
+        const locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
+        assert.ok(client.commands < 10, `${client.commands} commands`);
         assert.equal(held.length, NAMES.length);
         const stored = await redis.mget(NAMES.map((name) => `redlatch:fence:{${name}}`));
         assert.deepEqual(locks.map(({ fence }) => `${fence}`), stored);

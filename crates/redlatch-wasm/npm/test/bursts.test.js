@@ -44,7 +44,7 @@ for (const [ending, code] of Object.entries(endings)) {
             ${code}
         `]);
         assert.equal(log, "");
-        await until("all keys are gone", async () => (await server.client.keys("exit:*")).length === 0, 20_000);
+        await until("all keys are gone", async () => (await server.client.keys("exit:*")).length === 0);
     });
 }
 

@@ -3,6 +3,9 @@ import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { suite, test } from "node:test";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, upstash, webdis } from "redlatch";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const released = { result: [1] };
 

@@ -11,6 +11,9 @@ import { ContendedError, Redlatch, Semaphore, glide, ioredis, nodeRedis, once, r
 import Redlock, { ExecutionError } from "redlatch/redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const HOUR = 3_600_000;
 const patience = { nodeTimeout: 20_000 };

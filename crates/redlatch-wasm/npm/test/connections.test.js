@@ -11,6 +11,9 @@ import { Redlatch, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const DAY = 86_400_000;
 const patience = { nodeTimeout: 30_000, wait: 60_000 };

@@ -10,7 +10,10 @@ import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import { startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
-import { startMiniflare } from "./lib/worker.js";
+import { useVirtualTime } from "./lib/time.js";
+import { startWorkerd } from "./lib/worker.js";
+
+useVirtualTime();
 
 const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const [MINUTE, DAY] = [60_000, 86_400_000];
@@ -240,7 +243,7 @@ describe("in workerd", () => {
             const redlatch = new Redlatch(access.map((node) => upstash(node)));
             const kept = [];
             let isWorking;
-            const work = (signal) => ((isWorking = true), scheduler.wait(20_000, { signal }));
+            const work = (signal) => ((isWorking = true), scheduler.wait(${DAY}, { signal }));
             const routes = {
                 using: (options) => redlatch.using("using", ${DAY}, options, work),
                 async acquire(options) {
@@ -266,7 +269,7 @@ describe("in workerd", () => {
                 async later(_, __, ms) {
                     const { now } = Date;
                     Date.now = () => now() + Number(ms);
-                    await new Redlatch([{ send: async () => "OK" }], { plain: true }).tryAcquire("other", 1000).finally(() => (Date.now = now));
+                    await new Redlatch([{ send: async () => "OK" }], { plain: true }).tryAcquire("other", ${MINUTE}, { nodeTimeout: ${DAY} }).finally(() => (Date.now = now));
                     return kept.map((lock) => lock.isValid);
                 },
             };
@@ -277,7 +280,7 @@ describe("in workerd", () => {
                     return Response.json((await routes[route](options, env, argument)) ?? null);
                 },
             };`);
-        worker = await startMiniflare("edge-worker.js", { name: "main", serviceBindings: { SELF: "main" }, compatibilityFlags: ["enable_request_signal"] });
+        worker = await startWorkerd("edge-worker.js", ["enable_request_signal"]);
     });
 
     after(() => worker?.close());
@@ -318,12 +321,12 @@ describe("a lease", () => {
     test("goes to the command and comes from it, in both forms", async () => {
         const name = "deploy 100% é=";
         for (const flags of [[], ["--json"]]) {
-            const acquired = await run(cli, ["acquire", "--ttl", "10m", "--node-timeout", "20s", ...flags, name], { env: env() });
+            const acquired = await run(cli, ["acquire", "--ttl", "10m", "--node-timeout", "1m", ...flags, name], { env: env() });
             const lock = await adopt(client(), `\ufeff${acquired.out}\r\n`, patience);
             assert.deepEqual(lock.resources, [name]);
             await lock.extend();
             writeFileSync("lease.json", JSON.stringify(handOver(lock)));
-            const { code, log } = await run(cli, ["release", "--node-timeout", "20s", "--lease-file", "lease.json"], { env: env() });
+            const { code, log } = await run(cli, ["release", "--node-timeout", "1m", "--lease-file", "lease.json"], { env: env() });
             assert.equal(code, 0, log);
         }
     });

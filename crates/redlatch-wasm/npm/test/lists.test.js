@@ -13,6 +13,9 @@ import { Redlatch, bunRedis, glide, ioredis, nodeRedis, resp, upstash } from "re
 import Redlock from "redlatch/redlock";
 import { startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const patience = { nodeTimeout: 20_000 };
 const ALL = [0, 1, 2, 3, 4];
@@ -34,7 +37,7 @@ const redis = (node) => fleet.nodes[node].redis.client;
 const closed = (client, method) => (closers.push(() => client[method]()), client);
 const io = (node, options) => closed(new Redis({ host, port: portOf(node), ...options }), "disconnect");
 const command = (nodes, ...args) =>
-    run(resolve("../../debug/redlatch"), [args[0], ...nodes.map((node) => `--node=redis://${host}:${portOf(node)}`), ...args.slice(1)]);
+    run(resolve("../../debug/redlatch"), [args[0], "--node-timeout=20s", ...nodes.map((node) => `--node=redis://${host}:${portOf(node)}`), ...args.slice(1)]);
 
 /** The labels are the same for all lists. */
 const kinds = {

@@ -10,12 +10,14 @@ import { Redlatch, ioredis } from "redlatch";
 import NodeRedlock from "redlock";
 import { startFleet } from "./lib/fleet.js";
 import { folder, run } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
 import { Stage } from "./programs/scenario.js";
+
+useVirtualTime();
 
 const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const resource = "shared by all";
 const rounds = 4;
-/** On a busy machine a node may need longer to answer than nodes usually get. */
 const patience = { nodeTimeout: 20_000 };
 let fleet;
 let clients;
@@ -31,7 +33,7 @@ after(async () => {
     await fleet?.close();
 });
 
-const native = (...args) => run(cli, args, {
+const native = (command, ...args) => run(cli, [command, "--node-timeout=20s", ...args], {
     env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },
 });
 

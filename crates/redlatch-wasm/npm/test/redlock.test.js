@@ -12,6 +12,9 @@ import Redlock, { ExecutionError, Lock, ResourceLockedError } from "redlatch/red
 import NodeRedlock, { ExecutionError as NodeExecutionError } from "redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const servers = [];
 const clients = [];
@@ -372,7 +375,7 @@ suite("extensions at the same time", () => {
             const { name, lock } = await held(redlock());
             const extended = await Promise.all(durations.map((duration) => lock.extend(duration)));
             for (const [index, one] of extended.entries()) {
-                // A hundredth is given away to clocks, and this machine may be slow.
+                // A hundredth is given away to clocks.
                 assert.ok(one.expiration > Date.now() + durations[index] * 0.9, `${index} of ${durations}: ${one.expiration - Date.now()}`);
             }
             assert.ok(extended.every(({ value }) => value === lock.value));

@@ -8,9 +8,11 @@ import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, an
 import { FakeRedlatch } from "redlatch/testing";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
+import { useVirtualTime } from "./lib/time.js";
+
+useVirtualTime();
 
 const TTL = 60_000;
-/** On a busy machine a node may need longer to answer than nodes usually get. */
 const patience = { nodeTimeout: 20_000 };
 const servers = [];
 const clients = [];

@@ -10,7 +10,10 @@ import { FakeRedlatch } from "redlatch/testing";
 import NodeRedlock from "redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
+import { block, useVirtualTime } from "./lib/time.js";
 import { packaged } from "./lib/tools.js";
+
+useVirtualTime();
 
 const DAY = 86_400_000;
 const patience = { nodeTimeout: 20_000, wait: 120_000 };
@@ -38,7 +41,7 @@ after(async () => {
 });
 
 for (const kind of ["ioredis", "ioredis-4", "ioredis-6", "redis", "glide", "bun", "resp"]) {
-    test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends`, { timeout: 60_000 }, async () => {
+    test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends`, async () => {
         const [{ client: redis, port }] = servers;
         const lock = await client([redis]).acquire(kind, DAY, patience);
         const runtime = kind === "bun" ? packaged(`@oven/bun-${process.platform}-${process.arch}`, "bin/bun") : process.execPath;
@@ -133,13 +136,12 @@ for (const Library of [NodeRedlock, Redlock]) {
     });
 
     test(`${name} counts an attempt that begins together with the release of a late yes`, async () => {
-        const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
         for (const { client } of servers.slice(1)) await client.set(`late ${name}`, "another");
         const redis = connect();
         // Its answers come after those of the others, and when the next attempt is due.
         for (const method of ["call", "evalsha"]) {
             const send = redis[0][method].bind(redis[0]);
-            redis[0][method] = (...args) => send(...args).finally(async () => (await sleep(10), block(40)));
+            redis[0][method] = (...args) => send(...args).finally(async () => (await new Promise((resolve) => setTimeout(resolve, 10)), block(40)));
         }
         const error = await new Library(redis, { retryCount: 5, retryDelay: 30, retryJitter: 0 }).acquire([`late ${name}`], DAY).catch((error) => error);
         assert.equal(error.attempts.length, 6);

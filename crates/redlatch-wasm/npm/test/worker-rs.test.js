@@ -9,10 +9,12 @@ import { startProvider } from "./example-worker/provider.js";
 import { startFleet } from "./lib/fleet.js";
 import { run } from "./lib/processes.js";
 import { testRefresh } from "./lib/refresh.js";
+import { useVirtualTime } from "./lib/time.js";
 import { startRustWorker, startWorkerd } from "./lib/worker.js";
 
+useVirtualTime();
+
 const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
-/** On a busy machine a node may need longer to answer than nodes usually get. */
 const patience = { nodeTimeout: 20_000, wait: 600_000, retryDelay: [5, 50] };
 let fleet;
 let worker;
@@ -90,8 +92,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
     const participants = {
         rust: () => count("shared"),
         async javascript() {
-            let response;
-            do response = await fetch(`${other.url}/shared`); while (response.status === 409);
+            const response = await fetch(`${other.url}/shared`);
             assert.equal(await response.text(), "counted", other.log());
         },
         // What it leaves behind on a minority lives for as long as this, and blocks everybody.
@@ -101,7 +102,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
         async command() {
             const redis = `redis-cli -p ${fleet.config.redis[0]}`;
             const script = `before=$(${redis} hget ${key} json); ${redis} hset ${key} json $((before + 1)) fence "$REDLATCH_FENCE"`;
-            const { code, log } = await run(cli, ["run", "--wait", "10m", "lock:shared", "--", "sh", "-c", script], {
+            const { code, log } = await run(cli, ["run", "--wait", "10m", "--node-timeout", "20s", "lock:shared", "--", "sh", "-c", script], {
                 env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },
             });
             assert.equal(code, 0, log);

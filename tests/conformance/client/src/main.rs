@@ -17,6 +17,8 @@ use redlatch_wasm as api;
 fn main() {
     let arguments = operation::Arguments(std::env::args().skip(1).collect());
     let builder = api::Redlatch::builder().connect_timeout(std::time::Duration::from_secs(60));
+    let builder =
+        arguments.time("nodeTimeout").into_iter().fold(builder, api::Builder::ask_timeout);
     let builder = arguments.all("node").fold(builder, |builder, url| builder.node(url));
     // For the tasks of fred.
     let runtime = std::cell::LazyCell::new(|| tokio::runtime::Runtime::new().expect("a runtime"));

@@ -53,7 +53,7 @@ impl Arguments {
         self.all(name).next()?.parse().ok()
     }
 
-    fn time(&self, name: &str) -> Option<Duration> {
+    pub(crate) fn time(&self, name: &str) -> Option<Duration> {
         self.number(name).map(Duration::from_millis)
     }
 }

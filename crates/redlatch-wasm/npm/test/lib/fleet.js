@@ -5,6 +5,7 @@ import { fileURLToPath } from "node:url";
 import { Redis } from "ioredis";
 import { folder, port, start, stop, until } from "./processes.js";
 import { close, listen, send, startFaults, startUpstash, text } from "./stub.js";
+import { serverEnvironment, waitForServer } from "./time.js";
 import { webdis } from "./tools.js";
 
 const token = "correct-token";
@@ -13,10 +14,11 @@ const [user, password] = ["locker", "correct-password"];
 export async function startRedis(redisPort, args = []) {
     const process = start("redis-server", [
         "--port", String(redisPort), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", folder(), ...args,
-    ]);
+    ], { env: serverEnvironment() });
     const client = new Redis({ port: redisPort, host: "127.0.0.1", retryStrategy: () => 20, maxRetriesPerRequest: null });
     client.on("error", () => {});
     await alive(process, client.ping());
+    waitForServer(process, redisPort);
     return { process, client, port: redisPort };
 }
 

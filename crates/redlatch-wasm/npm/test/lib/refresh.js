@@ -10,11 +10,10 @@ export function testRefresh(example) {
         return (await Promise.all(Array.from({ length: count }, ask))).sort();
     }
 
-    /** On a busy machine, nodes may be too slow for some requests. Their users try again. */
-    async function callUntilAnswered(count, tries = 10) {
-        assert.ok(tries > 0, "the worker answers 503 again and again");
+    /** The examples answer 503 while the refresh is not over, and their callers ask again. */
+    async function callUntilAnswered(count) {
         const statuses = (await call(count)).filter((status) => status !== 503);
-        return statuses.length === count ? statuses : [...statuses, ...(await callUntilAnswered(count - statuses.length, tries - 1))];
+        return statuses.length === count ? statuses : [...statuses, ...(await callUntilAnswered(count - statuses.length))];
     }
 
     for (const [what, count, faults, status] of [

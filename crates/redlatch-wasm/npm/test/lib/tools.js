@@ -7,8 +7,8 @@ const require = createRequire(import.meta.url);
 
 /** A Node of another major version than this one. */
 export function otherNode() {
-    const path = process.env.REDLATCH_OTHER_NODE ?? packaged(`node-${process.platform}-${process.arch}`, "bin/node");
-    if (path === undefined) throw new Error("set REDLATCH_OTHER_NODE to a Node of another version than this one");
+    const path = process.env.REDLATCH_OTHER_NODE ?? resolve(`../../tools/node/node_modules/node-${process.platform}-${process.arch}/bin/node`);
+    if (!existsSync(path)) throw new Error("set REDLATCH_OTHER_NODE to a Node of another version than this one");
     return path;
 }
 

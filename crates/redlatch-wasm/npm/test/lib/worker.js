@@ -2,11 +2,16 @@
 import { build } from "esbuild";
 import { copyFileSync, existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { Miniflare } from "miniflare";
 import { folder, port, start, stop, until } from "./processes.js";
 import { packaged } from "./tools.js";
 
 const compatibilityDate = "2026-04-01";
+
+/** Loaded on demand, because `just test` does not install it. */
+async function newMiniflare(options) {
+    const { Miniflare } = await import("miniflare");
+    return new Miniflare(options);
+}
 
 async function bundle(program) {
     const out = folder();
@@ -18,8 +23,8 @@ async function bundle(program) {
     return out;
 }
 
-/** By workerd alone; it may speak to this machine. */
-export async function startWorkerd(program) {
+/** By workerd alone; it may speak to this machine, and to itself as `env.SELF`. */
+export async function startWorkerd(program, compatibilityFlags = []) {
     const out = await bundle(program);
     const httpPort = await port();
     writeFileSync(join(out, "config.capnp"), `using Workerd = import "/workerd/workerd.capnp";
@@ -31,6 +36,8 @@ const config :Workerd.Config = (
                 (name = "core.wasm", wasm = embed "core.wasm"),
             ],
             compatibilityDate = "${compatibilityDate}",
+            compatibilityFlags = ${JSON.stringify(compatibilityFlags)},
+            bindings = [(name = "SELF", service = "main")],
         )),
         (name = "internet", network = (allow = ["private", "public", "local"])),
     ],
@@ -47,7 +54,7 @@ const config :Workerd.Config = (
 /** By miniflare, as `wrangler dev` does, with more of its `options`. */
 export async function startMiniflare(program, options = {}) {
     const out = await bundle(program);
-    const miniflare = new Miniflare({
+    const miniflare = await newMiniflare({
         modules: [
             { type: "ESModule", path: join(out, "worker.js") },
             { type: "CompiledWasm", path: join(out, "core.wasm"), contents: readFileSync(join(out, "core.wasm")) },
@@ -73,7 +80,7 @@ export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "" }
         import { fetch, initSync } from "./core.js";
         initSync({ module });
         export default { fetch };`;
-    const miniflare = new Miniflare({
+    const miniflare = await newMiniflare({
         modules: [
             { type: "ESModule", path: join(root, "worker.js"), contents: entry },
             { type: "CompiledWasm", path: join(root, "core_bg.wasm") },

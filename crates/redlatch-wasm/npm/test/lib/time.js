@@ -1,0 +1,104 @@
+// Virtual time for a test process and its Redis servers.
+//
+// The clock advances by at most one tick whenever the process and each server have had a turn. So
+// an answer takes a few ticks, however slow the machine is and however long it stands still.
+import { existsSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import net from "node:net";
+import { join } from "node:path";
+
+const TICK_MS = 5;
+const FOREVER_MS = 2 ** 31 - 1;
+const real = { setTimeout, clearTimeout, setInterval, setImmediate, now: performance.now.bind(performance) };
+
+let isVirtual = false;
+let elapsed = 0;
+/** The file from which libfaketime reads the servers' time. */
+let clockFile;
+/** When each timer is due, and its callback, by its handle. */
+const timers = new Map();
+/** Each resolves when a server has had a turn. */
+const turns = new Set();
+
+/**
+ * Replaces `setTimeout`, `Date.now` and `performance.now`. Servers that start later get the same
+ * time, unless `servers` is false. Other programs keep real time, which is never slower.
+ */
+export function useVirtualTime({ servers = true } = {}) {
+    const [wall, steady] = [Date.now(), real.now()];
+    isVirtual = true;
+    const wallClock = () => wall + Math.floor(elapsed);
+    Date.now = wallClock;
+    performance.now = () => steady + elapsed;
+    globalThis.setTimeout = startTimer;
+    globalThis.clearTimeout = stopTimer;
+    if (servers) {
+        const folder = mkdtempSync("/dev/shm/redlatch-");
+        process.once("exit", () => rmSync(folder, { recursive: true, force: true }));
+        clockFile = join(folder, "clock");
+        setServers(Date.now());
+    }
+    run(wallClock);
+}
+
+/** Lets time pass while no timer fires, as work that blocks the thread does. */
+export function block(ms) {
+    elapsed += ms;
+}
+
+/** Returns the environment that gives a server this process's time. */
+export function serverEnvironment() {
+    if (clockFile === undefined) return process.env;
+    const folders = ["/usr/lib", "/usr/lib64", "/usr/local/lib", ...readdirSync("/usr/lib").map((name) => `/usr/lib/${name}`)];
+    const librariesIn = (folder) => [`${folder}/faketime/libfaketime.so.1`, `${folder}/libc.so.6`];
+    const libraries = folders.map(librariesIn).find((files) => files.every(existsSync));
+    if (libraries === undefined) throw new Error("libfaketime is not here; `just setup` installs it");
+    // The reasons for these are in harness/src/live/node/clock.rs.
+    const faketime = { FAKETIME_TIMESTAMP_FILE: clockFile, FAKETIME_NO_CACHE: "1", FAKETIME_DONT_FAKE_MONOTONIC: "1" };
+    return { ...process.env, ...faketime, LD_PRELOAD: libraries.join(":"), FAKETIME_FMT: "%s", TZ: "UTC0" };
+}
+
+/** Lets each tick wait for this running server, except while a signal has stopped it. */
+export function waitForServer(server, port) {
+    if (!isVirtual) return;
+    for (const name of ["faketime_shm", "sem.faketime_sem"]) rmSync(`/dev/shm/${name}_${server.pid}`, { force: true });
+    let [isStopped, endTurn] = [false, () => {}];
+    const socket = net.connect({ port, host: "127.0.0.1", noDelay: true }).unref();
+    const turn = () => isStopped || new Promise((resolve) => ((endTurn = resolve), socket.write("PING\r\n")));
+    socket.on("data", () => endTurn()).on("error", () => {}).on("close", () => (turns.delete(turn), endTurn()));
+    const kill = server.kill.bind(server);
+    server.kill = (signal) => ((isStopped = signal === "SIGSTOP"), endTurn(), kill(signal));
+    turns.add(turn);
+}
+
+function startTimer(wake, ms, ...args) {
+    // A real timer that never fires keeps the process alive, and has `ref` and `unref`.
+    const handle = real.setInterval(() => {}, FOREVER_MS);
+    handle.refresh = () => (timers.set(handle, { due: elapsed + (Number(ms) || 0), wake: () => wake(...args) }), handle);
+    return handle.refresh();
+}
+
+function stopTimer(handle) {
+    timers.delete(handle);
+    real.clearTimeout(handle);
+}
+
+async function run(wallClock) {
+    for (let last = real.now(); ; ) {
+        await new Promise((resolve) => real.setTimeout(resolve, TICK_MS - 1).unref());
+        await Promise.all([...turns].map((turn) => turn()));
+        const now = real.now();
+        elapsed += Math.min(now - last, TICK_MS);
+        last = now;
+        if (clockFile !== undefined) setServers(wallClock());
+        const due = [...timers].filter(([, { due }]) => due <= elapsed).sort(([, one], [, other]) => one.due - other.due);
+        // As between real timers, promises are resolved between these.
+        for (const [handle, timer] of due) real.setImmediate(() => timers.get(handle) === timer && (stopTimer(handle), timer.wake()));
+    }
+}
+
+function setServers(ms) {
+    // In the middle of a millisecond, because libfaketime reads the fraction as a float.
+    writeFileSync(`${clockFile}.new`, `${Math.floor(ms / 1000)}.${String(ms % 1000).padStart(3, "0")}5\n`);
+    // A server must never see half of it.
+    renameSync(`${clockFile}.new`, clockFile);
+}
