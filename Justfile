@@ -14,11 +14,19 @@ setup *WHAT:
 
 # The core, both drivers, the command, the simulator and a run on real servers; sets the machine up first
 [group('test')]
-test: (setup "basic") (build-tests "basic") (beside "basic-tests smoke" "wasm") (beside "basic-edge" "simulate")
+[no-exit-message]
+test:
+    @python3 scripts/stages.py "{{ just_executable() }}"
+
+# One stage of `just test`, or one of its tests, e.g. `just stage live node-hung`
+[group('test')]
+[no-exit-message]
+stage STAGE TEST="":
+    @python3 scripts/stages.py "{{ just_executable() }}" {{ quote(STAGE) }} {{ quote(TEST) }}
 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
 [group('test')]
-test-rest: setup fmt-check lint prove (build-tests "rest") \
+test-rest: setup fmt-check lint prove build-tests \
     (beside "other-tests" "clippy doc-check bare build-modules") \
     (beside "live edge-test other-npm conformance promises site-test" "harness")
 
@@ -27,25 +35,11 @@ beside RECIPES OTHERS:
     @scripts/beside.sh "{{ just_executable() }}" "{{ RECIPES }}" "{{ OTHERS }}"
 
 [private]
-build-tests PART:
-    cargo test --locked --quiet --workspace --all-features --no-run $(python3 scripts/targets.py {{ PART }})
+build-tests:
+    cargo test --locked --quiet --workspace --all-features --no-run $(python3 -B scripts/targets.py)
 
 [private]
-basic-tests: (cargo-test "--workspace $(python3 scripts/targets.py basic)")
-
-[private]
-other-tests: (cargo-test "--workspace $(python3 scripts/targets.py rest)") (cargo-test "--workspace --doc")
-
-[private]
-smoke: (run "live --smoke --seed 1")
-
-[private]
-simulate: (run "sim --seeds 500")
-
-# The edge driver in workerd.
-[private]
-basic-edge:
-    node crates/redlatch-wasm/npm/scripts/test.js edge.test.js
+other-tests: (cargo-test "--workspace $(python3 -B scripts/targets.py)") (cargo-test "--workspace --doc")
 
 [private]
 other-npm: (npm-test "$(cd crates/redlatch-wasm/npm/test && printf '%s\n' *.test.js | grep -vx edge.test.js)")
@@ -73,7 +67,7 @@ harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --se
 # The proof of docs/proof.md, for any number of nodes and clients: seconds
 [group('test')]
 prove:
-    target/tools/python/bin/python harness/proof.py
+    target/tools/proof/bin/python harness/proof.py
 
 # The edge driver, the example drivers and random plans on real servers that fail, and a minute of stress
 [group('test')]
@@ -292,7 +286,7 @@ bench-harness *ARGS:
 # Nanoseconds per cycle and per reply of the protocol core
 [group('measure')]
 bench-core *ARGS:
-    cargo bench -p redlatch-core --benches {{ ARGS }}
+    cargo bench -p redlatch-bench --bench cycle {{ ARGS }}
 
 # Bytes and microseconds of the npm package
 [group('measure')]

@@ -4,8 +4,7 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 scripts/commands.sh
-# As the tests of the edge driver, so that they share the dependencies.
-CARGO_PROFILE_DEV_DEBUG=0 build_for_wasm build --quiet -p redlatch-conformance
+build_for_wasm build --quiet -p redlatch-conformance
 cargo run --locked --quiet -p redlatch-glue -- "target/$wasm_target/debug/redlatch-conformance.wasm" target/conformance
 echo '{ "type": "module" }' >target/conformance/package.json
 node crates/redlatch-wasm/npm/scripts/test.js --prepare

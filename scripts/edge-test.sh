@@ -10,8 +10,6 @@ export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUNNER=$runner
 CHROMEDRIVER=$(command -v chromedriver)
 # Seconds for all tests in Chromium.
 export CHROMEDRIVER WASM_BINDGEN_TEST_TIMEOUT=${WASM_BINDGEN_TEST_TIMEOUT:-300}
-# The runner takes 6 s longer to read a module with debug information.
-export CARGO_PROFILE_DEV_DEBUG=0
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

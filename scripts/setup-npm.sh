@@ -4,14 +4,16 @@
 
 npm_package=crates/redlatch-wasm/npm
 
-# setup_npm_folder FOLDER: its node_modules are those of its lock file. No package runs a script of
-# its own.
+# setup_npm_folder FOLDER [omit]: its node_modules are those of its lock file, with `omit` at least
+# its `dependencies`, without their peers. No package runs a script of its own.
 setup_npm_folder() {
-    local folder=$1
-    if cmp -s "$folder/package-lock.json" "$folder/node_modules/.installed.json"; then return; fi
+    local folder=$1 dev=${2:-include} installed
+    for installed in include "$dev"; do
+        if cmp -s "$folder/package-lock.json" "$folder/node_modules/.$installed-dev.json"; then return; fi
+    done
     say "setup: npm ci in $folder"
-    if npm ci --prefix "$folder" --ignore-scripts --no-audit --no-fund >&2; then
-        cp "$folder/package-lock.json" "$folder/node_modules/.installed.json"
+    if npm ci --prefix "$folder" "--$dev=dev" "--$dev=peer" --ignore-scripts --no-audit --no-fund >&2; then
+        cp "$folder/package-lock.json" "$folder/node_modules/.$dev-dev.json"
     else
         miss "the npm packages of $folder" "they build and test the npm package and the website" \
             "the message of npm above says why they could not be installed"
@@ -20,5 +22,5 @@ setup_npm_folder() {
 
 if has_node; then
     setup_npm_folder "$npm_package"
-    setup_npm_folder "$npm_package/test"
+    setup_npm_folder "$npm_package/test" "$(if wants_all; then echo include; else echo omit; fi)"
 fi

@@ -233,8 +233,11 @@ setup_npm() {
 }
 
 setup_newer_servers() {
-    scripts/newer-servers.sh || miss "another version of Redis, Valkey or Webdis" "the tests need what only that one does" \
-        "the message above says which, and where to put them"
+    local names="redis valkey"
+    if wants_all; then names="$names webdis webdis-old"; fi
+    # shellcheck disable=SC2086 # a list of words
+    scripts/newer-servers.sh $names || miss "another version of Redis, Valkey or Webdis" \
+        "the tests need what only that one does" "the message above says which, and where to put them"
     wants_all || return 0
     scripts/oldest-server.sh || miss "Redis 6.2" "the tests try the oldest supported server" \
         "the message above says why it could not be installed"
@@ -243,14 +246,13 @@ setup_newer_servers() {
 setup_rust
 setup_packages
 # The commands are built while the rest is downloaded. Those who need them report the errors.
-if has cargo && has cc && ! [ -x target/debug/redlatch-harness ]; then
+if wants_all && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
 setup_newer_servers
 if has cargo && has cc; then setup_wasm_target; fi
 if has_python; then
-    setup_python python scripts/python.txt redlock,z3 \
-        "a lock of another language takes part in the tests, and a solver checks the proof"
+    setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"
 fi
 . scripts/setup-npm.sh
 if wants_all; then
@@ -259,10 +261,12 @@ if wants_all; then
         setup_wasm_runner
     fi
     if has_python; then
+        setup_python proof scripts/proof.txt z3 "a solver checks the proof"
         setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
     fi
     if has_node; then
         setup_npm_folder docs/site
+        setup_npm node "$npm_package/test/other-node" . "the npm package runs in two versions of Node"
         setup_npm browser harness/simulator/tests/browser playwright-core "they drive the browser"
         setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
     fi

@@ -1,16 +1,9 @@
-"""Prints the arguments with which `cargo test` selects the `basic` tests, or the `rest`.
-
-Both parts are built for the whole workspace with all features, so they share their dependencies.
-The rest is whatever is not basic, so that no new test can be forgotten.
-"""
+"""Prints the arguments with which `cargo test` selects the tests that `just test` does not run."""
 
 import json
 import subprocess
-import sys
 
-# The core and the model of a node, the native driver, the command, and the clients in the
-# simulator.
-BASIC = {"rules", "wire", "verdict", "transcripts", "node", "native", "fake", "cli", "client"}
+import stages
 
 
 def all_tests() -> set[str]:
@@ -20,11 +13,4 @@ def all_tests() -> set[str]:
     return {target["name"] for target in targets if target["kind"] == ["test"]}
 
 
-def main() -> None:
-    if sys.argv[1] == "basic":
-        print(*(f"--test={name}" for name in sorted(BASIC)))
-    else:
-        print("--lib --bins", *(f"--test={name}" for name in sorted(all_tests() - BASIC)))
-
-
-main()
+print("--lib --bins", *(f"--test={name}" for name in sorted(all_tests() - stages.tests())))

@@ -21,9 +21,13 @@ if has_wasm_target && grep -q max-store-memcpy <<<"$(rustc -Cllvm-args=--help-hi
 fi
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }
-build_for_wasm rustc --quiet -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm \
+build_for_wasm rustc -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm \
     -- "${flags[@]}"
-cargo run --locked --quiet -p redlatch-glue -- "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
+cargo run --locked -p redlatch-glue -- "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
+# wasm-opt takes long, and gives the same bytes for the same input.
+input=$(cat "$out/core_bg.wasm" scripts/wasm.sh crates/redlatch-wasm/npm/package-lock.json | cksum)
+if [ -e "$out/core.wasm" ] && [ "$input" = "$(cat "$out/input" 2>/dev/null)" ]; then exit 0; fi
+say "wasm: making the module smaller"
 # The control flow is made anew first, which leaves less to jump over. This order of functions
 # compresses best.
 "$opt" --enable-bulk-memory --enable-bulk-memory-opt --enable-multivalue --enable-mutable-globals \
@@ -31,4 +35,5 @@ cargo run --locked --quiet -p redlatch-glue -- "$target_dir/$wasm_target/wasm/re
     --flatten --rereloop -Oz -Oz --converge --reorder-functions --low-memory-unused \
     --strip-debug --strip-producers --strip-target-features "$out/core_bg.wasm" -o "$out/new.wasm"
 mv "$out/new.wasm" "$out/core.wasm"
+echo "$input" >"$out/input"
 say "wasm: $(wc -c <"$out/core.wasm") bytes, $(gzip -9c "$out/core.wasm" | wc -c) with gzip"
