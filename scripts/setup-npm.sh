@@ -12,7 +12,9 @@ setup_npm_folder() {
         if cmp -s "$folder/package-lock.json" "$folder/node_modules/.$installed-dev.json"; then return; fi
     done
     say "setup: npm ci in $folder"
-    if npm ci --prefix "$folder" "--$dev=dev" "--$dev=peer" --ignore-scripts --no-audit --no-fund >&2; then
+    local flags=("--$dev=dev")
+    if [ "$dev" = omit ]; then flags+=(--legacy-peer-deps); fi
+    if npm ci --prefix "$folder" "${flags[@]}" --ignore-scripts --no-audit --no-fund >&2; then
         cp "$folder/package-lock.json" "$folder/node_modules/.$dev-dev.json"
     else
         miss "the npm packages of $folder" "they build and test the npm package and the website" \

@@ -18,7 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -43,9 +43,22 @@ ABOUT = {
     "edge": "the edge driver in Node and workerd",
     "live": "the native driver on real servers that fail",
 }
-# Lanes run side by side, because most tests wait for servers or for a ttl.
-LANES = [["core", "native"], ["command", "simulator", "live"], ["package", "edge"]]
-# The output of these stages is shown as it comes, and that of the others if they fail.
+# Each stage begins when these have ended. Several run at once, because most tests wait for servers.
+BUILT = ["setup", "build"]
+AFTER = {
+    "setup": [],
+    # Setup may have to install the C compiler.
+    "build": [] if shutil.which("cargo") and shutil.which("cc") else ["setup"],
+    "package": ["setup"],
+    "core": BUILT,
+    "native": BUILT,
+    "command": BUILT,
+    "simulator": [*BUILT, "command"],
+    "edge": [*BUILT, "package"],
+    "live": [*BUILT, "simulator"],
+}
+# These stages make what others need. Their output is shown as it comes, and that of the others if
+# they fail.
 SHOWN = {"setup", "build", "package"}
 
 # How cargo, Node and the harness report a test that has passed, and one that has failed.
@@ -143,15 +156,8 @@ def main() -> None:
     # Everything is built once.
     os.environ.setdefault("CARGO_INCREMENTAL", "0")
     os.environ.setdefault("RUST_TEST_THREADS", str(4 * (os.cpu_count() or 1)))
-    stages = Stages(test or None)
-
-    # Setup may have to install the C compiler.
-    can_build = shutil.which("cargo") and shutil.which("cc")
-    results = run_lanes(stages.run, [["setup"], ["build"]] if can_build else [["setup", "build"]])
-    if not any(result.has_failed for result in results):
-        wanted = {only, "package"} if only == "edge" else {only} if only else ABOUT.keys()
-        results += run_lanes(stages.run, [[it for it in lane if it in wanted] for lane in LANES])
-    results.sort(key=lambda result: list(ABOUT).index(result.stage))
+    wanted = {only} | SHOWN.intersection(AFTER[only]) if only else set(ABOUT)
+    results = run_all(Stages(test or None).run, [stage for stage in ABOUT if stage in wanted])
     report(results, os.path.relpath(just) if Path(just).is_relative_to(ROOT) else "just")
     sys.exit(any(result.has_failed for result in results))
 
@@ -171,18 +177,20 @@ def tests() -> set[str]:
     return {test for stage in CARGO_TESTS.values() for names in stage.values() for test in names}
 
 
-def run_lanes(run: Callable[[str], Result], lanes: list[list[str]]) -> list[Result]:
-    def run_lane(lane: list[str]) -> list[Result]:
-        results = []
-        for stage in lane:
-            results.append(run(stage))
-            # The next stage needs what this one makes.
-            if stage in SHOWN and results[-1].has_failed:
-                break
-        return results
+def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
+    """Runs each stage as soon as it may, unless a stage that it needs has failed."""
+    futures: dict[str, Future[Result | None]] = {}
 
-    with ThreadPoolExecutor(len(lanes)) as pool:
-        return [result for results in pool.map(run_lane, lanes) for result in results]
+    def run_in_turn(stage: str) -> Result | None:
+        earlier = [futures[name].result() for name in AFTER[stage] if name in stages]
+        if any(it is None or it.has_failed and it.stage in SHOWN for it in earlier):
+            return None
+        return run(stage)
+
+    with ThreadPoolExecutor(len(stages)) as pool:
+        for stage in stages:
+            futures[stage] = pool.submit(run_in_turn, stage)
+    return [result for future in futures.values() if (result := future.result())]
 
 
 def report(results: list[Result], just: str) -> None:
