@@ -62,10 +62,12 @@ AFTER = {
 SHOWN = {"setup", "build", "package"}
 
 # How cargo, Node and the harness report a test that has passed, and one that has failed.
-PASSED = re.compile(r"^test \S+ .*\.\.\. ok$|^ok: |^passed  |^[a-z]+ +500 ")
+PASSED = re.compile(r"^test \S+ .*\.\.\. ok$|^ok: |^passed  ")
 FAILED = re.compile(
     r"^test (\S+) .*\.\.\. (?:FAILED|ignored)|^failed: (.*)|^(?:FAILED|unknown|skipped) +([a-z-]+) "
 )
+# The simulator prints a row for each profile, whatever its verdict.
+PROFILE = re.compile(r"^[a-z]+ +500 ")
 BEGUN = time.monotonic()
 PRINTING = threading.Lock()
 
@@ -78,7 +80,9 @@ class Result:
     seconds: float = 0
 
     def passed(self) -> int:
-        return sum(bool(PASSED.search(line)) for line in self.lines)
+        is_simulated = self.stage == "simulator" and not self.has_failed
+        pattern = PROFILE if is_simulated else PASSED
+        return sum(bool(pattern.search(line)) for line in self.lines)
 
     def failures(self) -> list[str]:
         matches = filter(None, map(FAILED.search, self.lines))
@@ -115,7 +119,9 @@ class Stages:
         elif stage == "package":
             yield ["node", NPM, "--prepare"], ROOT
         elif stage == "edge":
-            chosen = [f"--test-name-pattern={re.escape(test)}"] if test else []
+            # A failure outside of all tests has the name of the file.
+            is_test = test and not test.endswith(".js")
+            chosen = [f"--test-name-pattern={re.escape(test or '')}"] if is_test else []
             reporter = "--test-reporter=./lib/reporter.js"
             yield ["node", NPM, "--prepared", reporter, *chosen, "edge.test.js"], ROOT
         elif stage == "simulator":
@@ -164,7 +170,7 @@ def main() -> None:
 
 def build_command() -> list[str]:
     """One call for all programs, so that they share their dependencies."""
-    command = "cargo build --locked --message-format=json-render-diagnostics".split()
+    command = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics"]
     # These few seeds and calls save less time than the optimizer takes.
     for name in "redlatch", "redlatch-simulator":
         command.append(f"--config=profile.dev.package.{name}.opt-level=0")

@@ -4,7 +4,6 @@
 
 use std::io::Write;
 use std::sync::{Arc, LazyLock, Mutex};
-use std::time::Duration;
 
 use redlatch::Options;
 use redlatch_tests::{

@@ -7,8 +7,8 @@ use redlatch::metrics::{ALL, Kind};
 use redlatch::{Error, Loss, Options, Redlatch};
 use redlatch_core::wire::{ACQUIRE, EXTEND};
 use redlatch_tests::{
-    Cluster, Connections, Fault, Owner, PATIENCE, Then, client_builder, eventually,
-    in_virtual_time, unique_resource,
+    Cluster, Connections, Fault, Owner, Then, client_builder, eventually, in_virtual_time,
+    unique_resource,
 };
 
 use crate::Recorder;

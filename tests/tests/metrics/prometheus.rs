@@ -4,9 +4,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use redlatch::{Options, Redlatch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use redlatch_tests::{Cluster, client_builder, eventually, unique_resource};

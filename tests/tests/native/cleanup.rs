@@ -469,8 +469,9 @@ async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
 fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
     in_virtual_time(async {
         let nodes = Nodes::start(3);
-        // A server that is known to keep the order of commands gets no repeated release while the last
-        // one is pending, so their number would depend on how its answers are split into packets.
+        // A server that is known to keep the order of commands gets no repeated release while the
+        // last one is pending, so their number would depend on how its answers are split into
+        // packets.
         nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
         let urls = nodes.proxies.iter().map(FaultProxy::url);
         let builder = urls.fold(client_builder(), |builder, url| builder.node(url));
@@ -482,7 +483,8 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         nodes.proxies.iter().for_each(FaultProxy::clear_log);
         take(&nodes.servers[1], &resource);
         take(&nodes.servers[2], &resource);
-        // The first release to the second node breaks its connection, and the next one takes its time.
+        // The first release to the second node breaks its connection, and the next one takes its
+        // time.
         let broken = nodes.proxies[1].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Reset));
         nodes.proxies[1].connections(Connections::Hang);
         // The first node owes answers until all have been asked to forget the waiter.

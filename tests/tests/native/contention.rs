@@ -269,7 +269,8 @@ fn messages_that_are_no_calls_are_ignored() {
         }
         guard.release().await.expect("a release");
         let _guard = granted(waiting).await;
-        // The call is heard after them, and nothing was begun before it: one release and one acquire.
+        // The call is heard after them, and nothing was begun before it: one release and one
+        // acquire.
         assert_eq!(calls_of(&cluster[0], "evalsha"), asked + 2);
     });
 }

@@ -30,7 +30,7 @@ export function useVirtualTime({ servers = true } = {}) {
     Date.now = wallClock;
     performance.now = () => steady + elapsed;
     globalThis.setTimeout = startTimer;
-    globalThis.clearTimeout = stopTimer;
+    globalThis.clearTimeout = globalThis.clearInterval = stopTimer;
     if (servers) {
         const folder = mkdtempSync("/dev/shm/redlatch-");
         process.once("exit", () => rmSync(folder, { recursive: true, force: true }));
