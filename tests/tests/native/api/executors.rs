@@ -20,7 +20,7 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
     let brief = options().renew_up_to(Duration::from_millis(300));
     let endless = async |_| std::future::pending::<()>().await;
     let lost = redlatch.using(format!("{resource}:brief"), brief, endless).await;
-    assert_eq!(lost.unwrap_err().loss(), Some(redlatch::Loss::MaxHold));
+    assert_eq!(lost.expect_err("a loss").loss(), Some(redlatch::Loss::MaxHold));
 }
 
 #[test]
