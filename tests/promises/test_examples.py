@@ -33,6 +33,7 @@ STUBS = "report.sh export.sh scheduler report backup python3 sleep a b COMMAND D
 # JavaScript that is only checked against the types: how to recognize it, and why it does not run.
 UNRUNNABLE = {
     "upstash(": "a handler for Workers or Next.js, with Upstash",
+    "upstashFromEnv(": "a handler or a program, with Upstash",
     "webdis(": "a page, with Webdis",
     "await write(report": "a part of a program",
     "import Redlock": "only an import",

@@ -11,7 +11,7 @@ import { FakeRedlatch } from "redlatch/testing";
 import { startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
-import { startWorkerd } from "./lib/worker.js";
+import { ask, startWorkerd } from "./lib/worker.js";
 
 useVirtualTime();
 
@@ -233,7 +233,7 @@ describe("the end of a request", () => {
 
 describe("in workerd", () => {
     let worker;
-    const call = async (path) => (await fetch(`${worker.url}/${path}`)).json();
+    const call = async (path) => (await ask(`${worker.url}/${path}`)).json();
 
     before(async () => {
         writeFileSync("edge-worker.js", `

@@ -10,7 +10,7 @@ import { startFleet } from "./lib/fleet.js";
 import { run } from "./lib/processes.js";
 import { testRefresh } from "./lib/refresh.js";
 import { useVirtualTime } from "./lib/time.js";
-import { startRustWorker, startWorkerd } from "./lib/worker.js";
+import { ask, startRustWorker, startWorkerd } from "./lib/worker.js";
 
 useVirtualTime();
 
@@ -35,7 +35,7 @@ after(async () => {
 });
 
 const redis = (...args) => fleet.actions.redis({ node: 0, args });
-const post = (name) => fetch(`${worker.url}/count/${name}`, { method: "POST" });
+const post = (name) => ask(`${worker.url}/count/${name}`, { method: "POST" });
 
 /** Counts as a user does: a request that did not get the lock in time is repeated. */
 async function count(name) {
@@ -92,7 +92,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
     const participants = {
         rust: () => count("shared"),
         async javascript() {
-            const response = await fetch(`${other.url}/shared`);
+            const response = await ask(`${other.url}/shared`);
             assert.equal(await response.text(), "counted", other.log());
         },
         // What it leaves behind on a minority lives for as long as this, and blocks everybody.

@@ -1,13 +1,14 @@
 // What both example workers promise of a refresh token that may be used only once.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { ask } from "./worker.js";
 
 /** `example()` has the `url` of a worker, its token `provider`, and `logIn()`. */
 export function testRefresh(example) {
     /** Returns the statuses of so many requests at once. */
     async function call(count) {
-        const ask = () => fetch(`${example().url}call`, { method: "POST" }).then(async (response) => (await response.text(), response.status));
-        return (await Promise.all(Array.from({ length: count }, ask))).sort();
+        const one = () => ask(`${example().url}call`, { method: "POST" }).then(async (response) => (await response.text(), response.status));
+        return (await Promise.all(Array.from({ length: count }, one))).sort();
     }
 
     /** The examples answer 503 while the refresh is not over, and their callers ask again. */

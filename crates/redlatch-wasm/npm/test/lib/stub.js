@@ -135,6 +135,8 @@ export async function listen(handle) {
         if (request.method === "OPTIONS") return response.writeHead(204).end();
         Promise.resolve(handle(request, response)).catch((error) => response.destroy(error));
     });
+    // A server that closes an idle connection may meet a request on it.
+    server.keepAliveTimeout = 0;
     servers.add(server);
     server.listen(0, "127.0.0.1");
     await once(server, "listening");

@@ -47,7 +47,7 @@ const config :Workerd.Config = (
     const binary = packaged(`@cloudflare/workerd-${process.platform}-${process.arch === "x64" ? "64" : process.arch}`, "bin/workerd");
     const process_ = start(binary, ["serve", join(out, "config.capnp")]);
     const url = `http://127.0.0.1:${httpPort}`;
-    await until(`workerd answers (${process_.log})`, () => fetch(url, { method: "POST", body: "" }).then(() => true));
+    await until(`workerd answers (${process_.log})`, () => ask(url, { method: "POST", body: "" }).then(() => true));
     return { url, log: () => process_.log, close: () => stop(process_) };
 }
 
@@ -99,4 +99,9 @@ export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "" }
     });
     const url = (await miniflare.ready).href.replace(/\/$/, "");
     return { url, close: () => miniflare.dispose() };
+}
+
+/** Asks a worker on a new connection: workerd closes idle ones, and may meet a request then. */
+export function ask(url, init) {
+    return fetch(url, { ...init, headers: { connection: "close" } });
 }
