@@ -55,7 +55,8 @@ AFTER = {
     "command": BUILT,
     "simulator": [*BUILT, "command"],
     "edge": [*BUILT, "package"],
-    "live": [*BUILT, "simulator"],
+    # Its runs are in real time, so it lets the busiest stages end first.
+    "live": [*BUILT, "native", "simulator"],
 }
 # These stages make what others need. Their output is shown as it comes, and that of the others if
 # they fail.
