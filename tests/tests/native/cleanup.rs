@@ -164,7 +164,7 @@ fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
         take(&nodes.servers[0], &resource);
         take(&nodes.servers[1], &resource);
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-        // What comes behind it waits as well, so the next attempts reach the node by another
+        // Later commands wait behind it, too, so the next attempts reach the node by another
         // connection.
         let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
         let waiting = tokio::spawn({

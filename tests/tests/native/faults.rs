@@ -538,7 +538,7 @@ fn replies_after_the_ttl_are_no_success() {
             let error = result.expect_err("late");
             let is_late = matches!(error, Error::NoQuorum { .. } | Error::TooLate { .. });
             assert!(is_late, "{fault:?}: {error}");
-            // What to do about it, and about whom.
+            // The remedy, and the client that it concerns.
             let text = error.to_string();
             let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
             assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");

@@ -32,7 +32,7 @@ function prepare() {
     mkdirSync(fresh, { recursive: true });
     const [{ filename }] = JSON.parse(run("npm", ["pack", "--json", "--silent", "--pack-destination", base], { cwd: here }));
 
-    // What the tests use besides the package is found one folder up.
+    // The tests find their other packages one folder up.
     const modules = join(base, "node_modules");
     rmSync(modules, { force: true });
     symlinkSync(join(here, "test/node_modules"), modules);
