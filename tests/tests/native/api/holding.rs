@@ -85,7 +85,7 @@ fn a_lock_that_is_not_extended_is_lost_for_good() {
             node.resume();
         }
         assert_eq!(guard.extend().await.unwrap_err().loss(), Some(Loss::Expired));
-        assert_eq!(guard.lost().await, Loss::Expired, "told to whoever asks, whenever");
+        assert_eq!(guard.lost().await, Loss::Expired, "a later call gets the loss, too");
         assert_eq!(view.into_lost().await, Loss::Expired);
         assert_eq!(
             (guard.fence(), guard.is_valid()),
@@ -158,7 +158,7 @@ fn a_release_that_a_majority_did_not_hear_says_which_nodes_were_silent() {
         let text = error.to_string();
         assert!(text.contains(&cluster[0].addr().to_string()), "{text}");
         assert!(text.contains(&cluster[2].addr().to_string()), "{text}");
-        // The one that is up is told all the same.
+        // The node that is up still gets the release.
         let told = || cluster[1].owner_of("job") == Owner::Nobody;
         eventually("the third node is free", async || told()).await;
     });
