@@ -321,40 +321,46 @@ fn ask(
     }
     // The node may have closed an idle connection. Sending a command twice is safe.
     if let Some(stream) = take_idle(node)
-        && let Ok(items) = exchange(node, stream, &request, deadline)
+        && let Ok(answer) = exchange(node, stream, &request, deadline)
     {
-        return Ok(items);
+        return answer;
     }
     let timeout = deadline.at.saturating_duration_since(now());
     let stream = TcpStream::connect_timeout(&node, timeout)?;
     stream.set_write_timeout(Some(timeout))?;
     stream.set_read_timeout(Some(MAX_SLEEP))?;
-    exchange(node, stream, &request, deadline)
+    exchange(node, stream, &request, deadline)?
 }
 
+/// Fails if the connection does. The inner error is one that the node has answered.
 fn exchange(
     node: SocketAddr,
     mut stream: TcpStream,
     request: &[u8],
     deadline: &Deadline,
-) -> Result<Vec<Value<'static>>, Error> {
+) -> Result<Result<Vec<Value<'static>>, Error>, Error> {
     stream.write_all(request)?;
     let socket = Socket { stream: &stream, deadline };
     let mut response = BufReader::new(socket.take(MAX_RESPONSE_BYTES));
-    let mut read_number = |prefix| {
+    let mut read_line = || {
         let mut line = String::new();
-        response.read_line(&mut line)?;
-        parse_line(&line, prefix)
+        response.read_line(&mut line).map(|_| line)
     };
-    let mut items = Vec::new();
-    for _ in 0..read_number('*')? {
-        items.push(Value::Int(read_number(':')?));
-    }
+    let (head, mut items) = (read_line()?, Vec::new());
+    let answer = match parse_line(&head, '*') {
+        Err(error) if head.starts_with('-') && head.ends_with("\r\n") => Err(error),
+        count => {
+            for _ in 0..count? {
+                items.push(Value::Int(parse_line(&read_line()?, ':')?));
+            }
+            Ok(items)
+        }
+    };
     // Only after a whole response, or the next command would take a late response for its own.
     if let Ok(mut idle) = IDLE.lock() {
         idle.push((node, now().saturating_add(MAX_IDLE), stream));
     }
-    Ok(items)
+    Ok(answer)
 }
 
 /// The connections that no command uses, each with its node and the time at which it expires.

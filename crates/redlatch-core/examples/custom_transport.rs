@@ -308,34 +308,40 @@ async fn ask(node: SocketAddr, args: &[&[u8]]) -> Result<Vec<Value<'static>>, Er
     }
     // The node may have closed an idle connection. Sending a command twice is safe.
     if let Some(stream) = take_idle(node)
-        && let Ok(items) = exchange(node, stream, &request).await
+        && let Ok(answer) = exchange(node, stream, &request).await
     {
-        return Ok(items);
+        return answer;
     }
-    exchange(node, TcpStream::connect(node).await?, &request).await
+    exchange(node, TcpStream::connect(node).await?, &request).await?
 }
 
+/// Fails if the connection does. The inner error is one that the node has answered.
 async fn exchange(
     node: SocketAddr,
     mut stream: TcpStream,
     request: &[u8],
-) -> Result<Vec<Value<'static>>, Error> {
+) -> Result<Result<Vec<Value<'static>>, Error>, Error> {
     stream.write_all(request).await?;
     let mut response = BufReader::new((&mut stream).take(MAX_RESPONSE_BYTES));
-    let mut read_number = async |prefix| {
+    let mut read_line = async || {
         let mut line = String::new();
-        response.read_line(&mut line).await?;
-        parse_line(&line, prefix)
+        response.read_line(&mut line).await.map(|_| line)
     };
-    let mut items = Vec::new();
-    for _ in 0..read_number('*').await? {
-        items.push(Value::Int(read_number(':').await?));
-    }
+    let (head, mut items) = (read_line().await?, Vec::new());
+    let answer = match parse_line(&head, '*') {
+        Err(error) if head.starts_with('-') && head.ends_with("\r\n") => Err(error),
+        count => {
+            for _ in 0..count? {
+                items.push(Value::Int(parse_line(&read_line().await?, ':')?));
+            }
+            Ok(items)
+        }
+    };
     // Only after a whole response, or the next command would take a late response for its own.
     if let Ok(mut idle) = IDLE.lock() {
         idle.push((node, now().saturating_add(MAX_IDLE), stream));
     }
-    Ok(items)
+    Ok(answer)
 }
 
 /// The connections that no command uses, each with its node and the time at which it expires.

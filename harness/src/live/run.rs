@@ -87,7 +87,7 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     run_at(setup, plan, Scale::ONE).map(|(run, _)| run)
 }
 
-/// The same with stretched times. Also returns the longest time for which the machine stood still.
+/// The same with stretched times. Also returns the longest time for which the machine held it up.
 #[doc(hidden)]
 pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
     let scenario = &scenario_of(plan)?;
@@ -99,8 +99,8 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     runtime.shutdown_background();
     let too_long = |_| RunError::Plan(format!("the run did not end within {max_run:?}"));
     let (record, hello, context) = played.map_err(too_long)??;
-    let stall = record.stalls.iter().map(|it| it.end - it.start).max().unwrap_or_default();
-    Ok((verdict::of(scenario, (plan, scale), &record, hello, context, origin.elapsed()), stall))
+    let lag = context.lag;
+    Ok((verdict::of(scenario, (plan, scale), &record, hello, context, origin.elapsed()), lag))
 }
 
 /// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as

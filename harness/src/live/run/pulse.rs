@@ -20,11 +20,13 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) fn start(recorder: Arc<Recorder>) -> Self {
+    /// The time that `probe` takes on each beat counts as a stall, too.
+    pub(super) fn start(recorder: Arc<Recorder>, probe: impl Fn() + Send + 'static) -> Self {
         let (alive, dropped) = mpsc::channel();
         let thread = thread::spawn(move || {
             let (mut stalls, mut before) = (Vec::new(), recorder.now());
             while dropped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                probe();
                 let now = recorder.now();
                 if now - before > MIN_STALL {
                     stalls.push(before..now);

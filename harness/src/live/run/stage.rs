@@ -82,7 +82,12 @@ impl<'a> Stage<'a> {
         let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
         let origin = recorder.instant(Duration::ZERO);
         let watch = Watch::start(&self.nodes, keys.clone(), origin, guard)?;
-        let pulse = Pulse::start(Arc::clone(recorder));
+        let pulse = Pulse::start(Arc::clone(recorder), || {});
+        // The system runs a thread that mostly sleeps at once, even while the busy thread of the
+        // proxies falls behind. A command waits for that one on its way there and back.
+        let proxies = Arc::clone(network);
+        let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
+        let proxy_pulse = Pulse::start(Arc::clone(recorder), round_trip);
         let cues = Arc::new(Cues::new(plan, self.scale));
         let resources = names.into_iter().map(|name| (name, Mutex::new(Resource::default())));
         let shared = Arc::new(Shared {
@@ -124,6 +129,8 @@ impl<'a> Stage<'a> {
         self.wait_until_free(keys.clone()).await;
 
         let (events, stalls, looks) = (recorder.events(), pulse.stop(), watch.looks());
+        let lags = proxy_pulse.stop().into_iter().chain(stalls.iter().cloned());
+        let lag = lags.map(|it| it.end - it.start).max().unwrap_or_default();
         let record = Record::read(self.scenario, plan, &hello.abilities, events, faults, disturbed);
         let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
         // Without a first lock, the harness cannot tell a wrong client from a busy machine.
@@ -147,6 +154,7 @@ impl<'a> Stage<'a> {
             cold,
             is_log_cut,
             has_strange_keys,
+            lag,
         };
         Ok((record, hello, context))
     }

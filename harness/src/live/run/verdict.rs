@@ -37,6 +37,8 @@ pub(super) struct Context {
     /// Why the faults were left out, if they were.
     pub(super) cold: Option<String>,
     pub(super) is_log_cut: bool,
+    /// The longest time for which the machine held up the harness or its proxies.
+    pub(super) lag: Duration,
 }
 
 pub(super) fn of(
