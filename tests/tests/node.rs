@@ -251,6 +251,7 @@ struct Coverage {
     edges: usize,
     /// Commands in batches, by their answers.
     batched: [usize; 4],
+    batched_refusals: usize,
 }
 
 impl Coverage {
@@ -277,8 +278,11 @@ impl Coverage {
     fn count_batch(&mut self, reply: &Value) {
         let Value::Array(answers) = reply else { panic!("{reply:?}") };
         for answer in answers {
-            let Value::Int(answer) = answer else { panic!("{reply:?}") };
-            self.batched[*answer as usize] += 1;
+            if let Value::Int(answer) = answer {
+                self.batched[*answer as usize] += 1;
+            } else {
+                self.batched_refusals += 1;
+            }
         }
     }
 
@@ -298,6 +302,7 @@ impl Coverage {
             self.batched[0],
             self.batched[1],
             self.batched[3],
+            self.batched_refusals,
         ];
         let rarest = counts.into_iter().min();
         replies >= REPLIES && rarest >= Some(10)

@@ -91,6 +91,11 @@ impl Node {
         if let Some(answer) = self.replace(now, args) {
             return answer;
         }
+        if let [b"MGET", names @ ..] = args {
+            let token = |key: Key| Value::Bytes(key.token.to_hex().into());
+            let values = names.iter().map(|name| self.key(now, name).map_or(Value::Nil, token));
+            return Value::Array(values.collect());
+        }
         if let Some(members) = batch::split(args) {
             let answers: Vec<_> = members.map(|it| self.run_in_batch(now, it, notify)).collect();
             if answers.is_empty() {
@@ -113,32 +118,37 @@ impl Node {
         notify: Notify<'_>,
     ) -> Value {
         let args: Vec<&[u8]> = member.alone().collect();
-        let command = Command::parse(&args).ok().filter(|command| self.is_usual(now, command));
-        match command.map(|command| self.run(now, &command, notify)) {
-            Some(Value::Array(mut answer)) => answer.swap_remove(0),
-            Some(_) | None => Value::Int(ALONE),
-        }
-    }
-
-    fn is_usual(&mut self, now: WallMillis, command: &Command<'_>) -> bool {
-        let Command::Op { op, names, own_keys, guard, .. } = command else { return false };
-        let held = names.first().and_then(|name| self.key(now, name)).map(|key| key.token);
-        match op {
-            Op::Acquire { ttl, proposal, .. } => {
-                let run_id = self.run_id;
-                let may_vote = guard.is_none_or(|GuardArgs { marker, ttl_max_ms }| {
-                    ttl.millis() <= ttl_max_ms
-                        && self.guard(marker).check(now, run_id, ttl_max_ms).is_ok()
-                });
-                let stored = own_keys.first().map_or(0, |fence| self.read_fence(now, fence));
-                may_vote
-                    && held.is_none()
-                    && proposal.is_none_or(|proposal| stored < proposal.fence().get())
-                    && correct_proposal(now, *op) == *op
+        let Ok(command) = Command::parse(&args) else { return Value::Int(ALONE) };
+        if let Command::Op {
+            op: op @ Op::Acquire { ttl, proposal, token },
+            names,
+            own_keys,
+            guard,
+            ..
+        } = &command
+        {
+            let run_id = self.run_id;
+            let may_vote = guard.is_none_or(|GuardArgs { marker, ttl_max_ms }| {
+                ttl.millis() <= ttl_max_ms
+                    && self.guard(marker).check(now, run_id, ttl_max_ms).is_ok()
+            });
+            let held = names.first().and_then(|name| self.key(now, name));
+            if may_vote && held.is_some_and(|key| key.keeps_out(now, token)) {
+                return self.run_with_hints(now, &command, notify);
             }
-            Op::Extend { .. } | Op::Release { .. } => true,
-            Op::Seal { .. } => false,
+            let stored = own_keys.first().map_or(0, |fence| self.read_fence(now, fence));
+            let is_usual = may_vote
+                && held.is_none()
+                && proposal.is_none_or(|proposal| stored < proposal.fence().get())
+                && correct_proposal(now, *op) == *op;
+            if !is_usual {
+                return Value::Int(ALONE);
+            }
         }
+        let Value::Array(mut answer) = self.run(now, &command, notify) else {
+            return Value::Int(ALONE);
+        };
+        answer.swap_remove(0)
     }
 
     /// Runs a command that revokes a lock, or notes that its job is done. Returns `None` for all

@@ -229,14 +229,11 @@ impl<const W: usize> WaitQueue<W> {
             let is_new = !self.members.contains(&Some(unused));
             match if is_new { notify(&nonce) } else { Notified::NoListener } {
                 Notified::Skipped => skipped += 1,
-                notified @ (Notified::Delivered | Notified::NoListener) => {
+                Notified::NoListener => drop(self.take(&nonce)),
+                Notified::Delivered => {
                     self.take(&nonce);
-                    if is_new {
-                        self.insert(unused);
-                    }
-                    if notified == Notified::Delivered {
-                        return Some(nonce);
-                    }
+                    self.insert(unused);
+                    return Some(nonce);
                 }
             }
         }

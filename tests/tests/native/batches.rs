@@ -100,6 +100,19 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
 }
 
 #[tokio::test]
+async fn a_batch_rejects_taken_locks_without_a_second_round_trip() {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    let redlatch = batching_client(client_builder(), &server).await;
+    let _held = acquire_all(&redlatch).await;
+    server.command(&["CONFIG", "RESETSTAT"]);
+    for result in acquire_all(&redlatch).await {
+        assert!(matches!(result, Err(Error::Contended { retry_after: Some(_), .. })));
+    }
+    assert!(scripts_run(&server) < LOCKS, "{}", scripts_run(&server));
+}
+
+#[tokio::test]
 async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
     let server = RedisServer::start();
     load_scripts(&server);

@@ -271,3 +271,18 @@ fn a_hand_over_runs_as_many_commands_with_a_thousand_waiters_as_with_a_hundred()
     });
     assert_eq!(commands[0], commands[1]);
 }
+
+#[test]
+fn a_hand_over_leaves_no_mark_of_a_client_that_has_ended() {
+    let server = RedisServer::start();
+    let (holder, waiter) = ("a".repeat(40), "b".repeat(32));
+    let [ended, stopped] = ["c", "d"].map(|digit| format!("!{}", digit.repeat(16)));
+    let client = redis::Client::open(server.url()).expect("a URL");
+    let mut connection = client.get_connection().expect("a connection");
+    let mut subscription = connection.as_pubsub();
+    subscription.subscribe(stopped.replace('!', "redlatch:notify:")).expect("a subscription");
+    server.command(&["SET", "db", &holder]);
+    server.command(&["ZADD", QUEUE, "1", &waiter, "inf", &ended, "inf", &stopped]);
+    server.command(&["EVAL", RELEASE.text, "2", "db", QUEUE, &holder, "1"]);
+    assert_eq!(server.query::<Vec<String>>(&["ZRANGE", QUEUE, "0", "-1"]), [stopped]);
+}

@@ -444,7 +444,7 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
 #[tokio::test]
 async fn the_scripts_that_a_release_has_loaded_are_enough_and_the_doctor_names_the_others() {
     use redlatch_core::wire::{VERSIONS, all_scripts};
-    for release in [0, 1] {
+    for release in [0, 1, 2] {
         let server = RedisServer::start();
         let hashes =
             VERSIONS.iter().filter_map(|it| it.released.get(release).or(it.released.last()));

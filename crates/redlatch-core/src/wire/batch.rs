@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 
-use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
+use super::script::{ACQUIRE, BATCH, BATCH_D5DDF26, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
@@ -118,7 +118,8 @@ impl<'a> Member<'a> {
 #[must_use]
 pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<'a>>> {
     let [_, script, keys, rest @ ..] = command else { return None };
-    if ![BATCH.sha1, BATCH.text].map(str::as_bytes).contains(script) {
+    let names = [BATCH.sha1, BATCH.text, BATCH_D5DDF26.sha1, BATCH_D5DDF26.text];
+    if !names.map(str::as_bytes).contains(script) {
         return None;
     }
     let (mut keys, rest) = rest.split_at_checked(str::from_utf8(keys).ok()?.parse().ok()?)?;
@@ -134,7 +135,8 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
 }
 
 /// Returns the reply that a batch's `answer` is to `op`. `None` if the node has not run the
-/// command, which then has to be sent alone.
+/// command, which then has to be sent alone. The rejection of an acquire is no number, but the
+/// answer that the command would get alone.
 #[must_use]
 pub fn decode(op: &Op, answer: i64) -> Option<Reply> {
     match (op, answer) {

@@ -60,7 +60,7 @@ impl ScriptCall {
         Some(match self.way_for(script) {
             HASH => ["EVALSHA", script.current.sha1],
             TEXT => ["EVAL", script.current.text],
-            way => ["EVALSHA", script.released.get(usize::from(way - RELEASED))?],
+            way => ["EVALSHA", script.released.get(usize::from(way - first_released(script)))?],
         })
     }
 
@@ -82,7 +82,8 @@ impl ScriptCall {
         let first = if way >= RELEASED { way } else { HASH };
         let is_open =
             |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
-        let way = (first..ways(script)).chain(HASH..first).find(is_open);
+        let exists = |way: &u8| !(RELEASED..first_released(script)).contains(way);
+        let way = (first..ways(script)).chain(HASH..first).filter(exists).find(is_open);
         let failure =
             if failed & NO_HASHES == 0 { ScriptFailure::Missing } else { ScriptFailure::Forbidden };
         way.map(|way| Self { way, failed }).ok_or(failure)
@@ -120,7 +121,7 @@ impl ScriptCall {
 
     /// Not each release has changed each script.
     fn way_for(self, script: &Versions) -> u8 {
-        if script.released.is_empty() && self.is_released() {
+        if self.is_released() && (script.released.is_empty() || self.way < first_released(script)) {
             HASH
         } else {
             self.way.min(ways(script) - 1)
@@ -129,7 +130,12 @@ impl ScriptCall {
 }
 
 const fn ways(script: &Versions) -> u8 {
-    RELEASED + script.released.len() as u8
+    first_released(script) + script.released.len() as u8
+}
+
+/// The way of the latest release that has another text.
+const fn first_released(script: &Versions) -> u8 {
+    RELEASED + script.unchanged_in
 }
 
 fn find(sha1: &[u8]) -> Option<&'static Versions> {

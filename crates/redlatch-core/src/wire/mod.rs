@@ -724,6 +724,8 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 /// The wall clock of a node that told its time in its answer to an acquire, in milliseconds since
 /// 1970. It does so when another client has the lock, or when the proposed fence is not near its
 /// own time. See [`NodeClock`](crate::NodeClock).
+///
+/// Pass only the answer to an acquire: that to a poller has another number in the same place.
 #[must_use]
 pub fn node_time(answer: &Value<'_>) -> Option<u64> {
     match *answer {

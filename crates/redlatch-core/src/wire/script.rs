@@ -42,7 +42,7 @@ pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c");
+pub const RELEASE: Script = script!("release.lua", "2942dddf56d8122a39922345d2bd83da2bdbaf78");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
@@ -60,7 +60,7 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "c118a4ff8d4c5a9c6c7370963ecc054b5e8e8a4a");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974");
+    script!("release_several.lua", "14e76a6083b4862d4596f077111b481423b15889");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
@@ -69,7 +69,7 @@ pub const INSPECT_SEVERAL: Script =
 pub const PEEK: Script = script!("peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130");
+pub const SHARED: Script = script!("shared.lua", "bd59f3b5e9bd01c75c0463a9b20ffd7a0b74c40e");
 
 /// Replaces the value of a lock, to revoke it or to note that its job is done.
 #[doc(hidden)]
@@ -77,7 +77,7 @@ pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
-pub const BATCH: Script = script!("batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4");
+pub const BATCH: Script = script!("batch.lua", "32fd1fe17715f5aebcf83798417613f142813ffb");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
@@ -90,60 +90,73 @@ pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5
 pub const RELEASE_45A02A2: Script =
     released!("45a02a2/release.lua", "9772260308e329349600b825eae12d5cf077808d");
 
+/// [`BATCH`] as commit d5ddf26 has it.
+pub(super) const BATCH_D5DDF26: Script =
+    released!("d5ddf26/batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4");
+
 /// A script, and those of earlier releases that take the same arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// Their hashes, the latest first. Edge workers need not carry the texts.
+    /// How many of the latest releases have the current text.
+    pub unchanged_in: u8,
+    /// The other hashes, the latest first. Edge workers need not carry the texts.
     pub released: &'static [&'static str],
 }
 
 macro_rules! versions {
-    ($($name:literal: $current:expr => $($released:expr),*;)+) => {
+    ($($name:literal: $current:expr, $unchanged_in:literal => $($released:expr),*;)+) => {
         #[doc(hidden)]
-        pub static VERSIONS: &[Versions] =
-            &[$(Versions { name: $name, current: $current, released: &[$($released.sha1),*] }),+];
+        pub static VERSIONS: &[Versions] = &[$(Versions {
+            name: $name,
+            current: $current,
+            unchanged_in: $unchanged_in,
+            released: &[$($released.sha1),*],
+        }),+];
 
         /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
         /// send scripts call them by their hashes.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
             // No client needs the batch, so it is not among the versions that edge workers carry.
-            [$($current, $($released,)*)+ BATCH].into_iter()
+            [$($current, $($released,)*)+ BATCH, BATCH_D5DDF26].into_iter()
         }
     };
 }
 
 versions! {
-    "acquire": ACQUIRE
+    "acquire": ACQUIRE, 1
         => released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
-    "seal": SEAL
+    "seal": SEAL, 1
         => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
-    "extend": EXTEND
+    "extend": EXTEND, 1
         => released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
-    "release": RELEASE
-        => released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
+    "release": RELEASE, 0
+        => released!("d5ddf26/release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c"),
+           released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
            RELEASE_45A02A2;
-    "inspect": INSPECT
+    "inspect": INSPECT, 1
         => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
-    "acquire_several": ACQUIRE_SEVERAL
+    "acquire_several": ACQUIRE_SEVERAL, 1
         => released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
-    "seal_several": SEAL_SEVERAL
+    "seal_several": SEAL_SEVERAL, 1
         => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
-    "extend_several": EXTEND_SEVERAL
+    "extend_several": EXTEND_SEVERAL, 1
         => released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
-    "release_several": RELEASE_SEVERAL
-        => released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
-    "inspect_several": INSPECT_SEVERAL
+    "release_several": RELEASE_SEVERAL, 0
+        => released!("d5ddf26/release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974"),
+           released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
+    "inspect_several": INSPECT_SEVERAL, 1
         => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
-    "declare_fresh": DECLARE_FRESH
+    "declare_fresh": DECLARE_FRESH, 1
         => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
-    "peek": PEEK =>;
-    "replace": REPLACE =>;
-    "shared": SHARED
-        => released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
-    "lists": LISTS
+    "peek": PEEK, 1 =>;
+    "replace": REPLACE, 1 =>;
+    "shared": SHARED, 0
+        => released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
+           released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
+    "lists": LISTS, 1
         => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 }
 

@@ -7,6 +7,7 @@ use redlatch_core::wire::{
 const NO_SCRIPT: &[u8] = b"NOSCRIPT No matching script. Please use EVAL.";
 const FORBIDDEN: &[u8] = b"NOPERM this user has no permissions to run the command";
 const RELEASE_7A7DF3D: &str = "e11b0eb45f741b18c08949e094c43445cf590c5c";
+const RELEASE_D5DDF26: &str = "49cd042ee6e2c39a04b1b4ad388bb632bc52432c";
 const BOTH: &[&str] = &["EVAL", "EVALSHA"];
 
 /// Calls `script` on a node that allows these commands and has these hashes. Returns the way that
@@ -38,8 +39,8 @@ fn a_call_finds_the_way_that_a_node_allows_and_remembers_it() {
         // The node keeps the script that it was sent.
         (ScriptCall::HASH, BOTH, &[], 2, hash),
         (ScriptCall::HASH, &["EVAL"], &[], 2, text),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 3, ["EVALSHA", later]),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 4, ["EVALSHA", earlier]),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 4, ["EVALSHA", later]),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 5, ["EVALSHA", earlier]),
         (ScriptCall::TEXT, BOTH, &[], 1, text),
         (ScriptCall::TEXT, &["EVALSHA"], &[RELEASE.sha1], 2, hash),
     ] {
@@ -59,6 +60,13 @@ fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
         let (call, _) = run(call.remembered(), ACQUIRE, &["EVALSHA"], loaded).expect("a way");
         assert_eq!(call.is_released(), is_released);
     }
+}
+
+#[test]
+fn a_script_that_the_loaded_release_has_unchanged_keeps_its_hints() {
+    let (call, tries) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_D5DDF26]).unwrap();
+    let head = call.remembered().head(ACQUIRE.sha1.as_bytes());
+    assert_eq!((tries, head), (3, Some(["EVALSHA", ACQUIRE.sha1])));
 }
 
 #[test]

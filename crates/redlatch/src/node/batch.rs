@@ -130,8 +130,9 @@ impl Batcher {
         let code = match &answer {
             Value::Array(answers) if answers.len() == len => {
                 self.last_pause = 0;
-                let progress = |answer: &Value| match *answer {
-                    Value::Int(answer) => Progress::Batched(answer),
+                let progress = |answer: &Value| match answer {
+                    Value::Int(answer) => Progress::Batched(*answer),
+                    Value::Array(_) => Progress::Answered(Ok(answer.clone())),
                     _ => Progress::BatchFailed { may_have_run: true },
                 };
                 return answers.iter().map(progress).collect();

@@ -2,7 +2,7 @@
 
 use redis::{Parser, RedisResult, Value};
 
-/// The most values of one answer. A batch has 64.
+/// The most values of one answer. A batch of rejections has 384.
 const MAX_VALUES: usize = 1_024;
 const MAX_USUAL: i64 = redlatch_core::wire::batch::MAX_LEN as i64;
 

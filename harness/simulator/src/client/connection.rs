@@ -169,13 +169,20 @@ impl Connections {
         if *reply == Reply::Unknown || command.number > connection.first {
             return drop(self.open.remove(index));
         }
-        let answer = match command.kind {
+        let answer = match (command.kind, reply) {
+            (Kind::Lock(op @ Op::Acquire { .. }), Reply::Rejected { .. }) => {
+                Some(encode(&op, reply, command.time))
+            }
             // The simulated node has also run an unusual command, so it gets that one twice.
-            Kind::Lock(_) if command.is_corrected => None,
-            Kind::Lock(op) => [1, 0].into_iter().find(|it| batch::decode(&op, *it) == Some(*reply)),
-            Kind::Connect(_) => Some(1),
+            (Kind::Lock(_), _) if command.is_corrected => None,
+            (Kind::Lock(op), _) => [1, 0]
+                .into_iter()
+                .find(|it| batch::decode(&op, *it) == Some(*reply))
+                .map(Value::Int),
+            (Kind::Connect(_), _) => Some(Value::Int(1)),
         };
-        connection.batch.push(Value::Int(answer.unwrap_or(ALONE)));
+        self.got_answer = answer.is_some();
+        connection.batch.push(answer.unwrap_or(Value::Int(ALONE)));
         if is_last {
             let mut answers = std::mem::take(&mut connection.batch);
             answers.rotate_right(self.shifts_batches.into());
@@ -183,7 +190,6 @@ impl Connections {
         }
         connection.pending.pop_front();
         connection.first += 1;
-        self.got_answer = answer.is_some();
     }
 
     /// Whether the client knows that a majority of nodes will notify it.

@@ -17,6 +17,7 @@
 --@ FENCE_EXPIRY  ARGV[at+3]
 --@ MAX_TTL       ARGV[at+4]   with a restart guard
 --
+--@ HINTS         true
 --@ WAIT          false        no release in a batch joins a queue
 --@ SINCE         false
 --@ IS_LISTENER   false
@@ -28,7 +29,8 @@
 --@ IS_UNFENCED   117          u
 --@ IS_GUARDED    103          g
 --
--- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an acquire is its proposal.
+-- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an accepted acquire is its
+-- proposal, and a rejected one gets the whole answer of acquire.lua.
 -- Without commands it returns the run_id of a standalone server, which shows where a proxy sends
 -- the given key.
 
@@ -52,20 +54,30 @@ local function is_let_in_by_guard()
   return may_vote[TTL]
 end
 
+-- Answers an acquire that the batch has not accepted. Sent again, its rejection would come a round
+-- trip late, perhaps after the other nodes have granted what its digest would prevent (R20).
+local function reject(fence)
+  local held = try('GET', LOCK)
+  if type(held) ~= 'string' or held == TOKEN or not (fence and clock()) then return ALONE end
+  local left = call('PTTL', LOCK)
+  --@include is_taken
+  if not is_taken then return ALONE end
+  --@include reject
+end
+
 local function acquire()
-  local proposal = tonumber(PROPOSAL)
+  local proposal, fence = tonumber(PROPOSAL), 0
   if proposal > 0 then
-    local fence = tonumber(try('GET', FENCE) or 0)
+    fence = tonumber(try('GET', FENCE) or 0)
     -- The answer has no room for a fence, so the proposal itself has to be above the stored number.
     -- Otherwise this node could give one number to two tokens (R15).
-    if not (fence and fence < proposal and (now or clock())) then return ALONE end
+    if not (fence and fence < proposal and (now or clock())) then return reject(fence) end
     --@include is_clock_off
-    if is_clock_off then return ALONE end
+    if is_clock_off then return reject(fence) end
   end
-  -- A key may hold this token or a reservation, which acquire.lua tells from another holder. NX
-  -- also refuses a key of another type. A full server refuses it, but not the releases beside it.
+  -- NX also refuses a key of another type. A full server refuses it, but no release beside it.
   local answer = try('SET', LOCK, TOKEN, 'NX', 'PX', TTL)
-  if not answer or answer.err then return ALONE end
+  if not answer or answer.err then return reject(fence) end
   -- If the key stayed without its fence, acquire.lua would grant it with the previous holder's.
   if proposal > 0 and try('SET', FENCE, PROPOSAL, 'PXAT', FENCE_EXPIRY).err then
     call('DEL', LOCK)

@@ -1,5 +1,11 @@
 -- Reserves the free key for the first live waiter, and sets `held` (R18). However many waiters are
 -- gone, one release removes a bounded number of them.
+
+-- A client removes its own mark with its next release, which never comes if it has ended. Without a
+-- subscription it gets no reservation anyway.
+for _, mark in ipairs(redis.call('ZRANGE', QUEUE, 'inf', 'inf', 'BYSCORE', 'LIMIT', '0', MAX_STEPS)) do
+  if not listens(NOTIFY_CHANNEL .. string.sub(mark, 2)) then redis.call('ZREM', QUEUE, mark) end
+end
 for _ = 1, MAX_STEPS do
   local waiter, _, polls = waiter_behind(0, 0)
   if not waiter then break end
@@ -13,10 +19,10 @@ for _ = 1, MAX_STEPS do
     remove(waiter)
   end
   if is_due and not polls and not listens(channel) then
-    -- Clients of commit c9ff9eb listen on another channel, and would not remove the mark.
+    -- The client is gone, or is of commit c9ff9eb with another channel. Neither removes its mark.
     channel = CALL_CHANNEL .. client
     is_due = listens(channel)
-    if is_due then redis.call('ZREM', QUEUE, UNUSED .. client) end
+    redis.call('ZREM', QUEUE, UNUSED .. client)
   end
   if is_due then
     -- No attempt has this number, so a reservation is no vote: the waiter still has to acquire. It
