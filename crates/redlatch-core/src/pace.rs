@@ -5,10 +5,14 @@ use crate::time::Instant;
 const MILLI: u64 = 1_000_000;
 /// The next in line asks at least this often, so that it finds its reservation of 500 ms.
 const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
+/// A queue counts as moving for this long: the waiter ahead may use up its reservation, and work.
+const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// With more peeks than this in its budget, a poller spends some to correct its estimates.
 const AMPLE_PEEKS: u32 = 15;
 /// Then it allows for this much beyond the quickest turns.
 const MAX_AMPLE_PAUSE_NANOS: u64 = 50 * MILLI;
+/// With so few, it saves them.
+const SCARCE_PEEKS: u32 = 13;
 /// Timers are no finer.
 const MIN_PAUSE_NANOS: u64 = MILLI;
 /// A poller with a budget cannot afford to follow quicker turns.
@@ -24,6 +28,8 @@ pub(crate) struct Pace {
     moved_at: Instant,
     /// When a node last said how many they are.
     observed_at: Instant,
+    /// Until when the queue counts as moving.
+    moves_until: Instant,
     /// How long each of the latest holders took.
     turn_nanos: u64,
     /// A reader comes in with the readers ahead of it, so its turn can be near however many wait.
@@ -37,6 +43,7 @@ impl Pace {
             fewest_ahead: u32::MAX,
             moved_at: now,
             observed_at: now,
+            moves_until: Instant::ZERO,
             turn_nanos: 0,
             is_reader,
         }
@@ -53,9 +60,14 @@ impl Pace {
         self.round_trip_nanos = self.round_trip_nanos.midpoint(nanos).min(nanos);
     }
 
-    /// Notes how many waiters are ahead. Returns whether the queue has moved.
-    pub(crate) fn observe(&mut self, now: Instant, ahead: u32) -> bool {
+    /// Notes how many waiters are ahead, and whether the key `is_reserved` for one. Returns whether
+    /// the queue has moved.
+    pub(crate) fn observe(&mut self, now: Instant, ahead: u32, is_reserved: bool) -> bool {
         let has_moved = ahead < self.fewest_ahead && self.fewest_ahead != u32::MAX;
+        // A holder with a short ttl looks like a reservation each time.
+        if has_moved || is_reserved && self.fewest_ahead == u32::MAX {
+            self.moves_until = now.plus_nanos(MAX_MOVING_NANOS);
+        }
         if has_moved {
             // The holder that made the queue form says little about the waiters. Too short an
             // estimate costs a peek, but too long a one leaves the lock unused.
@@ -76,6 +88,11 @@ impl Pace {
     /// Whether so few waiters were ahead that its turn may have come since.
     pub(crate) const fn is_near(&self) -> bool {
         self.is_reader || self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
+    }
+
+    /// Whether it is at the front of a queue that moves, so that its reservation is about to come.
+    pub(crate) fn is_imminent(&self, now: Instant) -> bool {
+        self.fewest_ahead <= 1 && now < self.moves_until
     }
 
     /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of
@@ -108,9 +125,13 @@ impl Pace {
         let even = rest_nanos / (u64::from(peeks) + 1);
         // Whatever the queue does, pauses that triple from here on reach the end of the wait.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
-        // But the next in a queue that moves would miss its reservation.
-        let is_next = ahead == 0 && self.turn_nanos > 0 && standstill < MAX_PAUSE_NANOS;
-        let least = if is_next { least.min(MAX_PAUSE_NANOS) } else { least };
+        let least = if self.is_imminent(now) { least.min(MAX_PAUSE_NANOS) } else { least };
+        // Nearby nodes must not tempt it to spend its last peeks within one turn.
+        let least = if peeks > SCARCE_PEEKS {
+            least
+        } else {
+            least.max(MAX_PAUSE_NANOS / u64::from(peeks + 1))
+        };
         pause.max(even.min(standstill / 2)).max(least)
     }
 }

@@ -210,7 +210,8 @@ impl Waiter {
                 self.plan_peek(others_answer_at, now, lock, budget, 0, None);
             }
             Standing::Behind { ahead, remaining } => {
-                if self.pace.observe(now, ahead) {
+                let is_reserved = remaining.is_some_and(|it| nanos(it) <= RESERVATION_MS * MILLI);
+                if self.pace.observe(now, ahead, is_reserved) {
                     self.turns = 0;
                 }
                 self.plan_peek(id.sent, now, lock, budget, ahead, remaining.map(nanos));
@@ -377,6 +378,10 @@ impl Waiter {
     /// How many peeks the budget allows, besides an attempt and the renewals of the whole wait.
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
+        if self.pace.is_imminent(now) {
+            // A place is of no use to a poller that misses its reservation.
+            return budget.spare(nodes);
+        }
         let uncovered =
             lock.give_up_at().nanos_since(self.joined_at.unwrap_or(now).plus_nanos(PLACE_NANOS));
         let renewals =
