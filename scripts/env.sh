@@ -88,3 +88,11 @@ build_for_wasm() {
         return 1
     fi
 }
+
+# use_package_flags: the flags of the npm package's module; builds with them share their libraries
+use_package_flags() {
+    # Paths stand in the texts of panics. Of all thresholds for inlining this one gives the smallest
+    # module: what is inlined is often less than its call.
+    export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="--remap-path-prefix=$root=. \
+--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo -Cllvm-args=-inline-threshold=45"
+}

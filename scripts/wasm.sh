@@ -8,16 +8,13 @@ target_dir="${CARGO_TARGET_DIR:-$root/target}"
 out="$target_dir/wasm"
 opt="$root/crates/redlatch-wasm/npm/node_modules/.bin/wasm-opt"
 
-# Paths stand in what a panic would say, were it told. Of all thresholds for inlining this one gives
-# the smallest module: what is inlined is often less than its call.
-export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="--remap-path-prefix=$root=. \
---remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo -Cllvm-args=-inline-threshold=45"
+use_package_flags
 # Loops keep their indexes, and a small stack leaves short addresses for the data behind it.
 flags=(-Cllvm-args=-disable-lsr -Clink-arg=-zstack-size=131072)
-# One instruction copies a struct, instead of a load and a store for each word. Not every supported
-# compiler has these options.
+# Loads and stores copy a small struct: for `memory.copy`, V8 calls out of the module. Not every
+# supported compiler has these options.
 if has_wasm_target && grep -q max-store-memcpy <<<"$(rustc -Cllvm-args=--help-hidden)"; then
-    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}"=1")
+    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}"=12")
 fi
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }

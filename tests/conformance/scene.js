@@ -1,4 +1,5 @@
 // The situation of one row: a name on three servers, and the links to them.
+import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import net from "node:net";
 import { setImmediate as nextTurn } from "node:timers/promises";
@@ -57,6 +58,23 @@ export class Scene {
         return result;
     }
 
+    /** Starts a call of another client, which has to succeed. */
+    inBackground(call, steps) {
+        this.#pending.push(this.call(call, steps).then(({ outcome, message }) => assert.equal(outcome, "ran", message)));
+    }
+
+    /** Waits until a majority has this key, in which `NAME` stands for the name. */
+    untilKey(pattern) {
+        const key = pattern.replace("NAME", this.#name);
+        const count = async () => (await Promise.all(this.#servers.map(({ client }) => client.exists(key)))).filter(Boolean).length;
+        return until(`${key} is there`, async () => (await count()) >= 2);
+    }
+
+    /** Takes the step when a majority has this key. */
+    onKey(pattern, step) {
+        this.#pending.push(this.untilKey(pattern).then(step));
+    }
+
     /** Records never expire, unless the row says so. */
     async set(content, nodes = NODES, ttl = ["record", "hash"].includes(content) ? Infinity : HOUR, suffix = "") {
         const name = this.#name + suffix;
@@ -81,6 +99,13 @@ export class Scene {
     /** These nodes close each connection. */
     cut(nodes) {
         this.#cut = nodes;
+    }
+
+    /** These nodes answer with errors for two permits, until a client has taken the turn. */
+    async failPermits(nodes) {
+        const setAll = (content) => Promise.all(["#1", "#2"].map((permit) => this.set(content, nodes, undefined, permit)));
+        await setAll("hash");
+        this.onKey("NAME#next", () => setAll("free"));
     }
 
     /** The client is a user with these rights. */

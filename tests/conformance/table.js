@@ -131,6 +131,35 @@ export const table = {
             call: { ...permit, wait: 20_000 },
             outcome: "ran",
         },
+        "its wait covers nodes that fail": { given: [(scene) => scene.failPermits(MAJORITY)], call: { ...permit, wait: HOUR }, outcome: "ran" },
+        "without a wait, that is an error": { given: [down(0, 1)], call: permit, outcome: "outage" },
+        "a wrong password ends the wait": { given: [wrongPassword], call: { ...permit, wait: HOUR }, outcome: "outage" },
+        "waiters get a permit in the order of their arrival": {
+            given: [
+                permits(1),
+                (scene) => scene.inBackground({ ...permit, permits: 1, wait: HOUR }, [key("record")]),
+                (scene) => scene.untilKey("NAME#next"),
+                (scene) => scene.onKey("redlatch:queue:{NAME#next}", () => scene.set("free", undefined, undefined, "#1")),
+            ],
+            call: { ...permit, permits: 1, wait: HOUR },
+            work: [async (scene) => assert.deepEqual(await scene.contents(), all("record"))],
+            outcome: "ran",
+        },
+        "a new call leaves a free permit to a waiter": {
+            given: [
+                (scene) => scene.set("lock", undefined, undefined, "#next"),
+                (scene) => scene.onKey("redlatch:queue:{NAME#next}", () => scene.set("record").then(() => scene.set("free", undefined, undefined, "#next"))),
+            ],
+            call: { ...permit, wait: HOUR },
+            work: [async (scene) => assert.deepEqual(await scene.contents(), all("record"))],
+            outcome: "ran",
+            except: Object.fromEntries(["native", "fred", "command"].map((client) => [client, "the nodes reserve the permit for its waiters"])),
+        },
+        "a waiter that has died keeps no call from a free permit": {
+            given: [(scene) => scene.set("lock", undefined, undefined, "#next")],
+            call: { ...permit, wait: 300 },
+            outcome: "ran",
+        },
     },
 
     revoke: {

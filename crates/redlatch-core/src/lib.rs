@@ -166,6 +166,8 @@ mod hold;
 pub mod inspection;
 mod lease;
 pub mod lists;
+#[doc(hidden)]
+pub mod load;
 mod lock;
 #[doc(hidden)]
 pub mod names;

@@ -75,6 +75,8 @@ pub struct Lock {
     listening: NodeSet,
     /// Nodes that have not answered in time lately.
     silent: NodeSet,
+    /// Whether a retry that is due waits for the timer, instead of beginning with a late reply.
+    pub(crate) retries_only_on_timeout: bool,
     phase: Phase,
     /// A node that turned out to hold the token of an attempt given up long ago (R6). It is asked
     /// to release it once; one slot is enough for a driver that drains after each input.
@@ -153,6 +155,7 @@ impl Lock {
             notifications: Notifications::NEW,
             listening: NodeSet::first(MAX_NODES),
             silent: NodeSet::EMPTY,
+            retries_only_on_timeout: false,
             phase: Phase::Idle,
             late: None,
             event: None,
@@ -353,7 +356,9 @@ impl Lock {
         }
         // For all else, deadlines come first. A yes that arrives after `valid_until`, but before
         // the timer, would revive a lease whose end the application may have seen (R11).
-        self.advance(now);
+        if self.catch_up(now) && !self.retries_only_on_timeout {
+            self.retry();
+        }
         if !self.config.quorum().nodes().contains(id.node) {
             return;
         }

@@ -174,6 +174,13 @@ impl<E> Session<E> {
         self.budget.max = max_commands;
     }
 
+    /// Lets no late reply begin a retry, so that a driver can [limit](crate::load) its retries by
+    /// delaying its timers.
+    #[doc(hidden)]
+    pub const fn retry_only_on_timeout(&mut self) {
+        self.lock.retries_only_on_timeout = true;
+    }
+
     /// As [`Lock::set_queue_position`].
     pub const fn set_queue_position(&mut self, position: Option<QueuePosition>) {
         self.lock.set_queue_position(position);

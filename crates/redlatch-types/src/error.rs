@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::inspection::{Content, FOREIGN_TEXT, RECORD_TEXT};
+use redlatch_core::load::OVERLOADED;
 use redlatch_core::recipes::{Failure, is_suspension};
 use redlatch_core::wire::{KeysError, WireError};
 use redlatch_core::{
@@ -121,6 +122,12 @@ pub enum Error {
         /// The answers to the last attempt.
         votes: Votes,
     },
+    /// The client for edge workers had so many other calls that this one could not begin in time.
+    #[non_exhaustive]
+    Overloaded {
+        /// The resources that were to be locked.
+        resources: Resources,
+    },
     /// Another client has nodes so different that both could hold the lock.
     #[deprecated = "never returned: a lock that such a client holds is `Contended`"]
     #[non_exhaustive]
@@ -219,6 +226,7 @@ impl Error {
             Self::DeadlineExceeded { votes, .. } => votes.as_ref(),
             Self::Lost { .. }
             | Self::NotALock { .. }
+            | Self::Overloaded { .. }
             | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
@@ -245,6 +253,7 @@ impl Error {
             | Self::Unconfirmed { .. }
             | Self::NotALock { .. }
             | Self::Blocked { .. }
+            | Self::Overloaded { .. }
             | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
@@ -300,6 +309,13 @@ impl Error {
         }
     }
 
+    /// The error of a call that got no slot in the window of its client.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn overloaded(resources: Resources) -> Self {
+        Self::Overloaded { resources }
+    }
+
     /// The error for a setting that the core has refused.
     #[doc(hidden)]
     #[must_use]
@@ -320,6 +336,7 @@ impl Error {
             | Self::AtRisk { resources, .. }
             | Self::Unconfirmed { resources, .. }
             | Self::Blocked { resources, .. }
+            | Self::Overloaded { resources }
             | Self::NotALock { resources, .. } => *resources = others.clone(),
             Self::OtherNodes { .. } | Self::Closed | Self::Invalid(_) | Self::System(_) => {}
         }
@@ -349,7 +366,7 @@ impl fmt::Display for Error {
                         f.write_str(" unless it is renewed")?;
                     }
                 }
-                write!(f, " ({votes})")
+                if votes.nodes.is_empty() { Ok(()) } else { write!(f, " ({votes})") }
             }
             Self::NoQuorum { resources, votes } => {
                 write!(f, "cannot lock {resources}: ")?;
@@ -395,6 +412,7 @@ impl fmt::Display for Error {
                      ({votes})"
                 )
             }
+            Self::Overloaded { resources } => write!(f, "cannot lock {resources}: {OVERLOADED}"),
             Self::OtherNodes { .. } => f.write_str("another client has another list of nodes"),
             Self::Closed => f.write_str("the client was closed"),
             Self::Invalid(input) => input.fmt(f),

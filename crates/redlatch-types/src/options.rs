@@ -233,9 +233,14 @@ impl Options {
 
     /// For the turn of a client that waits for a permit with these options, for `left` more.
     #[doc(hidden)]
-    pub fn for_turn(&self, dialect: Dialect, left: Duration) -> Self {
-        let turn = Self::new(semaphore::turn_ttl(dialect)).wait(left);
-        Self { node_timeout: self.node_timeout, ..turn.renew_up_to(Duration::MAX).without_fence() }
+    pub fn for_turn(&self, dialect: Dialect, left: Duration, is_http: bool) -> Self {
+        let ttl = semaphore::turn_ttl(dialect, if is_http { left } else { Duration::ZERO });
+        let max_hold = (!is_http || ttl < left).then_some(Duration::MAX);
+        Self {
+            node_timeout: self.node_timeout,
+            max_hold,
+            ..Self::new(ttl).wait(left).without_fence()
+        }
     }
 
     /// Ends all attempts within `left`, also the first one.

@@ -8,6 +8,8 @@ use core::time::Duration;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, KeysError, Value, Wire, WireError};
 use redlatch_core::{Command, Event, Instant, NodeList, Op, OtherList, Reply, Response, Session};
 
+use crate::clock::Clock;
+
 /// Carries out what a [`Session`] asks for, by means of its host: a program in Rust, or the npm
 /// package.
 pub(crate) struct Driver<H: Host> {
@@ -25,6 +27,8 @@ pub(crate) trait Host: Sized + 'static {
     type Failure;
 
     /// The holder's clock.
+    fn clock(&self) -> &Clock;
+    /// Reads that clock.
     fn now(&self) -> Instant;
     /// The client's list of nodes.
     fn list(&self) -> &RefCell<NodeList>;
@@ -47,7 +51,8 @@ pub(crate) trait Host: Sized + 'static {
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
 impl<H: Host> Driver<H> {
-    pub(crate) fn new(host: H, target: Target, session: Session<H::Failure>) -> Rc<Self> {
+    pub(crate) fn new(host: H, target: Target, mut session: Session<H::Failure>) -> Rc<Self> {
+        session.retry_only_on_timeout();
         let (session, wakes_at) = (RefCell::new(session), Cell::new(Instant::MAX));
         Rc::new(Self { host, target, session, wakes_at })
     }
@@ -76,7 +81,7 @@ impl<H: Host> Driver<H> {
         value: &Value<'_>,
         unexpected: impl FnOnce() -> H::Failure,
     ) -> Response {
-        if let Some(time) = wire::node_time(value) {
+        if let (Op::Acquire { .. }, Some(time)) = (command.op, wire::node_time(value)) {
             self.host.observe(command, time);
         }
         match self.target.dialect.decode(&command.op, value) {
@@ -129,16 +134,15 @@ impl<H: Host> Driver<H> {
     }
 
     fn sleep(self: &Rc<Self>) {
-        let now = self.host.now();
         let session = self.session();
         let mut at = session.poll_timeout().unwrap_or(Instant::MAX);
         if session.lease().is_some() {
-            at = at.min(now.saturating_add(CLOCK_CHECK));
+            at = at.min(self.host.clock().latest().saturating_add(CLOCK_CHECK));
         }
         drop(session);
         if at < self.wakes_at.get() {
             self.wakes_at.set(at);
-            H::wake_after(self, at.saturating_duration_since(now));
+            H::wake_after(self, at.saturating_duration_since(self.host.now()));
         }
     }
 }

@@ -60,6 +60,8 @@ mod clock;
 #[cfg(any(feature = "client", feature = "npm"))]
 mod driver;
 #[cfg(feature = "client")]
+mod invocation;
+#[cfg(feature = "client")]
 mod nodes;
 #[cfg(feature = "npm")]
 mod npm;

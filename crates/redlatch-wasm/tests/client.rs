@@ -477,3 +477,62 @@ fn a_token_over_plain_http_is_worth_a_warning() {
     assert_eq!(warning(Upstash::new("http://host", "s3cret").insecure()), None);
     assert_eq!(warning(Upstash::new("https://host", "s3cret")), None);
 }
+
+#[test]
+fn a_burst_that_takes_longer_than_the_node_timeout_is_granted_in_full() {
+    for (is_http, millis, count) in [(false, 1, 300), (true, 17, 60)] {
+        let world = World::of(3);
+        (0..3).for_each(|node| world.fault(node, Fault::Congested(Duration::from_millis(millis))));
+        let client = if is_http { world.http_client() } else { world.client() };
+        let calls = (0..count).map(|id| client.try_acquire(format!("job:{id}"), 30 * SECOND));
+        assert_eq!(world.run(join_all(calls)).into_iter().find_map(Result::err), None);
+    }
+}
+
+#[test]
+fn an_outage_ends_calls_that_have_no_slot_with_their_wait() {
+    let world = World::of(1);
+    world.fault(0, Fault::Silent);
+    let (client, options) = (world.client(), Options::new(30 * SECOND).wait(2 * SECOND));
+    let results =
+        world.run(join_all((0..500).map(|id| client.acquire(format!("job:{id}"), &options))));
+    assert!(matches!(results.last(), Some(Err(Error::NoQuorum { .. }))));
+    assert!((2 * SECOND..3 * SECOND).contains(&world.now()), "{:?}", world.now());
+}
+
+#[test]
+fn a_job_that_cannot_begin_while_its_run_is_remembered_is_refused() {
+    let world = World::of(1);
+    world.fault(0, Fault::Congested(Duration::from_millis(30)));
+    let client = world.http_client();
+    let job = |id| client.once("job", id, 4 * SECOND, async |_| Ok::<_, Error>(()));
+    let results = world.run(join_all((0..100).map(job)));
+    assert!(matches!(results[..], [Ok(Some(())), .., Err(Error::Overloaded { .. })]));
+}
+
+#[test]
+fn workers_that_take_permits_again_and_again_do_not_overtake_a_waiter() {
+    for client in [World::client, World::http_client] {
+        let (world, jobs, is_served) = (World::of(3), Cell::new(0), Cell::new(false));
+        let semaphore = || client(&world).semaphore("exports", 2).unwrap();
+        let worker = async |millis| {
+            let work = async |_| {
+                jobs.set(jobs.get() + 1);
+                world.sleep(Duration::from_millis(millis)).await;
+            };
+            while !is_served.get() {
+                semaphore().using(30 * SECOND, work).await.unwrap();
+            }
+        };
+        let waiter = async {
+            world.sleep(SECOND / 2).await;
+            let before = jobs.get();
+            let after = semaphore().using(30 * SECOND, async |_| jobs.get()).await.unwrap();
+            is_served.set(true);
+            after - before
+        };
+        let ((), (), overtaken) =
+            world.run(async { futures_util::join!(worker(190), worker(210), waiter) });
+        assert_eq!(overtaken, 0);
+    }
+}

@@ -100,20 +100,39 @@ async fn a_lock_over_http_is_renewed_lost_and_released() {
 }
 
 #[wasm_bindgen_test]
-async fn commands_of_one_moment_can_be_one_request() {
+async fn commands_of_one_moment_are_one_request() {
     let bodies = Rc::new(RefCell::new(Vec::new()));
     let seen = bodies.clone();
     let _fetch = Fetch::with(Box::new(move |url, body| {
         seen.borrow_mut().push((url.to_owned(), body.to_owned()));
         (200, r#"[{"result":1},{"error":"ERR no"}]"#.to_owned())
     }));
-    let node = Upstash::new("https://redis.example/", "token").batched();
+    let node = Upstash::new("https://redis.example/", "token");
     let ask = |text: &str| node.send(vec![text.into()], SECOND);
     let (one, other) = futures_util::join!(ask("ONE"), ask("OTHER"));
     assert_eq!((one, other), (Ok(Value::Int(1)), Err(NodeError::new("ERR no"))));
     let expected =
         ("https://redis.example/pipeline".to_owned(), r#"[["ONE"],["OTHER"]]"#.to_owned());
     assert_eq!(*bodies.borrow(), [expected]);
+}
+
+#[wasm_bindgen_test]
+async fn commands_go_alone_without_batches_and_to_a_proxy_that_lacks_pipelines() {
+    let new = || Upstash::new("https://redis.example", "token");
+    for (node, expected) in [(new(), 1), (new().without_batches(), 0)] {
+        let pipelines = Rc::new(RefCell::new(0));
+        let seen = pipelines.clone();
+        let _fetch = Fetch::with(Box::new(move |url, _| {
+            let is_pipeline = url.ends_with("/pipeline");
+            *seen.borrow_mut() += u32::from(is_pipeline);
+            (if is_pipeline { 404 } else { 200 }, r#"{"result":1}"#.to_owned())
+        }));
+        let ask = || node.send(vec!["ONE".into()], 3_600 * SECOND);
+        for _ in 0..2 {
+            assert_eq!(futures_util::join!(ask(), ask()), (Ok(Value::Int(1)), Ok(Value::Int(1))));
+        }
+        assert_eq!(pipelines.take(), expected);
+    }
 }
 
 #[wasm_bindgen_test]

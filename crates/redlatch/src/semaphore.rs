@@ -60,7 +60,8 @@ impl Semaphore {
     /// The most permits.
     pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
-    /// Acquires a permit. If all are taken, waits for up to [`Options::wait`].
+    /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
+    /// [`Options::wait`].
     ///
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
@@ -68,12 +69,12 @@ impl Semaphore {
         let options = options.into();
         let give_up_at = clock::now().saturating_add(options.max_wait());
         match self.try_acquire(&options).await {
-            Err(error) if error.is_contended() && options.can_wait() => {}
+            Err(error) if error.failure().is_worth_waiting() && options.can_wait() => {}
             result => return result,
         }
         // Only the client whose turn it is looks for the next free permit.
         let dialect = self.redlatch.inner.dialect.with(Compare::Script);
-        let turn = options.for_turn(dialect, clock::until(give_up_at));
+        let turn = options.for_turn(dialect, clock::until(give_up_at), false);
         let turn = self.redlatch.start(self.lock(NEXT_PERMIT).into(), turn)?.await;
         let _turn = turn.map_err(|error| self.explain(error))?;
         let options = options.wait(clock::until(give_up_at));

@@ -31,6 +31,14 @@ pub enum Failure {
     Invalid,
 }
 
+impl Failure {
+    /// Whether a call should go on for as long as its wait lasts.
+    #[must_use]
+    pub const fn is_worth_waiting(self) -> bool {
+        matches!(self, Self::Contended | Self::Outage)
+    }
+}
+
 /// Whether the error of a node that has denied access means [`Failure::Suspended`].
 #[must_use]
 pub fn is_suspension(error: &[u8]) -> bool {

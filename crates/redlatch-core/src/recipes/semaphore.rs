@@ -1,5 +1,9 @@
 //! Each permit of a semaphore is a lock. Waiters queue for one more lock, the turn, and only its
-//! holder looks for a free permit.
+//! holder waits for a permit.
+//!
+//! It waits in the queues of all permits, so the nodes reserve the next one for it. Over HTTP that
+//! would cost too many requests. There it looks for a free permit from time to time, and a new call
+//! that finds the turn taken gives its permit back and queues.
 
 use core::time::Duration;
 
@@ -9,33 +13,34 @@ use crate::wire::Dialect;
 
 pub const MAX_PERMITS: usize = 100;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
-/// The longest ttl of the lock on the turn.
+/// The ttl of the lock on the turn.
 pub const TURN_TTL: Duration = Duration::from_secs(10);
+/// Over HTTP, the turn lasts for a whole wait of up to this length, which saves its renewals.
+pub const MAX_TURN_TTL: Duration = Duration::from_secs(30);
 /// How long the nodes remember the number of permits.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 
-/// The nodes that a call asks for free permits before it refuses or waits, if each permit that it
-/// tries costs HTTP requests. One node alone may have a stale key.
-pub const FIRST_LOOKS: u32 = 2;
-/// The looks that a wait over HTTP can afford.
-pub const HTTP_LOOKS: u32 = 5;
-/// The rounds of a call besides its wait for the turn: it compares the number of permits, tries one
-/// permit and undoes that, renews the turn, and takes and releases a permit.
-pub const OTHER_ROUNDS: u32 = 6;
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// A new call keeps its permit if so many others are free for the waiters. Otherwise all calls of a
+/// large semaphore would have to pass the turn one by one, and its queue would never end.
+pub const SPARE_PERMITS: usize = 4;
+/// The requests that the wait for the turn leaves for looks.
+pub const MIN_LOOKS: u32 = 5;
+/// With fewer rounds in its budget, a lock can repeat its releases, but not its attempt.
+pub const SECOND_ATTEMPT_ROUNDS: u32 = 5;
+const MIN_PAUSE: Duration = Duration::from_millis(50);
 
 pub const fn check_permits(permits: usize) -> Result<(), Refusal> {
     if matches!(permits, 1..=MAX_PERMITS) { Ok(()) } else { Err(PERMITS_OUT_OF_RANGE) }
 }
 
-/// The ttl of the lock on the turn, which must not exceed a restart guard.
+/// The ttl of a turn that should last for `unrenewed`. It must not exceed a restart guard.
 #[must_use]
-pub fn turn_ttl(dialect: Dialect) -> Duration {
+pub fn turn_ttl(dialect: Dialect, unrenewed: Duration) -> Duration {
+    let ttl =
+        Duration::from_millis(nanos(unrenewed).div_ceil(1_000_000)).clamp(TURN_TTL, MAX_TURN_TTL);
     match dialect {
-        Dialect::Scripts { restart_guard: Some(max_ttl), .. } => {
-            TURN_TTL.min(max_ttl.as_duration())
-        }
-        Dialect::Scripts { .. } | Dialect::Plain { .. } => TURN_TTL,
+        Dialect::Scripts { restart_guard: Some(max_ttl), .. } => ttl.min(max_ttl.as_duration()),
+        Dialect::Scripts { .. } | Dialect::Plain { .. } => ttl,
     }
 }
 
@@ -45,14 +50,12 @@ pub fn order(permits: usize, random: usize) -> impl Iterator<Item = usize> {
     (0..permits).map(move |offset| (random % permits + offset) % permits + 1)
 }
 
-/// The pause of the client whose turn it is, after so many `looks`, if it cannot queue for all
-/// permits at once. It waits for `left` more.
+/// The pause before the next look of a client that has `had_turn` for some time, waits for `left`
+/// more, and can afford so many `looks`.
 #[must_use]
-pub fn pause(looks: u32, left: Duration, is_http: bool) -> Duration {
-    let (parts, most) = if is_http {
-        (HTTP_LOOKS.saturating_sub(looks), MAX_POLL_DELAY)
-    } else {
-        (1, LOOK_INTERVAL)
-    };
-    Duration::from_nanos((nanos(left) / u64::from(parts.max(1))).min(nanos(most)))
+pub fn pause(looks: u32, had_turn: Duration, left: Duration) -> Duration {
+    // Pauses that double from here on reach the end of the wait.
+    let least = nanos(left) / ((1 << looks.clamp(1, 32)) - 1);
+    let pause = least.max(nanos(had_turn) / 4).max(nanos(MIN_PAUSE));
+    Duration::from_nanos(pause.min(nanos(MAX_POLL_DELAY)).min(nanos(left)))
 }

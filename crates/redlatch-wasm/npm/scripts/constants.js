@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs";
 
 const ofModule = ["names", "problem", "settings"].map((name) => `../../src/npm/${name}.rs`);
-const ofCore = ["names", "settings", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script", "wire/batch"]
+const ofCore = ["names", "settings", "load", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script", "wire/batch"]
     .map((name) => `../../../redlatch-core/src/${name}.rs`);
 const text = [...ofModule, ...ofCore].map((path) => readFileSync(new URL(path, import.meta.url), "utf8")).join("\n");
 
@@ -22,7 +22,7 @@ function constants() {
             .replace(/^b"/, '"')
             .replace(/^&\["/, '["')
             .replace(/^script!\(.*, (.*)\)$/, "$1");
-        return literal.test(value) && !["SCRIPTS", "KINDS"].includes(name) ? [`export const ${name} = ${value};\n`] : [];
+        return literal.test(value) && !["SCRIPTS", "KINDS"].includes(name) ? [`export const ${name} = ${value}${value.startsWith("[") ? " as const" : ""};\n`] : [];
     });
 }
 

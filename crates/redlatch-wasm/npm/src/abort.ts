@@ -11,7 +11,7 @@ const waiting = new WeakMap<Signal, { readonly callbacks: Set<() => void>; stop(
  * @internal
  */
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
-    if (signal === undefined) return () => {};
+    if (signal === undefined) return ignore;
     let all = waiting.get(signal);
     if (!all) {
         const callbacks = new Set<() => void>();
@@ -33,3 +33,6 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
         }
     };
 }
+
+/** @internal */
+export function ignore(): void {}

@@ -1,28 +1,49 @@
-import { onAbort } from "./abort.js";
+import { ignore, onAbort } from "./abort.js";
 import { expectRelease } from "./batch/none.js";
 import { systemTime } from "./clock.js";
 import type { Context } from "./context.js";
 import { createCore, encode, instantiate } from "./core.js";
-import { InvalidRequestError, type NodeError, traced } from "./error.js";
+import {
+    InvalidRequestError,
+    type NodeError,
+    type Vote,
+    OverloadedError,
+    quoted,
+    traced,
+} from "./error.js";
 import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
 import { FREE, type Sighting, agreement, contentOf, look } from "./look.js";
 import { type Adopted, LockLoop } from "./loop.js";
+import { Attempts } from "./loop/attempts.js";
 import type { VoteObserver } from "./loop/round.js";
+import { noQuorum } from "./loop/votes.js";
 import type { Node, Signal } from "./node.js";
 import { Notifications } from "./notify.js";
 import {
     type ClientOptions,
     type LockOptions,
     type Request,
+    type Settings,
     checkOptions,
     settingsOf,
     shown,
 } from "./options.js";
-import { hasIsolatedRequests } from "./runtime.js";
+import { PerInvocation, hasIsolatedRequests } from "./runtime.js";
 import { peerOf } from "./scripts.js";
-import { ASK_TIMEOUT, Content, WAIT } from "./constants.js";
+import { Window } from "./window.js";
+import {
+    ASK_TIMEOUT,
+    Content,
+    MAX_ADMISSION,
+    OVERLOADED,
+    PIPELINE_SLOTS,
+    REQUEST_SLOTS,
+    SOCKET_SLOTS,
+    Setting,
+    WAIT,
+} from "./constants.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {
@@ -66,6 +87,13 @@ export interface Extras extends Request {
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
     readonly observer?: VoteObserver;
+    /** Until when the call may wait for a slot, by the steady clock. */
+    readonly beginBy?: number;
+    /** For how long an outage may keep it from a slot, if that is not the `wait` of this lock. */
+    readonly maxOutage?: number;
+    /** Called with the first attempt, and with the time of outage that has passed before it. */
+    readonly onAttempt?: (outage: number) => void;
+    readonly outlivesCaller?: boolean;
 }
 
 type NamedNode = Node & { readonly name: string };
@@ -146,11 +174,14 @@ export class Client {
 
     /** @internal */
     async workAndRelease<T>(lock: Lock, options: LockOptions, work: Work<T>): Promise<T> {
-        // Whether a majority confirms the release changes nothing of what the work did.
-        const output = await this.work(lock, options.signal, work).finally(() => {
+        let output: T;
+        try {
+            output = await this.work(lock, options.signal, work);
+        } finally {
             expectRelease(lock, options);
-            return finish(lock.release(), options);
-        });
+            // Whether a majority confirms the release changes nothing of what the work did.
+            await finish(lock.loop.release(), options);
+        }
         // The release may be what finds the loss.
         if (lock.loss) throw lock.loss;
         return output;
@@ -212,53 +243,74 @@ export class Client {
         options: LockOptions,
         extras: Extras,
     ): Promise<LockLoop> {
-        const context = await this.ready();
-        const { fence, signal, wait = WAIT, maxAttempts } = options;
-        const hasFence = fence !== false && !this.#options.plain;
+        const context = this.#context ?? (await this.ready());
+        const settings = settingsOf(ttl, this.#isHttp, extras, this.#options, options);
+        const { fence, signal, maxAttempts, shared } = options;
         const { clock } = context;
         const since = clock.performance();
         const key = names.join("\0");
-        // The default is that of the core.
-        const timeout = options.nodeTimeout ?? Math.min(Math.max(Number(ttl) / 10, 50), 500);
-        if (needsServerCheck(context)) await checkServers(context, timeout);
-        // What is invalid is refused before the wait.
-        let loop = this.#loop(context, names, ttl, options, extras);
-        const canWait = wait > 0 && !extras.isSingleAttempt && !hasIsolatedRequests();
+        let wait = settings[Setting.Wait] ?? WAIT;
+        const canWait = wait > 0 && !hasIsolatedRequests();
         // A call that counts its attempts makes them itself. Readers need no line.
-        const turn =
-            canWait && !maxAttempts && !options.shared
-                ? this.#lines.enter(key, wait, signal)
-                : undefined;
-        const isBehind = turn && this.#lines.hasMore(key);
-        if (isBehind) loop.detach();
-        const leave = (await turn) ?? (() => {});
+        let isFirst = canWait && !maxAttempts && !shared;
+        if (isFirst && !this.#lines.tryEnter(key)) {
+            // Refuses an invalid call before the wait.
+            openLoop(context, names, settings, options, extras).detach();
+            isFirst = await this.#lines.enter(key, wait, signal);
+            wait = Math.max(wait - (clock.performance() - since), 0);
+        }
+        // The default is that of the core.
+        const timeout = options.nodeTimeout ?? Math.min(Math.max(ttl / 10, 50), 500);
+        const patience = Math.min(wait, timeOfAttempts(options, timeout));
+        const beginBy = Math.min(clock.performance() + MAX_ADMISSION, extras.beginBy ?? Infinity);
+        // Even with a free slot, this lets the application start its other calls before the clock
+        // of this one runs.
+        const { window, outage, votes } = await context.firstWindow.current.enter(
+            extras.maxOutage ?? patience,
+            beginBy,
+            signal,
+        );
+        const attempts =
+            window && new Attempts(context, window, clock.performance() + patience - outage);
+        let loop: LockLoop | undefined;
         try {
-            if (isBehind) {
-                const left = Math.max(since + wait - clock.performance(), 0);
-                loop = this.#loop(
-                    context,
-                    names,
-                    ttl,
-                    { ...options, wait: Math.min(left, wait) },
-                    extras,
-                );
-            }
+            if (!attempts)
+                throw signal?.aborted ? signal.reason : notAdmitted(extras.label ?? names, votes);
+            if (needsServerCheck(context)) await checkServers(context, timeout);
+            settings[Setting.Wait] = Math.max(wait - outage, 0);
+            loop = openLoop(context, names, settings, options, extras);
             try {
-                await loop.acquire(hasFence, signal, canWait ? since : undefined);
+                const hasFence = fence !== false && !this.#options.plain;
+                const acquired = loop.acquire(
+                    attempts,
+                    hasFence,
+                    signal,
+                    canWait ? since : undefined,
+                );
+                extras.onAttempt?.(outage);
+                await acquired;
             } finally {
                 // Also after a failure: with `plain`, a server that is listed twice rejects once.
                 if (needsServerCheck(context)) await checkServers(context, timeout);
             }
         } catch (error) {
-            if (loop.remaining()) await loop.release().catch(() => {});
-            leave();
+            attempts?.end();
+            if (loop?.remaining()) await loop.release().catch(ignore);
+            if (isFirst) this.#lines.leave(key);
             throw error;
         }
-        // The next one joins the queues at once. If the lock has none, it best asks just after the
-        // release; but not always, or clients elsewhere would never find the lock free.
-        if (loop.hasQueue || !this.#lines.hasMore(key) || ++this.#handOvers % 8 === 0) leave();
-        else loop.afterHold(leave);
+        if (isFirst) this.#leaveLine(key, loop);
         return loop;
+    }
+
+    /**
+     * The next call joins the queues at once. If the lock has none, that call best asks just after
+     * the release; but not always, or clients elsewhere would never find the lock free.
+     */
+    #leaveLine(key: string, loop: LockLoop): void {
+        const lines = this.#lines;
+        if (loop.hasQueue || !lines.hasMore(key) || ++this.#handOvers % 8 === 0) lines.leave(key);
+        else loop.afterHold(() => lines.leave(key));
     }
 
     /** Takes over a lease. @internal */
@@ -270,26 +322,16 @@ export class Client {
         lease: Adopted,
         extras: Extras,
     ): LockLoop {
-        const loop = this.#loop(context, names, ttl, options, { ...extras, isAdopted: true });
+        const settings = settingsOf(
+            ttl,
+            this.#isHttp,
+            { ...extras, isAdopted: true },
+            this.#options,
+            options,
+        );
+        const loop = openLoop(context, names, settings, options, extras);
         loop.adopt(lease, options.signal);
         return loop;
-    }
-
-    #loop(
-        context: Context,
-        names: readonly string[],
-        ttl: number,
-        options: LockOptions,
-        extras: Extras,
-    ): LockLoop {
-        const { label = names, cleansUpFirst = false, observer } = extras;
-        const settings = settingsOf(ttl, this.#isHttp, extras, this.#options, options);
-        return new LockLoop(context, settings, names, {
-            resources: label,
-            cleansUpFirst,
-            waitUntil: options.waitUntil,
-            observer,
-        });
     }
 
     /**
@@ -297,8 +339,9 @@ export class Client {
      * anything. @internal
      */
     async ready(): Promise<Context> {
+        if (!this.#context) instantiate(await this.#loadModule());
+        // Another call may have got here first.
         if (!this.#context) {
-            instantiate(await this.#loadModule());
             const {
                 restartGuard,
                 plain,
@@ -315,8 +358,10 @@ export class Client {
                 const view = new DataView(id.buffer);
                 view.setUint32(0, core.judge(this.#isHttp, view.getUint32(0)));
             }
-            // Another call may have got here first.
-            this.#context ??= {
+            const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
+            const ofHttp = sharesRequests ? PIPELINE_SLOTS : REQUEST_SLOTS;
+            const newWindow = (): Window => new Window(clock, this.#isHttp ? ofHttp : SOCKET_SLOTS);
+            this.#context = {
                 // Where each request has a client, it would cost each of them two rounds.
                 registers: !(acceptOtherNodes || this.#isHttp || hasIsolatedRequests()),
                 hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
@@ -328,12 +373,45 @@ export class Client {
                 core,
                 nodes: nodes.map((node) => peerOf(core, node)),
                 isHttp: this.#isHttp,
+                sharesRequests,
+                firstWindow: new PerInvocation(newWindow),
+                retryWindow: new PerInvocation(newWindow),
                 keyPrefix,
                 id,
             };
         }
         return this.#context;
     }
+}
+
+function openLoop(
+    context: Context,
+    names: readonly string[],
+    settings: Settings,
+    { waitUntil }: LockOptions,
+    { label = names, cleansUpFirst = false, outlivesCaller = false, observer }: Extras,
+): LockLoop {
+    return new LockLoop(context, settings, names, {
+        resources: label,
+        cleansUpFirst,
+        outlivesCaller,
+        waitUntil,
+        observer,
+    });
+}
+
+/** How long the attempts of a call take during an outage, if it limits them. */
+function timeOfAttempts(
+    { maxAttempts = Infinity, retryDelay }: LockOptions,
+    nodeTimeout: number,
+): number {
+    return maxAttempts === 1 ? 0 : maxAttempts * (nodeTimeout + (retryDelay?.[1] ?? Infinity));
+}
+
+/** The error of a call that got no slot. It has `votes` if the reason is an outage. */
+function notAdmitted(names: readonly string[], votes: readonly Vote[] | undefined): Error {
+    if (votes) return noQuorum(quoted(names), votes);
+    return new OverloadedError(`${quoted(names)} was not locked: ${OVERLOADED}`);
 }
 
 const FLAGS: { readonly [content: number]: keyof Inspection } = {
@@ -346,14 +424,12 @@ const FLAGS: { readonly [content: number]: keyof Inspection } = {
  * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
  * it has one. @internal
  */
-export async function finish(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
+export function finish(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);
     if (!options.releaseInBackground) return done;
     options.waitUntil?.(done.then(ignore));
-    return undefined;
+    return Promise.resolve();
 }
-
-function ignore(): void {}
 
 function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
     return hasTwins || (nodes.length > 1 && core.needs_server_check());
@@ -433,6 +509,7 @@ function named(nodes: readonly Node[]): NamedNode[] {
             scriptHeader: node.scriptHeader,
             timeoutHint: node.timeoutHint,
             isHttp: node.isHttp,
+            sharesRequests: node.sharesRequests,
             isOrdered: node.isOrdered,
             allowsBatches: node.allowsBatches,
             send: (args, options) => node.send(args, options),

@@ -1,7 +1,9 @@
 import type { TimeSource } from "./clock.js";
 import type { Core } from "./core.js";
 import type { Notifications } from "./notify.js";
+import type { PerInvocation } from "./runtime.js";
 import type { Peer } from "./scripts.js";
+import type { Window } from "./window.js";
 
 /** What all locks of a client share. @internal */
 export interface Context {
@@ -23,6 +25,11 @@ export interface Context {
     readonly notifications: Notifications;
     readonly nodes: readonly Peer[];
     readonly isHttp: boolean;
+    /** Whether commands that are ready together cost each node one request at most. */
+    readonly sharesRequests: boolean;
+    /** The windows for first attempts, and for retries. */
+    readonly firstWindow: PerInvocation<Window>;
+    readonly retryWindow: PerInvocation<Window>;
     readonly keyPrefix: string;
     /** What the tokens of this client begin with. */
     readonly id: Uint8Array;

@@ -14,8 +14,11 @@ export function instantiate(module: WebAssembly.Module): void {
     Loaded ??= load(module);
 }
 
+let encoder: TextEncoder | undefined;
+
 export function encode(text: string): Uint8Array<ArrayBuffer> {
-    return new TextEncoder().encode(text);
+    encoder ??= new TextEncoder();
+    return encoder.encode(text);
 }
 
 let decoder: TextDecoder | undefined;

@@ -69,6 +69,11 @@ export class BlockedError extends AcquireError {
     override readonly name = "BlockedError";
 }
 
+/** The client had so many other calls that this one could not begin in time. No node was asked. */
+export class OverloadedError extends AcquireError {
+    override readonly name = "OverloadedError";
+}
+
 /** @deprecated Never thrown: if a client with other nodes holds a lock, it is contended. */
 export class OtherNodesError extends AcquireError {
     override readonly name = "OtherNodesError";
@@ -236,6 +241,11 @@ export function check(found: number, reason = "this cannot be locked"): void {
     const index = Math.floor(found / Problem.Count);
     const text = problems[found % Problem.Count] ?? reason;
     throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);
+}
+
+/** The names of resources, for a message. @internal */
+export function quoted(names: readonly string[]): string {
+    return `\`${names.join("`, `")}\``;
 }
 
 /** Longer texts of proxies are pages for people. */

@@ -24,16 +24,17 @@ export function warn(text: string): void {
 export type EventName =
     "acquired" | "contended" | "at-risk" | "lost" | "released" | "other-permits";
 
+const channels: { [event: string]: Channel | undefined } = {};
+
 /** Publishes an event by `node:diagnostics_channel`, in runtimes that have it. */
 export function publish(event: EventName, message: () => object): void {
-    let channel: Channel | undefined;
     try {
-        const { process } = globalThis as Runtime;
-        channel = process
+        channels[event] ??= (globalThis as Runtime).process
             ?.getBuiltinModule?.("node:diagnostics_channel")
             ?.channel(`redlatch:${event}`);
     } catch {
         // Next.js throws when its edge runtime is asked.
     }
+    const channel = channels[event];
     if (channel?.hasSubscribers) channel.publish(message());
 }

@@ -12,6 +12,7 @@ export {
     NoQuorumError,
     NodeError,
     OtherNodesError,
+    OverloadedError,
     QuarantinedError,
     RedlatchError,
     TooLateError,

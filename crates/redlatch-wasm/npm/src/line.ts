@@ -5,37 +5,46 @@ import { wakeAfter } from "./clock.js";
 import type { Signal } from "./node.js";
 
 export class Lines {
-    /** For each lock, the functions that let its calls go on, first to last. */
-    readonly #lines = new Map<string, Set<() => void>>();
+    /** For each lock that a call asks for, the functions that let the calls behind it go on. */
+    readonly #lines = new Map<string, Set<(isFirst: boolean) => void> | undefined>();
+
+    /** Makes the caller the first, unless the lock has a line. The first has to {@link leave}. */
+    tryEnter(key: string): boolean {
+        if (this.#lines.has(key)) return false;
+        this.#lines.set(key, undefined);
+        return true;
+    }
 
     /**
-     * Waits until this call is the first, `wait` ms have passed, or the signal aborts. Resolves to
-     * the function that leaves the line.
+     * Waits in a line that exists, until `wait` ms have passed or the signal aborts. Resolves to
+     * whether the caller has become the first.
      */
-    enter(key: string, wait: number, signal: Signal | undefined): Promise<() => void> {
+    enter(key: string, wait: number, signal: Signal | undefined): Promise<boolean> {
         const line = this.#lines.get(key) ?? new Set();
         this.#lines.set(key, line);
         return new Promise((resolve) => {
-            const leave = (): void => {
-                if (!line.delete(proceed)) return;
-                const [first] = line;
-                if (first) first();
-                else this.#lines.delete(key);
-            };
-            const proceed = (): void => {
+            const proceed = (isFirst = false): void => {
+                line.delete(proceed);
                 clearTimeout(timer);
                 forget();
-                resolve(leave);
+                resolve(isFirst);
             };
-            const timer = line.size > 0 && !signal?.aborted ? wakeAfter(wait, proceed) : undefined;
+            const timer = wakeAfter(wait, proceed);
             const forget = onAbort(signal, proceed);
             line.add(proceed);
-            if (timer === undefined) proceed();
+            if (signal?.aborted) proceed();
         });
+    }
+
+    /** Lets the next call be the first. */
+    leave(key: string): void {
+        const [next] = this.#lines.get(key) ?? [];
+        if (next) next(true);
+        else this.#lines.delete(key);
     }
 
     /** Whether other calls wait behind the first. */
     hasMore(key: string): boolean {
-        return (this.#lines.get(key)?.size ?? 0) > 1;
+        return Boolean(this.#lines.get(key)?.size);
     }
 }

@@ -16,20 +16,29 @@ import {
     UnconfirmedError,
     type Vote,
     check,
+    quoted,
 } from "./error.js";
 import { type EventName, publish } from "./events.js";
 import { register } from "./lists.js";
 import { nameAll } from "./look.js";
 import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
+import type { Attempts } from "./loop/attempts.js";
 import { proofOfLoss } from "./loop/check.js";
 import { KeepAlive } from "./loop/keepalive.js";
 import type { Round, VoteObserver } from "./loop/round.js";
 import { Sender } from "./loop/sender.js";
-import { deadlineExceeded, mayHaveKey, noQuorum, voteOf, warnOfOtherList } from "./loop/votes.js";
+import {
+    deadlineExceeded,
+    isOutage,
+    mayHaveKey,
+    noQuorum,
+    voteOf,
+    warnOfOtherList,
+} from "./loop/votes.js";
 import type { Signal } from "./node.js";
 import type { Settings } from "./options.js";
 import type { Peer } from "./scripts.js";
-import { type Vote as Answer, EventKind, Input, type Op, Setting } from "./constants.js";
+import { type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
 
 /** What one lock is about. @internal */
 export interface LoopOptions {
@@ -39,6 +48,8 @@ export interface LoopOptions {
      * answer in time.
      */
     readonly cleansUpFirst: boolean;
+    /** Whether it gives its work to `waitUntil` from the start, as a renewed lock does. */
+    readonly outlivesCaller: boolean;
     readonly waitUntil: ((work: Promise<void>) => void) | undefined;
     readonly observer: VoteObserver | undefined;
 }
@@ -81,8 +92,12 @@ export class LockLoop {
     #isContended = false;
     #isBackground = false;
     #loss: LostError | undefined;
-    /** The nonce, if the lock may wait in the queues of the nodes. */
+    /** Set if the lock may wait in the queues of the nodes. */
+    #nonce: Uint8Array | undefined;
+    /** The digits of that nonce, once it waits. */
     #waiter = "";
+    /** Absent for a lease that was taken over. */
+    #attempts: Attempts | undefined;
     #afterHold: (() => void) | undefined;
     /** What the nodes said to what the next event is about. */
     #votes: Vote[] = [];
@@ -122,8 +137,14 @@ export class LockLoop {
      * Acquires the lock. When it rejects, nothing is held. With `since`, it waits in the queues as
      * one that came then.
      */
-    acquire(fence: boolean, signal: Signal | undefined, since?: number): Promise<void> {
+    acquire(
+        attempts: Attempts,
+        fence: boolean,
+        signal: Signal | undefined,
+        since?: number,
+    ): Promise<void> {
         const { core, id, notifications } = this.#context;
+        this.#attempts = attempts;
         return new Promise((resolve, reject) => {
             let forget = (): void => {};
             const done = (): void => {
@@ -145,8 +166,8 @@ export class LockLoop {
                 this.#outliveCaller(signal);
                 if (since === undefined || this.#sender.lock === undefined) return;
                 if (core.queue(this.#sender.lock, this.#context.clock.performance() - since))
-                    this.#waiter = hex(nonce);
-                this.listen();
+                    this.#nonce = nonce;
+                if (notifications.subscribed) this.listen();
             } catch (error) {
                 done();
                 this.detach();
@@ -163,13 +184,14 @@ export class LockLoop {
         this.#input(Input.Notify, node);
     }
 
-    /** Calls back when the lock is released, or has been held for a moment. */
+    /** Calls back once, when the lock is released, or has been held for a moment. */
     afterHold(callback: () => void): void {
-        const timer = wakeAfter(MOMENT_MS, callback);
         this.#afterHold = () => {
+            this.#afterHold = undefined;
             clearTimeout(timer);
             callback();
         };
+        const timer = wakeAfter(MOMENT_MS, this.#afterHold);
     }
 
     /** Takes over a lease. */
@@ -194,8 +216,13 @@ export class LockLoop {
         return this.#sender.latest;
     }
 
+    /** How many commands the lock has sent. */
+    get commands(): number {
+        return this.#sender.commands;
+    }
+
     get hasQueue(): boolean {
-        return this.#waiter !== "";
+        return this.#nonce !== undefined;
     }
 
     get isAtRisk(): boolean {
@@ -304,7 +331,10 @@ export class LockLoop {
     /** The module has nothing of this lock any more. */
     #close(): void {
         const { latestGrants } = this.#context;
-        this.#sender.lock = undefined;
+        this.#sender.close();
+        // The promises of a call that has waited keep this object until the next full collection.
+        this.#releaseRound = undefined;
+        this.#onLost = [];
         // A later lock on this resource may have been granted while this one cleaned up.
         for (const name of this.#options.resources)
             if (latestGrants.get(name) === this) latestGrants.delete(name);
@@ -321,7 +351,7 @@ export class LockLoop {
     }
 
     #names(): string {
-        return this.#options.resources.map((name) => `\`${name}\``).join(", ");
+        return quoted(this.#options.resources);
     }
 
     #publish(event: EventName, more: object = {}): void {
@@ -353,7 +383,7 @@ export class LockLoop {
      */
     #outliveCaller(signal: Signal | undefined): void {
         if (this.#sender.lock === undefined) return;
-        if (this.#isRenewed) this.#keepAlive?.start();
+        if (this.#isRenewed || this.#options.outlivesCaller) this.#keepAlive?.start();
         else this.#keepAlive?.watch(signal);
     }
 
@@ -374,10 +404,14 @@ export class LockLoop {
     arg(text: Uint8Array, isFirst: boolean): void {
         // A new array: a command that waits for its turn still refers to the old one.
         if (isFirst) this.#sender.args = [];
-        this.#sender.args.push(decode(text));
+        // Many arguments are one digit, for which the decoder is slow.
+        this.#sender.args.push(
+            text.length === 1 ? String.fromCharCode(text[0] as number) : decode(text),
+        );
     }
 
     send(id: number, node: number, op: Op, timeout: number): void {
+        if (op === Op.Acquire) this.#attempts?.noteSent(timeout);
         this.#sender.send(id, node, op, timeout);
         if (this.#releasing) this.#releaseRound ??= this.#sender.round;
     }
@@ -388,20 +422,28 @@ export class LockLoop {
     }
 
     granted(fence: number, token: Uint8Array): void {
+        this.#attempts?.noteVerdict();
+        this.#attempts?.end();
+        this.#attempts = undefined;
         this.#hold();
         this.fence = fence;
         this.token = decode(token);
         this.#publish("acquired");
         this.#register();
         this.#acquiring?.resolve();
+        this.#acquiring = undefined;
     }
 
     event(kind: EventKind, time: number): void {
-        const [names, votes] = [this.#names(), this.#votes];
+        const names = this.#names();
+        const votes = this.#votes;
         this.#votes = [];
         switch (kind) {
+            case EventKind.Retrying:
+                return this.#noteVerdict(votes);
             case EventKind.Contended:
-                if (this.#waiter && !this.#isContended) this.#wait();
+                this.#attempts?.noteVerdict();
+                if (this.#nonce && !this.#isContended) this.#wait(this.#nonce);
                 this.#register();
                 return this.#noteContention();
             case EventKind.FailedContended: {
@@ -428,6 +470,7 @@ export class LockLoop {
                     deadlineExceeded(this.#context, names, votes, this.#isContended),
                 );
             case EventKind.Cancelled:
+                this.#attempts?.end();
                 // Rejects only after the releases: the caller may exit, or ask for the lock again.
                 this.#onCleanedUp = () => this.#acquiring?.reject(undefined);
                 return;
@@ -465,7 +508,8 @@ export class LockLoop {
 
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
-        this.#timer = wakeAfter(ms, () => this.#input(Input.Wake));
+        const wake = (): void => this.#input(Input.Wake);
+        this.#timer = wakeAfter(ms, () => (this.#attempts ? this.#attempts.pace(wake) : wake()));
         watchTimer(this, ms);
     }
 
@@ -482,6 +526,7 @@ export class LockLoop {
         if (!isOver) return this.#stay();
         this.#close();
         clearTimeout(this.#timer);
+        this.#timer = undefined;
         unwatchTimer(this);
         this.#keepAlive?.unwatch();
         for (const listener of this.#onSettled.splice(0)) listener();
@@ -491,9 +536,13 @@ export class LockLoop {
         void register(this.#context, this.ttl, () => !this.#isBackground);
     }
 
-    #wait(): void {
-        const { notifications } = this.#context;
-        notifications.add(this.#waiter, this);
+    #noteVerdict(votes: readonly Vote[]): void {
+        this.#attempts?.noteVerdict(isOutage(this.#context.core, votes) ? votes : undefined);
+    }
+
+    #wait(nonce: Uint8Array): void {
+        this.#waiter = hex(nonce);
+        this.#context.notifications.add(this.#waiter, this);
         // The subscriptions may have changed during the attempt, when this lock was no waiter yet.
         // In a microtask, because the module is still reporting its event.
         queueMicrotask(() => this.listen());
@@ -505,6 +554,8 @@ export class LockLoop {
     }
 
     #failed(error: AcquireError): void {
+        this.#noteVerdict(error.votes);
+        this.#attempts?.end();
         const done = (): void => this.#acquiring?.reject(error);
         const { cleansUpFirst, waitUntil } = this.#options;
         // A function may be frozen as soon as it has answered, before its requests are sent.

@@ -41,6 +41,8 @@ export interface Node {
      * so, waiters ask less often, and the node has more time to answer.
      */
     readonly isHttp?: boolean | undefined;
+    /** Whether it sends commands in pipelines. @internal */
+    readonly sharesRequests?: boolean | undefined;
     /** What an error adds if the node did not answer in time. @internal */
     readonly timeoutHint?: string | undefined;
     /**

@@ -9,6 +9,7 @@ import {
     InvalidRequestError,
     LostError,
     NoQuorumError,
+    OverloadedError,
     traced,
 } from "./error.js";
 import { Lock } from "./lock.js";
@@ -135,6 +136,9 @@ async function compete(
     const isClaim = keep >= MIN_KEEP && !fake;
     const canWait = maxAttempts !== 1 && !fake?.isHopeless([name]);
     const giveUpAt = clock.performance() + (canWait ? options.wait : 0);
+    // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of the time
+    // beyond the wait is left for replicas that are late themselves.
+    const beginBy = clock.performance() + (keep + options.wait) / 2;
     let [step, after, detail] = [StepKind.Attempt, 0, 0];
     const listener = { event: (...next: [StepKind, number]) => ([step, after] = next) };
     // A winner needs none.
@@ -161,12 +165,20 @@ async function compete(
             );
             continue;
         }
-        const extras = { isSingleAttempt: true, isClaim, otherRequests: detail };
+        const maxOutage = giveUpAt - clock.performance();
+        const extras = {
+            isSingleAttempt: true,
+            isClaim,
+            otherRequests: detail,
+            beginBy,
+            maxOutage,
+        };
         const claim = await redlatch
             .acquireLock(name, keep, options, extras)
             .catch((error) => (error instanceof AcquireError ? error : Promise.reject(error)));
         if (claim instanceof Lock)
             return isClaim ? prolong(redlatch, context, claim, keep, options) : claim;
+        if (claim instanceof OverloadedError) throw claim;
         lastError = claim;
         contest ??= contestOf(context, fake ? 0 : keep, giveUpAt - clock.performance());
         contest.contest_failure(failureOf(context, claim));

@@ -102,6 +102,21 @@ const numbers = {
     Record<keyof LockOptions, readonly [setting: Setting, min: number, max?: number]>
 >;
 
+const LOCK_OPTIONS: readonly (keyof LockOptions)[] = [
+    "wait",
+    "maxAttempts",
+    "nodeTimeout",
+    "minValidity",
+    "renewUpTo",
+    "signal",
+    "retryDelay",
+    "drift",
+    "fence",
+    "shared",
+    "waitUntil",
+    "releaseInBackground",
+];
+
 /** @internal */
 export function checkOptions(options: object, known: readonly string[]): void {
     const odd = Object.keys(options).find((key) => !known.includes(key));
@@ -134,25 +149,17 @@ export function settingsOf(
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
-    checkOptions(lock, [
-        ...Object.keys(numbers),
-        "signal",
-        "retryDelay",
-        "drift",
-        "fence",
-        "shared",
-        "waitUntil",
-        "releaseInBackground",
-    ]);
+    checkOptions(lock, LOCK_OPTIONS);
     if (lock.releaseInBackground && !lock.waitUntil)
         throw new InvalidRequestError("`releaseInBackground` needs `waitUntil`");
     const settings: Settings = [];
     settings[Setting.Ttl] = number("the ttl", ttl, 1);
     if (isRenewed) settings[Setting.MaxHold] = MAX_HOLD;
     for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
-        const [setting, min, max] = numbers[key];
         const value = lock[key];
-        if (value !== undefined) settings[setting] = number(key, value, min, max);
+        if (value === undefined) continue;
+        const [setting, min, max] = numbers[key];
+        settings[setting] = number(key, value, min, max);
     }
     const { retryDelay, drift } = lock;
     if (retryDelay !== undefined) {

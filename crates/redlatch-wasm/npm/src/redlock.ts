@@ -9,6 +9,7 @@ import type { VoteObserver, VoteRecorder } from "./loop/round.js";
 import { loadModule } from "./module/inlined.js";
 import type { Node, Signal } from "./node.js";
 import { type IoredisLike, commands, hasKeyPrefix, isMock } from "./nodes/clients.js";
+import { firstKey } from "./nodes/watchdog.js";
 import type { LockOptions } from "./options.js";
 
 /** A client, or a cluster, of ioredis. */
@@ -152,7 +153,7 @@ export default class Redlock extends EventEmitter {
         if (this.clients.size === 0) {
             throw new Error("Redlock must be instantiated with at least one redis client.");
         }
-        this.settings = merge(defaults, settings);
+        this.settings = { ...merge(defaults, settings) };
         this.#client = new Client(
             [...this.clients].map(nodeOf),
             { acceptOtherNodes: settings.acceptOtherNodes === true },
@@ -415,7 +416,8 @@ class Statistics implements VoteObserver {
             votesFor: new Set(),
             votesAgainst: new Map(),
         };
-        const silent = new Set<number>();
+        /** The nodes that owe a vote, as bits. */
+        let silent = 0;
         let resolve: (stats: ExecutionStats) => void;
         this.#attempts[kind].push(new Promise((done) => (resolve = done)));
         const against = (node: number, reason: Error): void => {
@@ -423,17 +425,19 @@ class Statistics implements VoteObserver {
             this.#tell(reason);
         };
         return {
-            asked: (node) => silent.add(node),
+            asked: (node) => (silent |= 1 << node),
             vote: (node, vote, error) => {
-                if (!silent.delete(node)) return;
+                if (!((silent >> node) & 1)) return;
+                silent ^= 1 << node;
                 if (vote === Vote.Accepted) stats.votesFor.add(clients[node] as RedisClient);
                 else against(node, error ?? this.#rejected());
-                if (silent.size === 0) resolve(stats);
+                if (silent === 0) resolve(stats);
             },
             end: () => {
-                for (const node of silent)
-                    against(node, new Error("The client did not answer in time."));
-                silent.clear();
+                for (const node of clients.keys())
+                    if ((silent >> node) & 1)
+                        against(node, new Error("The client did not answer in time."));
+                silent = 0;
                 resolve(stats);
             },
         };
@@ -456,9 +460,10 @@ function kindOf(op: Op): Kind | undefined {
 }
 
 function merge(settings: Settings, more: Partial<Settings> | undefined): Settings {
+    if (!more) return settings;
     const merged = { ...settings };
     for (const key of Object.keys(defaults) as (keyof Settings)[]) {
-        const value = more?.[key];
+        const value = more[key];
         if (typeof value === "number") merged[key] = value;
     }
     return merged;
@@ -515,6 +520,7 @@ function isShared(arg: string): boolean {
 }
 
 function keysOf(resources: readonly string[]): string[] {
+    if (resources.length === 1) return [...resources];
     const distinct = [...new Set(resources)];
     return distinct.length > 1 ? distinct.map((name) => SLOT + name) : distinct;
 }
@@ -550,7 +556,12 @@ function nodeOf(client: RedisClient): Node {
         prefersHashes: true,
         isOrdered,
         ...(subscribe && !hasNoQueues && { subscribe }),
-        send: (args, options) =>
-            send((hasNoQueues || args.some(isShared) ? unqueued(args) : args).map(bare), options),
+        send(args, options) {
+            if (!hasNoQueues && !firstKey(args)?.startsWith(SLOT)) return send(args, options);
+            return send(
+                (hasNoQueues || args.some(isShared) ? unqueued(args) : args).map(bare),
+                options,
+            );
+        },
     };
 }

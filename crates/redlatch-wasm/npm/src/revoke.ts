@@ -2,7 +2,7 @@
 import { type Client, namesOf } from "./client.js";
 import type { Context } from "./context.js";
 import { hex } from "./core.js";
-import { NoQuorumError, RedlatchError, nodeError, overdue } from "./error.js";
+import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "./error.js";
 import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "./look.js";
 import { isDenied } from "./loop/votes.js";
 import { keyIn, lookAt } from "./recipe.js";
@@ -37,7 +37,7 @@ export async function revoke(
     const context = await redlatch.ready();
     const { now, foreign = false } = options;
     const names = namesOf(resources);
-    const label = `\`${names.join("`, `")}\``;
+    const label = quoted(names);
     // Rejects names that cannot be locked together.
     lookCommand(context, names);
     // For each name, the key on each node.

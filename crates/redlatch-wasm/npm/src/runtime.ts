@@ -1,7 +1,69 @@
+// Runtimes in which the requests to a worker share memory, but nothing else.
+import { MAX_INVOCATIONS } from "./constants.js";
+
+/** More than the `await`s between an answer and the commands that follow from it. */
+const TURN_MICROTASKS = 32;
+
 /**
  * Whether this is a runtime like Cloudflare Workers: requests share memory, but not promises or
  * connections, and the timers of a request end with it. @internal
  */
 export function hasIsolatedRequests(): boolean {
     return "WebSocketPair" in globalThis || "EdgeRuntime" in globalThis;
+}
+
+/**
+ * Resolves late in the current turn of the event loop. A timer would cost each command a
+ * millisecond, and never fire in a test with fake timers. @internal
+ */
+export async function endOfTurn(): Promise<void> {
+    for (let count = 0; count < TURN_MICROTASKS; count += 1) await undefined;
+}
+
+/**
+ * A queue of which each invocation has its own, because an invocation that ends leaves it stuck.
+ * Runtimes that do not isolate requests have one. @internal
+ */
+export class PerInvocation<T extends { readonly isIdle: boolean }> {
+    readonly #create: () => T;
+    #only: T | undefined;
+    /** The one that was used last comes first. */
+    #entries: { readonly value: T; isCurrent(): boolean }[] = [];
+
+    constructor(create: () => T) {
+        this.#create = create;
+    }
+
+    get current(): T {
+        if (this.#only || !hasIsolatedRequests()) return (this.#only ??= this.#create());
+        const busy = this.#entries.filter(({ value }) => !value.isIdle);
+        const entry = busy.find(({ isCurrent }) => isCurrent()) ?? {
+            value: this.#create(),
+            isCurrent: markInvocation(),
+        };
+        this.#entries = [...new Set([entry, ...busy])].slice(0, MAX_INVOCATIONS);
+        return entry.value;
+    }
+}
+
+declare const WebSocketPair: new () => [{ readonly readyState: number }];
+
+/** Returns a function that says whether it is certainly called in this invocation. */
+function markInvocation(): () => boolean {
+    let socket: { readonly readyState: number } | undefined;
+    const isCurrent = (): boolean => {
+        try {
+            // workerd throws if an invocation touches an I/O object of another. This one is never
+            // connected.
+            socket ??= new WebSocketPair()[0];
+            return socket.readyState >= 0;
+        } catch {
+            return false;
+        }
+    };
+    if (isCurrent()) return isCurrent;
+    // In any runtime, one turn of the event loop belongs to one invocation.
+    let isThisTurn = true;
+    void endOfTurn().then(() => (isThisTurn = false));
+    return () => isThisTurn;
 }

@@ -2,6 +2,7 @@
 import { addBatches } from "./batch/none.js";
 import { type Core, decode, encode, hex } from "./core.js";
 import { NodeError, nodeError } from "./error.js";
+import { Backlog } from "./loop/backlog.js";
 import type { Node, Reply, Signal } from "./node.js";
 
 /** A node as its client knows it. @internal */
@@ -9,6 +10,7 @@ export interface Peer extends Node {
     readonly name: string;
     /** How often a script was called in another way. Later commands may have overtaken it then. */
     retries: number;
+    readonly backlog: Backlog;
     /** The error of its late answers. One serves all: thousands of locks can be late at once. */
     overdue?: NodeError;
     /** Never throws, and leaves `args` as they are. Tries no other way unless it `isWanted`. */
@@ -25,11 +27,10 @@ const TEXT = 1;
 /** `ScriptFailure::Other`. The only other number below zero is `ScriptFailure::Missing`. */
 const OTHER_FAILURE = -1;
 
-/**
- * The first two arguments, by call and hash, or by header and hash. Decoding or hashing a
- * script for each command would be slow.
- */
+/** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
 const heads: Record<string, string[]> = {};
+/** The hashes of scripts with a header, by header and hash. */
+const hashes: Record<string, string> = {};
 
 /** Wraps a node, so that it runs each `EVALSHA` of the module. @internal */
 export function peerOf(core: Core, node: Node & { readonly name: string }): Peer {
@@ -41,21 +42,21 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
     const peer: Peer = {
         ...node,
         retries: 0,
+        backlog: new Backlog(),
         async send(args, options, isWanted) {
-            const [command, sha1 = ""] = args;
-            if (command !== "EVALSHA") return node.send([...args], options);
+            if (args[0] !== "EVALSHA") return node.send([...args], options);
+            const sha1 = args[1] as string;
             const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
             for (let call = first; ; peer.retries += 1) {
                 try {
-                    let head = call === HASH ? [command, sha1] : headOf(core, call, sha1);
-                    if (scriptHeader && head[1] === sha1) {
-                        head = heads[scriptHeader + sha1] ??= [
-                            command,
-                            await hashOf(scriptHeader + headOf(core, TEXT, sha1)[1]),
-                        ];
+                    const sent = args.slice();
+                    if (call !== HASH) sent.splice(0, 2, ...headOf(core, call, sha1));
+                    if (scriptHeader && sent[1] === sha1) {
+                        sent[1] = hashes[scriptHeader + sha1] ??= await hashOf(
+                            scriptHeader + headOf(core, TEXT, sha1)[1],
+                        );
                     }
-                    // Spreading would allocate several times as much, for each command.
-                    const reply = await node.send(head.concat(args.slice(2)), options);
+                    const reply = await node.send(sent, options);
                     if (call !== first) {
                         remembered = core.script_remembered(call);
                         // It differs from the call only if the text has replaced a missing hash.

@@ -1,22 +1,29 @@
-// Lets a limited number of clients do something at the same time.
-import { type Client, type Work, workOf } from "./client.js";
-import { type AcquireError, InvalidRequestError } from "./error.js";
+// Lets a limited number of clients do something at the same time. `recipes/semaphore.rs` of the
+// core says how waiters keep their order.
+import { ignore, onAbort } from "./abort.js";
+import { type Client, type Extras, type Work, workOf } from "./client.js";
+import type { Context } from "./context.js";
+import { type AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
 import { ask, askAll } from "./look.js";
 import { type LockOptions, shown } from "./options.js";
-import { ALWAYS, isContended, pause, refuseShared } from "./recipe.js";
+import { ALWAYS, failureOf, isContended, pause, refuseShared } from "./recipe.js";
+import type { Peer } from "./scripts.js";
 import {
     COUNT_RETENTION,
-    FIRST_LOOKS,
-    HTTP_LOOKS,
+    Failure,
     MAX_HOLD,
     MAX_PERMITS,
+    MAX_REQUESTS,
+    MAX_TURN_TTL,
+    MIN_LOOKS,
     NEXT_PERMIT,
-    OTHER_ROUNDS,
     PERMITS_OUT_OF_RANGE,
     PERMIT_COUNT,
     PERMIT_SEPARATOR,
+    SECOND_ATTEMPT_ROUNDS,
+    SPARE_PERMITS,
     TURN_TTL,
     WAIT,
 } from "./constants.js";
@@ -39,42 +46,25 @@ export class Semaphore {
         this.#permits = permits;
     }
 
-    /** Acquires a permit. If all are taken, waits as {@link Client.acquire} does. */
+    /**
+     * Acquires a permit. If all are taken, or too few nodes answer, waits as {@link Client.acquire}
+     * does.
+     */
     async acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
-        const { wait = WAIT, signal } = options;
-        const giveUpAt = Date.now() + wait;
-        let refusal = await this.#first(ttl, options);
-        if (!(refusal instanceof Error)) return refusal;
-        if (wait === 0) throw refusal;
-        const { core, isHttp, nodes, restartGuard } = await this.#redlatch.ready();
-        const otherRequests = OTHER_ROUNDS * nodes.length + FIRST_LOOKS + HTTP_LOOKS;
-        // Only the client whose turn it is looks for the next free permit.
-        const turn = await this.#redlatch.acquireLock(
-            this.#key(NEXT_PERMIT),
-            Math.min(TURN_TTL, restartGuard || TURN_TTL),
-            { ...options, minValidity: 0, wait, renewUpTo: ALWAYS, fence: false },
-            { otherRequests },
+        refuseShared(options);
+        const context = await this.#redlatch.ready();
+        // Clients begin at different permits, so that most find a free one at once.
+        const [count, first] = [this.#permits, Math.floor(Math.random() * this.#permits)];
+        const permits = Array.from({ length: count }, (_, at) =>
+            keyOf(this.#name, ((first + at) % count) + 1),
         );
-        try {
-            for (let looks = 1; ; looks += 1) {
-                const left = giveUpAt - Date.now();
-                refusal = await this.#next(this.#order(), refusal, 1, ttl, options);
-                if (!(refusal instanceof Error)) return refusal;
-                if (left <= 0) throw refusal;
-                await pause(core.permit_pause(looks, left, isHttp), signal);
-                if (signal?.aborted) throw signal.reason;
-            }
-        } finally {
-            // Without `waitUntil`, a function may be frozen before its requests are sent.
-            const released = turn.release().catch(() => {});
-            if (isHttp && !options.waitUntil) await released;
-        }
+        const search = new Search(this.#redlatch, context, this.#name, permits, ttl, options);
+        return traced(search.run(() => void this.#compare(context)));
     }
 
     /** Acquires a permit if there is one. */
-    async tryAcquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
-        const outcome = await this.#first(ttl, options);
-        return outcome instanceof Error ? Promise.reject(outcome) : outcome;
+    tryAcquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+        return this.acquire(ttl, { ...options, wait: 0 });
     }
 
     /** Does `work` while holding a permit, like {@link Client.using}. */
@@ -90,74 +80,12 @@ export class Semaphore {
         return this.#redlatch.workAndRelease(lock, options, work);
     }
 
-    /** Tries one permit without looking, which is usually free, and then the others. */
-    async #first(ttl: number, options: LockOptions): Promise<Lock | AcquireError> {
-        refuseShared(options);
-        void this.#compare();
-        const [first = "", ...others] = this.#order();
-        const outcome = await this.#attempt(first, ttl, options);
-        if (!(outcome instanceof Error) || others.length === 0) return outcome;
-        return this.#next(others, outcome, FIRST_LOOKS, ttl, options);
-    }
-
-    /**
-     * Tries these permits. Over HTTP, it first `looks` at so many nodes of the `refusal`, and
-     * leaves out those that all of them have.
-     */
-    async #next(
-        permits: string[],
-        refusal: AcquireError,
-        looks: number,
-        ttl: number,
-        options: LockOptions,
-    ): Promise<Lock | AcquireError> {
-        const context = await this.#redlatch.ready();
-        // The nodes that have rejected it answer, and have the holder's key.
-        const nodes = context.nodes.filter(
-            (_, index) => context.isHttp && refusal.votes[index]?.vote === "rejected",
-        );
-        if (Math.random() < 0.5) nodes.reverse();
-        const command = ["MGET", ...permits.map((permit) => context.keyPrefix + permit)];
-        // A user who may not send this command, or a cluster, leaves all of them to be tried.
-        const answers = await Promise.all(
-            nodes
-                .slice(0, looks)
-                .map((node) => ask(node, command, options.nodeTimeout).catch(() => {})),
-        );
-        const holders = answers.filter(Array.isArray);
-        let outcome: Lock | AcquireError = refusal;
-        for (const [index, permit] of permits.entries()) {
-            if (holders.length > 0 && holders.every((ofNode) => ofNode[index])) continue;
-            outcome = await this.#attempt(permit, ttl, options);
-            if (!(outcome instanceof Error)) break;
-        }
-        return outcome;
-    }
-
-    /** Resolves to the error if another client has this permit. */
-    #attempt(permit: string, ttl: number, options: LockOptions): Promise<Lock | AcquireError> {
-        return this.#redlatch
-            .tryAcquire(permit, ttl, options)
-            .catch((error) => (isContended(error) ? error : Promise.reject(error)));
-    }
-
-    /** Clients begin at different permits, so that most find a free one at once. */
-    #order(): string[] {
-        const [count, first] = [this.#permits, Math.floor(Math.random() * this.#permits)];
-        return Array.from({ length: count }, (_, at) => this.#key(((first + at) % count) + 1));
-    }
-
-    #key(which: string | number): string {
-        return this.#name + PERMIT_SEPARATOR + which;
-    }
-
     /** Publishes `redlatch:other-permits` if another client has another number. */
-    async #compare(): Promise<void> {
+    async #compare(context: Context): Promise<void> {
         if (this.#isCompared) return;
         this.#isCompared = true;
         const [semaphore, ours] = [this.#name, this.#permits];
-        const context = await this.#redlatch.ready();
-        const key = context.keyPrefix + this.#key(PERMIT_COUNT);
+        const key = context.keyPrefix + keyOf(semaphore, PERMIT_COUNT);
         const previous = await askAll(context, [
             "SET",
             key,
@@ -168,5 +96,221 @@ export class Semaphore {
         ]);
         const theirs = previous.find((text) => text && Number(text) !== ours);
         if (theirs) publish("other-permits", () => ({ semaphore, ours, theirs: Number(theirs) }));
+    }
+}
+
+function keyOf(semaphore: string, which: string | number): string {
+    return semaphore + PERMIT_SEPARATOR + which;
+}
+
+/** The result of a look. A key counts as taken if all nodes that have answered have it. */
+interface View {
+    readonly answering: readonly Peer[];
+    readonly free: readonly string[];
+    readonly hasWaiter: boolean;
+}
+
+/** One call's search for a permit. */
+class Search {
+    readonly #redlatch: Client;
+    readonly #context: Context;
+    readonly #name: string;
+    readonly #permits: readonly string[];
+    readonly #ttl: number;
+    readonly #options: LockOptions;
+    readonly #canWait: boolean;
+    /** 0 until the first attempt. */
+    #giveUpAt = 0;
+    /** The HTTP requests that the call has spent or set aside. */
+    #requests: number;
+    /** Why the latest acquire has failed. */
+    #refusal: AcquireError | undefined;
+
+    constructor(
+        redlatch: Client,
+        context: Context,
+        name: string,
+        permits: readonly string[],
+        ttl: number,
+        options: LockOptions,
+    ) {
+        this.#redlatch = redlatch;
+        this.#context = context;
+        this.#name = name;
+        this.#permits = permits;
+        this.#ttl = ttl;
+        this.#options = options;
+        this.#canWait = options.wait !== 0 && options.maxAttempts !== 1;
+        // Two rounds take and release the permit, and one compares the number of permits. In a
+        // pipeline, that one and the first look share the request of the first attempt.
+        this.#requests = (context.sharesRequests ? 1 : 3) * context.nodes.length;
+    }
+
+    /** Calls `onAttempt` when the first commands leave. */
+    async run(onAttempt: () => void): Promise<Lock> {
+        const { clock, isHttp, nodes } = this.#context;
+        const { wait = WAIT } = this.#options;
+        const canWait = this.#canWait;
+        const [first = ""] = this.#permits;
+        let look = Promise.resolve<View>({ answering: [], free: this.#permits, hasWaiter: false });
+        let lock = await this.#try([first], {
+            maxOutage: canWait ? wait : 0,
+            onAttempt: (outage) => {
+                this.#giveUpAt = clock.performance() + wait - outage;
+                onAttempt();
+                if (isHttp) look = this.#look(nodes);
+            },
+        });
+        const { answering, free, hasWaiter } = await look;
+        const others = free.filter((permit) => permit !== first);
+        if (canWait && hasWaiter && others.length < SPARE_PERMITS) {
+            await lock?.release().catch(ignore);
+            lock = undefined;
+        } else if (isContended(this.#refusal)) {
+            lock = await this.#try(others);
+        }
+        if (canWait && this.#giveUpAt > 0) lock ??= await this.#wait(answering);
+        if (lock) return lock;
+        throw this.#refusal ?? new ContendedError(quoted([this.#name]), [], undefined);
+    }
+
+    /** Waits for the turn, and then for a permit. */
+    async #wait(answering: readonly Peer[]): Promise<Lock | undefined> {
+        const { isHttp, nodes, restartGuard } = this.#context;
+        const { renewUpTo: _, ...options } = this.#options;
+        const wait = this.#left();
+        const wanted = isHttp ? Math.min(Math.ceil(wait), MAX_TURN_TTL) : 0;
+        const ttl = Math.min(Math.max(wanted, TURN_TTL), restartGuard || Infinity);
+        const isRenewed = !isHttp || ttl < wait;
+        const turn = await this.#acquire(
+            keyOf(this.#name, NEXT_PERMIT),
+            ttl,
+            {
+                ...options,
+                minValidity: 0,
+                wait,
+                fence: false,
+                ...(isRenewed && { renewUpTo: ALWAYS }),
+            },
+            // The turn has no fence, so it does not need the round that a lock keeps for a seal.
+            { otherRequests: this.#requests + MIN_LOOKS - nodes.length, outlivesCaller: true },
+        );
+        try {
+            return await (isHttp ? this.#poll(answering, turn) : turn && this.#queueForAll());
+        } finally {
+            // Without `waitUntil`, a function may be frozen before its requests are sent.
+            const released = turn?.release().catch(ignore);
+            if (isHttp && !options.waitUntil) await released;
+        }
+    }
+
+    /** Waits in the queues of all permits, and takes the first that is granted. */
+    async #queueForAll(): Promise<Lock | undefined> {
+        const { signal } = this.#options;
+        if (signal?.aborted) throw signal.reason;
+        const waits = new Set<AbortController>();
+        const stop = (): void => waits.forEach((each) => void each.abort(signal?.reason));
+        const forget = onAbort(signal, stop);
+        const waitFor = async (permit: string): Promise<Lock> => {
+            const own = new AbortController();
+            waits.add(own);
+            const options = { ...this.#options, wait: this.#left(), signal: own.signal };
+            const lock = await this.#redlatch.acquire(permit, this.#ttl, options);
+            waits.delete(own);
+            stop();
+            if (!own.signal.aborted) return lock;
+            // Another permit was granted at the same moment.
+            await lock.release().catch(ignore);
+            throw own.signal.reason;
+        };
+        return Promise.any(this.#permits.map(waitFor))
+            .catch(({ errors }: AggregateError) => Promise.reject(errors[0]))
+            .finally(forget);
+    }
+
+    /**
+     * Looks for a free permit until the wait is over. Without the turn it looks once, because the
+     * client that has it may have ended.
+     */
+    async #poll(answering: readonly Peer[], turn: Lock | undefined): Promise<Lock | undefined> {
+        const { clock, core, nodes } = this.#context;
+        const { signal } = this.#options;
+        const since = clock.performance();
+        for (let count = 0; ; count += 1) {
+            const isLast = this.#left() === 0;
+            // The nodes take turns, because one of them may have a stale key.
+            const node = answering[count % answering.length];
+            let view = node && (await this.#look([node]));
+            if (!view?.answering.length) ({ answering } = view = await this.#look(nodes));
+            const lock = await this.#try(view.free);
+            if (view.free.length === 0 && !isContended(this.#refusal)) this.#refusal = undefined;
+            if (lock || isLast || !turn) return lock;
+            const looks = MAX_REQUESTS - this.#requests - turn.loop.commands - nodes.length;
+            const time = core.permit_pause(
+                Math.max(looks, 0),
+                clock.performance() - since,
+                this.#left(),
+            );
+            // A timer may fire a moment early, which would cost one more look.
+            if (time >= this.#left() - 1) this.#giveUpAt = 0;
+            await pause(time, signal);
+            if (signal?.aborted) throw signal.reason;
+        }
+    }
+
+    /**
+     * Reads all keys on a majority of these nodes. A user who may not send `MGET`, or a cluster,
+     * leaves all permits to be tried.
+     */
+    async #look(nodes: readonly Peer[]): Promise<View> {
+        const names = [keyOf(this.#name, NEXT_PERMIT), ...this.#permits];
+        const command = ["MGET", ...names.map((name) => this.#context.keyPrefix + name)];
+        const answers = new Map<Peer, readonly unknown[]>();
+        this.#requests += nodes.length;
+        await new Promise<void>((resolve) => {
+            let failures = 0;
+            nodes.forEach(async (node) => {
+                const answer = await ask(node, command, this.#options.nodeTimeout).catch(ignore);
+                if (Array.isArray(answer)) answers.set(node, answer);
+                else failures += 1;
+                if (2 * answers.size > nodes.length || 2 * failures >= nodes.length) resolve();
+            });
+        });
+        const isTaken = (index: number): boolean =>
+            answers.size > 0 && [...answers.values()].every((keys) => keys[index]);
+        const free = this.#permits.filter((_, index) => !isTaken(index + 1));
+        return { answering: [...answers.keys()], free, hasWaiter: isTaken(0) };
+    }
+
+    /** Makes one attempt at each of these permits, until one is granted or the nodes fail. */
+    async #try(permits: readonly string[], extras?: Extras): Promise<Lock | undefined> {
+        const nodes = this.#context.nodes.length;
+        for (const permit of permits) {
+            this.#requests += 2 * nodes;
+            const lock = await this.#acquire(permit, this.#ttl, this.#options, {
+                ...extras,
+                isSingleAttempt: true,
+                // A call that can wait spends no requests on repeating a split vote.
+                otherRequests: this.#canWait
+                    ? MAX_REQUESTS - (SECOND_ATTEMPT_ROUNDS * nodes - 1)
+                    : 0,
+            });
+            if (lock || !isContended(this.#refusal)) return lock;
+        }
+        return undefined;
+    }
+
+    /** Resolves to `undefined` after a failure that is worth a wait. */
+    #acquire(...args: Parameters<Client["acquireLock"]>): Promise<Lock | undefined> {
+        return this.#redlatch.acquireLock(...args).catch((error) => {
+            const failure = failureOf(this.#context, error);
+            if (failure !== Failure.Contended && failure !== Failure.Outage) throw error;
+            this.#refusal = error;
+            return undefined;
+        });
+    }
+
+    #left(): number {
+        return Math.max(this.#giveUpAt - this.#context.clock.performance(), 0);
     }
 }

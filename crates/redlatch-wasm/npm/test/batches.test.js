@@ -150,9 +150,9 @@ test("a full server refuses the acquires of a batch, and its releases still find
         await redis.config("SET", "maxmemory", "1");
     });
     assert.deepEqual(failures(results), NAMES.map((_, index) => [index, LostError]));
-    answers.length = 0;
+    answers.length = client.batches = 0;
     assert.deepEqual(failures(await useAll(client)), NAMES.map((_, index) => [index, NoQuorumError]));
-    assert.equal(answers.length, 2, "no batch has failed as a whole");
+    assert.ok(client.batches >= 2 && answers.length === client.batches, "no batch has failed as a whole");
 });
 
 test("a batch with one forbidden key is sent again lock by lock", async (t) => {

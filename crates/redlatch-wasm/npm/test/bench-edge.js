@@ -4,6 +4,7 @@ import { writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { startProvider } from "./example-worker/provider.js";
 import { startFleet } from "./lib/fleet.js";
+import { limitConnections } from "./lib/stub.js";
 import { startRustWorker, startWorkerd } from "./lib/worker.js";
 
 const [DELAY_MS, WORK_MS, ROUNDS, CROWD] = [30, 20, 11, 50];
@@ -15,7 +16,7 @@ for (const { link } of stubs) link.delay = DELAY_MS;
 writeFileSync("bench-worker.js", `
     import { Lock } from "@upstash/lock";
     import { Redis } from "@upstash/redis/cloudflare";
-    import { Redlatch, upstash } from "redlatch";
+    import { Redlatch, once, upstash } from "redlatch";
     import { storeOf } from "./example-worker/store.js";
     import { validAccount } from "./example-worker/token.js";
     const access = ${JSON.stringify(fleet.config.nodes)}.map(({ url, token }) => ({ url, token, insecure: true }));
@@ -28,6 +29,11 @@ writeFileSync("bench-worker.js", `
             await work();
             await lock.release();
         },
+        async jobs(name, waitUntil, work) {
+            const redlatch = client();
+            const job = (id) => once(redlatch, name, id, 3_600_000, { waitUntil }, () => work().then(() => true)).catch(() => {});
+            return { ran: (await Promise.all(Array.from({ length: ${CROWD} }, (_, id) => job(id)))).filter(Boolean).length };
+        },
         call: (_, waitUntil) => validAccount({ redlatch: client(), store: storeOf(upstash(access[0]), "account:demo"), tokenUrl: "${provider.url}", waitUntil }),
     };
     export default {
@@ -38,7 +44,7 @@ writeFileSync("bench-worker.js", `
                 await scheduler.wait(${WORK_MS});
                 times.ended = Date.now();
             }).catch(() => {});
-            return Response.json({ ...times, version: result?.version, answered: Date.now() });
+            return Response.json({ ...times, version: result?.version, ran: result?.ran, answered: Date.now() });
         },
     };`);
 const worker = await startWorkerd("bench-worker.js");
@@ -76,6 +82,15 @@ async function crowd(way) {
     return { served: served.length, "mean hand-over, ms": gaps.reduce((a, b) => a + b, 0) / gaps.length, "requests of each": bodies.length / CROWD };
 }
 
+async function jobs() {
+    const lift = limitConnections(stubs);
+    const { results: [{ asked, answered, ran }], bodies } = await measure(`${worker.url}/jobs/NAME`, 1);
+    lift();
+    // Requests to a node that hangs must not count for the next invocation.
+    if (stubs[2].link.before) await sleep(5000);
+    return { ran, ms: answered - asked, requests: bodies.length };
+}
+
 async function refresh(url) {
     await fleet.actions.redis({ node: 0, args: ["HSET", "account:demo", "json", JSON.stringify(provider.logIn())] });
     const { results, bodies } = await measure(url, CROWD);
@@ -90,7 +105,12 @@ console.log(`${CROWD} requests at once for one lock:`);
 await compare(3, crowd);
 console.log(`${CROWD} requests at once with an expired token:`);
 console.table({ JavaScript: await repeat(3, () => refresh(`${worker.url}/call`)), Rust: await repeat(3, () => refresh(`${rust.url}/call`)) });
+for (const { link } of stubs) link.delay = 100;
+const healthy = await repeat(5, jobs);
 stubs[2].link.before = () => new Promise(() => {});
+console.log(`${CROWD} jobs of \`once\` in one invocation, nodes 100 ms away, six connections:`);
+console.table({ healthy, "one node hangs": await repeat(3, jobs) });
+for (const { link } of stubs) link.delay = DELAY_MS;
 console.log("One of three nodes hangs:");
 console.table({ Redlatch: await repeat(ROUNDS, () => single("redlatch")) });
 await rust.close();

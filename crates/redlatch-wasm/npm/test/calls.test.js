@@ -39,12 +39,11 @@ suite("requests", () => {
                 const sent = [];
                 const fetch = async (_url, init) => {
                     sent.push(...[JSON.parse(init.body)].flat(batch ? 1 : 0));
-                    return { status: 200, text: async () => JSON.stringify(batch ? [released] : released) };
+                    return { status: 200, text: async () => JSON.stringify(batch ? [released, released] : released) };
                 };
                 const node = upstash({ url: `https://${host}`, token: "t", fetch, batch });
                 const { signal } = new AbortController();
-                await node.send(["EVAL", "return 1", "0"], { signal });
-                await node.send(["SET", "a", "b"], { signal });
+                await Promise.all([node.send(["EVAL", "return 1", "0"], { signal }), node.send(["SET", "a", "b"], { signal })]);
                 const script = `${isUpstash ? "#!lua flags=allow-key-locking\n" : ""}return 1`;
                 assert.deepEqual(sent, [["EVAL", script, "0"], ["SET", "a", "b"]]);
             });

@@ -10,6 +10,7 @@ import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import { startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
+import { limitConnections } from "./lib/stub.js";
 import { useVirtualTime } from "./lib/time.js";
 import { ask, startWorkerd } from "./lib/worker.js";
 
@@ -124,8 +125,35 @@ describe("cost", () => {
 
     test("a semaphore finds its free permit if the user may not send MGET", async () => {
         for (const permit of [1, 2, 3]) await all("SET", `few#${permit}`, "another");
-        link([0, 1, 2], (body) => (body.startsWith('["MGET"') ? [400, "NOPERM no permissions to run the 'mget' command"] : undefined));
+        link([0, 1, 2], (body) => (body.includes('["MGET"') ? [400, "NOPERM no permissions to run the 'mget' command"] : undefined));
         assert.deepEqual((await new Semaphore(client(), "few", 4).tryAcquire(MINUTE, patience)).resources, ["few#4"]);
+    });
+});
+
+describe("pipelines", () => {
+    const lockAll = (redlatch, count) => Promise.all(Array.from({ length: count }, (_, id) => redlatch.using(`many ${id}`, MINUTE, patience, () => {})));
+    const recorded = (more) => {
+        const sizes = [];
+        const record = (url, init) => (sizes.push(url.endsWith("/pipeline") ? JSON.parse(init.body).length : "alone"), fetch(url, init));
+        return [new Redlatch([upstash({ ...access[1], fetch: record, ...more })]), sizes];
+    };
+
+    test("have 2 to 64 commands, unless `batch` is false", async () => {
+        for (const [count, batch, expected] of [[1, true, ["alone", "alone"]], [2, undefined, [2, 2]], [2, false, Array(4).fill("alone")]]) {
+            const [redlatch, sizes] = recorded({ batch });
+            await lockAll(redlatch, count);
+            assert.deepEqual(sizes, expected);
+        }
+        const [redlatch, sizes] = recorded();
+        await lockAll(redlatch, 256);
+        assert.equal(Math.max(...sizes.filter(Number)), 64);
+    });
+
+    test("are not sent again to a proxy that lacks them", async () => {
+        link([1], (body) => (body.startsWith("[[") ? [404, "not found"] : undefined));
+        const [redlatch, sizes] = recorded();
+        await lockAll(redlatch, 3);
+        assert.deepEqual(sizes, [3, ...Array(6).fill("alone")]);
     });
 });
 
@@ -264,6 +292,14 @@ describe("in workerd", () => {
                     const { name } = await new Redlatch(nodes).acquire("sockets", ${DAY}, { ...options, wait: 3000 }).catch((error) => error);
                     return { name, connections };
                 },
+                async many(options, _, name) {
+                    const lock = (id) => redlatch.using(name + id, ${DAY}, options, () => scheduler.wait(id % 20));
+                    return (await Promise.all(Array.from({ length: 100 }, (_, id) => scheduler.wait(id % 20).then(() => lock(id))))).length;
+                },
+                async abandon(_, env) {
+                    routes.many({ nodeTimeout: ${DAY} }, env, "abandoned");
+                    await scheduler.wait(50);
+                },
                 keep: async (_, __, name) => kept.push(await redlatch.acquire(name, 3_600_000, { nodeTimeout: ${DAY} })),
                 // Only the check for locks of ended requests reads this clock.
                 async later(_, __, ms) {
@@ -291,6 +327,18 @@ describe("in workerd", () => {
             await until("the lock is free", isFree(route));
         });
     }
+
+    test("an invocation that ends with a full window and open requests holds up no other", async () => {
+        link([0, 1, 2], (body) => (body.includes("abandoned") ? never() : undefined));
+        await call("abandon");
+        assert.equal(await call("many/next"), 100);
+    });
+
+    test("a hundred locks pass through six connections while a node hangs", async (t) => {
+        t.after(limitConnections(fleet.nodes.map(({ stub }) => stub)));
+        t.after(hold([2]));
+        assert.equal(await call("many/limited"), 100);
+    });
 
     test("a wait over sockets keeps to the budget of requests", async () => {
         await all("SET", "sockets", "another");

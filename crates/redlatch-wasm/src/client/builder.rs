@@ -16,6 +16,7 @@ use super::peer::Peer;
 use super::runtime::{Runtime, Task};
 use super::{Inner, Redlatch};
 use crate::clock::Clock;
+use crate::invocation::PerInvocation;
 use crate::nodes::Node;
 
 impl Redlatch {
@@ -32,6 +33,7 @@ impl Redlatch {
         Builder {
             nodes: Vec::new(),
             is_http: false,
+            shares_requests: true,
             checks: Vec::new(),
             releases_in_background: false,
             is_plain: false,
@@ -39,7 +41,7 @@ impl Redlatch {
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
-            runtime: Box::new(JavaScript),
+            runtime: Rc::new(JavaScript),
             wait_until: None,
         }
     }
@@ -50,6 +52,7 @@ impl Redlatch {
 pub struct Builder {
     nodes: Vec<Peer>,
     is_http: bool,
+    shares_requests: bool,
     /// What each node says of its settings.
     checks: Vec<Result<Option<String>, &'static str>>,
     releases_in_background: bool,
@@ -58,7 +61,7 @@ pub struct Builder {
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
-    runtime: Box<dyn Runtime>,
+    runtime: Rc<dyn Runtime>,
     wait_until: Option<Box<dyn Fn(Task)>>,
 }
 
@@ -66,6 +69,7 @@ impl Builder {
     /// Adds a node. All clients must have the same nodes.
     pub fn node(mut self, node: impl Node) -> Self {
         self.is_http |= node.is_http();
+        self.shares_requests &= !node.is_http() || node.shares_requests();
         self.checks.push(node.check_settings());
         self.nodes.push(Peer::new(self.nodes.len(), node));
         self
@@ -114,7 +118,7 @@ impl Builder {
 
     /// Uses other clocks, timers and tasks than those of the JavaScript engine.
     pub fn runtime(self, runtime: impl Runtime) -> Self {
-        Self { runtime: Box::new(runtime), ..self }
+        Self { runtime: Rc::new(runtime), ..self }
     }
 
     /// Lets a majority of this client's nodes decide alone, even if one of them has the key of a
@@ -158,6 +162,9 @@ impl Builder {
             inner: Rc::new(Inner {
                 nodes: self.nodes,
                 is_http: self.is_http,
+                shares_requests: self.shares_requests,
+                first_window: PerInvocation::new(),
+                retry_window: PerInvocation::new(),
                 quorum,
                 dialect,
                 key_prefix: self.key_prefix,

@@ -36,6 +36,11 @@ impl Guard {
         Self { view: LeaseView { driver } }
     }
 
+    /// How many commands the lock has sent.
+    pub(super) fn commands(&self) -> u32 {
+        self.view.driver.host.commands.get()
+    }
+
     /// The locked resources, without the client's key prefix.
     #[must_use]
     pub fn resources(&self) -> &Resources {

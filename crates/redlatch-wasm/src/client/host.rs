@@ -2,19 +2,22 @@
 
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
-use futures_util::future::{AbortHandle, abortable};
+use futures_util::future::{AbortHandle, Either, abortable, select};
 use redlatch_core::{
-    Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, Op, OtherList, Released,
-    Response,
+    Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, Op, OtherList,
+    Released, Response,
 };
 use redlatch_types::{Error, Resources, Vote, Votes};
 
 use super::Inner;
+use super::window::Slot;
+use crate::clock::Clock;
 use crate::driver::{self, Driver, Question};
 use crate::nodes::NodeError;
 
@@ -41,19 +44,24 @@ pub(super) struct Host {
     encoded: RefCell<Option<(Op, Vec<Vec<u8>>)>>,
     /// Why the acquire has failed, while the caller waits for the releases.
     failure: Cell<Option<Error>>,
+    /// The slot of the attempt that is under way. One that takes a reservation has none.
+    slot: Cell<Option<Slot>>,
+    is_between_attempts: Cell<bool>,
+    /// Dropping it frees a timer that waits for a slot.
+    held_back: Cell<Option<Caller<()>>>,
+    /// The end of the wait, by the steady clock.
+    give_up_at: Duration,
+    /// How many commands the lock has sent.
+    pub(super) commands: Cell<u32>,
 }
 
 impl Host {
-    pub(super) fn new(
-        client: Rc<Inner>,
-        resources: Resources,
-        acquirer: Option<Caller<Result<(), Error>>>,
-    ) -> Self {
+    fn new(client: Rc<Inner>, resources: Resources) -> Self {
         Self {
             client,
             resources,
             fence: Cell::new(None),
-            acquirer: Cell::new(acquirer),
+            acquirer: Cell::new(None),
             extenders: RefCell::default(),
             releaser: Cell::new(None),
             losers: RefCell::default(),
@@ -63,12 +71,33 @@ impl Host {
             after: RefCell::default(),
             encoded: RefCell::default(),
             failure: Cell::new(None),
+            slot: Cell::new(None),
+            is_between_attempts: Cell::new(false),
+            held_back: Cell::new(None),
+            give_up_at: Duration::ZERO,
+            commands: Cell::new(0),
+        }
+    }
+
+    /// The host of a lock whose first attempt has this slot.
+    pub(super) fn acquiring(
+        client: Rc<Inner>,
+        resources: Resources,
+        acquirer: Caller<Result<(), Error>>,
+        slot: Slot,
+        wait: Duration,
+    ) -> Self {
+        Self {
+            acquirer: Cell::new(Some(acquirer)),
+            slot: Cell::new(Some(slot)),
+            give_up_at: client.runtime.steady().saturating_add(wait),
+            ..Self::new(client, resources)
         }
     }
 
     /// The host of a lease that another lock was granted.
     pub(super) fn adopting(client: Rc<Inner>, resources: Resources, lease: &Lease) -> Self {
-        Self { fence: Cell::new(lease.fence), ..Self::new(client, resources, None) }
+        Self { fence: Cell::new(lease.fence), ..Self::new(client, resources) }
     }
 
     /// Makes the first command to each node wait for the answer that the `other` lock expects. An
@@ -142,6 +171,42 @@ impl Host {
         *is_http && wait_until.is_none() && driver.session().responses().any(may_have_key)
     }
 
+    /// Gives the slot of an attempt back, which has failed if it has a `cause`.
+    fn end_attempt(driver: &Driver<Self>, cause: Option<Cause>) {
+        let Some(slot) = driver.host.slot.take().filter(|_| cause != Some(Cause::Cancelled)) else {
+            return;
+        };
+        // A denial may concern only this key.
+        let is_outage = cause == Some(Cause::NoQuorum) && !driver.session().is_denied();
+        let node_timeout = driver.session().config().node_timeout();
+        slot.end(node_timeout, is_outage.then(|| Self::votes(driver)));
+    }
+
+    /// Wakes the lock. If that may begin a retry, it waits for a slot. To the state machine, the
+    /// timer is merely late.
+    async fn wake(driver: Rc<Driver<Self>>) {
+        let Self { client, is_between_attempts, held_back, slot, give_up_at, .. } = &driver.host;
+        if is_between_attempts.get() {
+            let (sender, resumed) = oneshot::channel();
+            held_back.set(Some(sender));
+            let admission =
+                pin!(client.window(&client.retry_window).enter(Duration::MAX, *give_up_at));
+            if let Either::Right((admission, _)) = select(resumed, admission).await {
+                slot.set(admission.ok());
+            }
+        }
+        driver.wake();
+        if is_between_attempts.get() {
+            slot.set(None);
+        }
+    }
+
+    /// Ends the time between two attempts.
+    fn resume(&self) {
+        self.is_between_attempts.set(false);
+        self.held_back.set(None);
+    }
+
     fn lose(&self, loss: Loss) {
         for caller in self.extenders.take() {
             respond(caller, Err(Error::Lost { resources: self.resources.clone(), loss }));
@@ -159,6 +224,10 @@ impl driver::Host for Host {
         self.client.now()
     }
 
+    fn clock(&self) -> &Clock {
+        &self.client.clock
+    }
+
     fn list(&self) -> &RefCell<NodeList> {
         &self.client.list
     }
@@ -174,6 +243,10 @@ impl driver::Host for Host {
 
     fn send(driver: &Rc<Driver<Self>>, command: Command) {
         let host = &driver.host;
+        host.commands.set(host.commands.get().saturating_add(1));
+        if let Op::Acquire { .. } = command.op {
+            host.resume();
+        }
         let mut encoded = host.encoded.borrow_mut();
         if encoded.as_ref().is_none_or(|(op, _)| *op != command.op) {
             driver.target.encode(Question::Op(&command.op), |args| {
@@ -216,13 +289,20 @@ impl driver::Host for Host {
         let left = |until: Instant| until.saturating_duration_since(host.now());
         match event {
             Event::Granted(lease) => {
+                Self::end_attempt(driver, None);
+                host.resume();
                 host.fence.set(lease.fence);
                 if let Some(caller) = host.acquirer.take() {
                     respond(caller, Ok(()));
                 }
             }
-            Event::Retrying { .. } => {}
+            Event::Retrying { cause, .. } => {
+                Self::end_attempt(driver, Some(cause));
+                host.is_between_attempts.set(true);
+            }
             Event::Failed { cause, .. } => {
+                Self::end_attempt(driver, Some(cause));
+                host.resume();
                 let error = Error::of(cause, resources(), Self::votes(driver));
                 if Self::may_leave_keys(driver) {
                     host.failure.set(Some(error));
@@ -270,7 +350,7 @@ impl driver::Host for Host {
         let driver_to_wake = driver.clone();
         let (timer, handle) = abortable(async move {
             sleep.await;
-            driver_to_wake.wake();
+            Self::wake(driver_to_wake).await;
         });
         runtime.spawn(Box::pin(async { timer.await.unwrap_or_default() }));
         if let Some(earlier) = driver.host.timer.replace(Some(handle)) {

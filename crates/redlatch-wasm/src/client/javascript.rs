@@ -9,6 +9,7 @@ use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::{JsFuture, spawn_local};
 
 use super::runtime::{Runtime, Task};
+use crate::invocation::{self, Mark};
 
 #[wasm_bindgen]
 extern "C" {
@@ -16,8 +17,6 @@ extern "C" {
     fn set_timeout(wake: &JsValue, ms: f64) -> JsValue;
     #[wasm_bindgen(js_name = clearTimeout)]
     fn clear_timeout(timer: &JsValue);
-    #[wasm_bindgen(js_namespace = performance, js_name = now)]
-    fn performance_now() -> f64;
     #[wasm_bindgen(js_namespace = console, js_name = warn)]
     fn console_warn(message: &str);
     #[wasm_bindgen(catch, js_namespace = crypto, js_name = getRandomValues)]
@@ -44,7 +43,7 @@ impl Runtime for JavaScript {
     }
 
     fn steady(&self) -> Duration {
-        Duration::from_secs_f64(performance_now() / 1e3)
+        invocation::steady()
     }
 
     fn sleep(&self, duration: Duration) -> Task {
@@ -62,6 +61,10 @@ impl Runtime for JavaScript {
 
     fn spawn(&self, task: Task) {
         spawn_local(task);
+    }
+
+    fn mark_invocation(&self) -> Mark {
+        invocation::mark()
     }
 
     fn warn(&self, message: &str) {

@@ -9,6 +9,7 @@ mod lists;
 mod peer;
 mod runtime;
 mod uses;
+mod window;
 
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
@@ -18,9 +19,10 @@ use std::vec::Vec;
 
 use futures_channel::oneshot;
 use redlatch_core::lists::Schedule;
+use redlatch_core::load::{MAX_ADMISSION, PIPELINE_SLOTS, REQUEST_SLOTS, SOCKET_SLOTS};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Instant, NodeList, Proposal, Quorum, Session, Ttl, settings};
-use redlatch_types::{Error, Holder, Options, Resources, Vote, Votes};
+use redlatch_types::{Error, Holder, Options, Resources};
 
 pub use self::builder::Builder;
 pub use self::guard::{Guard, LeaseView};
@@ -28,8 +30,10 @@ use self::host::Host;
 use self::peer::Peer;
 pub use self::runtime::{Runtime, Task};
 pub use self::uses::Semaphore;
+use self::window::{Slot, Window};
 use crate::clock::Clock;
 use crate::driver::{Driver, Target};
+use crate::invocation::PerInvocation;
 use crate::requests;
 
 /// A client that takes locks on a majority of independent Redis nodes. Cheap to clone.
@@ -43,10 +47,15 @@ pub struct Redlatch {
 struct Inner {
     nodes: Vec<Peer>,
     is_http: bool,
+    /// Whether commands that are ready together cost each node one request at most.
+    shares_requests: bool,
+    /// The windows for first attempts, and for retries.
+    first_window: PerInvocation<Window>,
+    retry_window: PerInvocation<Window>,
     quorum: Quorum,
     dialect: Dialect,
     key_prefix: Vec<u8>,
-    runtime: Box<dyn Runtime>,
+    runtime: Rc<dyn Runtime>,
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
     releases_in_background: bool,
@@ -103,19 +112,51 @@ impl Redlatch {
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
-    /// The guard is part of the future, so dropping the future releases the lock. The call makes so
-    /// many `other_requests` meanwhile.
+    /// Acquires a lock. The call makes so many `other_requests` meanwhile.
     async fn start(
         &self,
         resources: Resources,
         options: &Options,
         other_requests: u32,
     ) -> Result<Guard, Error> {
+        let slot = self.admit(&resources, options, Duration::MAX).await?;
+        let options = options.clone().after(slot.outage);
+        self.start_in(slot, resources, &options, other_requests).await
+    }
+
+    /// Refuses an invalid call, and then waits for a slot, at most until `begin_by` of the steady
+    /// clock. An outage ends that with the wait of the `options`.
+    async fn admit(
+        &self,
+        resources: &Resources,
+        options: &Options,
+        begin_by: Duration,
+    ) -> Result<Slot, Error> {
         let inner = &self.inner;
-        let target = inner.target(&resources)?;
+        let target = inner.target(resources)?;
         if options.is_shared() {
             target.wire()?.check_shared()?;
         }
+        inner.config(options)?;
+        let max_outage = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
+        let deadline = begin_by.min(inner.runtime.steady() + MAX_ADMISSION);
+        let admission = inner.window(&inner.first_window).enter(max_outage, deadline).await;
+        admission.map_err(|votes| match votes {
+            Some(votes) => Error::NoQuorum { resources: resources.clone(), votes },
+            None => Error::overloaded(resources.clone()),
+        })
+    }
+
+    /// The guard is part of the future, so dropping the future releases the lock.
+    async fn start_in(
+        &self,
+        slot: Slot,
+        resources: Resources,
+        options: &Options,
+        other_requests: u32,
+    ) -> Result<Guard, Error> {
+        let inner = &self.inner;
+        let target = inner.target(&resources)?;
         let mut config = inner.config(options)?;
         let proposal = match inner.dialect {
             Dialect::Scripts { .. } if options.has_fence() => {
@@ -145,7 +186,7 @@ impl Redlatch {
             .map_err(|_| Error::Closed)?;
 
         let (granted, grant) = oneshot::channel();
-        let host = Host::new(inner.clone(), resources, Some(granted));
+        let host = Host::acquiring(inner.clone(), resources, granted, slot, wait);
         let driver = Driver::new(host, target, session);
         let guard = Guard::new(driver.clone());
         let granted = grant.await.unwrap_or(Err(Error::Closed));
@@ -199,13 +240,14 @@ impl Inner {
         }
     }
 
-    /// The nodes that have rejected an attempt. They answer, and have the holder's key.
-    fn rejecting(error: &Error) -> Vec<usize> {
-        let votes = error.votes().into_iter().flat_map(Votes::iter).enumerate();
-        votes
-            .filter(|(_, (_, vote))| matches!(vote, Vote::Rejected { .. }))
-            .map(|it| it.0)
-            .collect()
+    /// Returns this invocation's window of one kind.
+    fn window(&self, kind: &PerInvocation<Window>) -> Rc<Window> {
+        let bounds = match (self.is_http, self.shares_requests) {
+            (false, _) => SOCKET_SLOTS,
+            (true, true) => PIPELINE_SLOTS,
+            (true, false) => REQUEST_SLOTS,
+        };
+        kind.current(|| (self.runtime.mark_invocation(), Window::new(self.runtime.clone(), bounds)))
     }
 
     fn random_byte(&self) -> Result<u8, Error> {

@@ -29,4 +29,9 @@ pub trait Runtime: 'static {
     fn warn(&self, message: &str) {
         let _ = message;
     }
+    /// Returns a function that says whether it is called in the same invocation as this method.
+    /// Override it if a client serves several invocations, whose tasks stop without being dropped.
+    fn mark_invocation(&self) -> Box<dyn Fn() -> bool> {
+        Box::new(|| true)
+    }
 }

@@ -1,6 +1,7 @@
 //! The Redis servers that take part in the vote, and how they are reached.
 
 mod http;
+mod pipeline;
 mod upstash;
 mod webdis;
 
@@ -63,6 +64,12 @@ pub trait Node: 'static {
     /// Whether each command is an HTTP request or a new connection, which costs time and money. If
     /// so, waiters ask less often, and the node has more time to answer.
     fn is_http(&self) -> bool {
+        false
+    }
+
+    /// Whether it sends commands in pipelines.
+    #[doc(hidden)]
+    fn shares_requests(&self) -> bool {
         false
     }
 

@@ -1,6 +1,7 @@
 //! The REST interface of Upstash.
 
-use std::cell::RefCell;
+use std::boxed::Box;
+use std::cell::Cell;
 use std::fmt;
 use std::format;
 use std::future::Future;
@@ -9,16 +10,19 @@ use std::string::{String, ToString};
 use std::time::Duration;
 use std::vec::Vec;
 
-use futures_channel::oneshot;
-use js_sys::{Array, JSON, JsString, Promise};
+use futures_util::future::join_all;
+use js_sys::{Array, JSON, JsString};
+use redlatch_core::load::{NO_PIPELINE_STATUSES, PIPELINE_PAUSE};
+use redlatch_core::recipes::is_suspension;
 use redlatch_core::wire::ScriptCall;
 use redlatch_types::{Error, InvalidInput};
 use sha1_smol::Sha1;
-use wasm_bindgen::JsValue;
-use wasm_bindgen_futures::{JsFuture, spawn_local};
+use wasm_bindgen::{JsCast as _, JsValue};
 
 use super::http::{Proxy, get, value};
+use super::pipeline::{Pipeline, Results};
 use super::{Node, NodeError, Value};
+use crate::invocation::{self, PerInvocation, steady};
 
 /// A node behind the REST interface of Upstash, or a proxy that speaks as it does.
 #[derive(Clone)]
@@ -27,7 +31,10 @@ pub struct Upstash {
     /// Without this first line of a script, Upstash locks the whole database while it runs. Redis
     /// rejects the line.
     locks_keys_only: bool,
-    batches: Option<Rc<Batches>>,
+    is_batched: bool,
+    pipelines: Rc<PerInvocation<Pipeline>>,
+    /// Until when a proxy that has refused a pipeline gets single commands, by the steady clock.
+    paused_until: Rc<Cell<Duration>>,
 }
 
 /// The commands of a batch have lock tokens.
@@ -35,15 +42,6 @@ impl fmt::Debug for Upstash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Upstash").field("proxy", &self.proxy).finish_non_exhaustive()
     }
-}
-
-/// Commands that wait for the next request.
-type Batches = RefCell<Vec<Item>>;
-
-struct Item {
-    command: Vec<Vec<u8>>,
-    timeout: Duration,
-    sender: oneshot::Sender<Result<Value, NodeError>>,
 }
 
 const LOCK_KEYS_ONLY: &[u8] = b"#!lua flags=allow-key-locking\n";
@@ -56,7 +54,13 @@ impl Upstash {
         let authorization = format!("Bearer {}", token.as_ref());
         let proxy = Proxy::new(url.as_ref(), Some(authorization), "application/json");
         let locks_keys_only = proxy.host().ends_with(".upstash.io");
-        Self { proxy, locks_keys_only, batches: None }
+        Self {
+            proxy,
+            locks_keys_only,
+            is_batched: true,
+            pipelines: Rc::new(PerInvocation::new()),
+            paused_until: Rc::default(),
+        }
     }
 
     /// Creates a node of the variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
@@ -85,61 +89,48 @@ impl Upstash {
         self
     }
 
-    /// Sends commands that are given at one moment, by several locks, as one `/pipeline` request.
+    /// Lets commands that are ready together share a `/pipeline` request. This is the default.
     #[must_use]
     pub fn batched(self) -> Self {
-        Self { batches: Some(Rc::default()), ..self }
+        Self { is_batched: true, ..self }
     }
 
-    async fn ask(self, command: Vec<Vec<u8>>, timeout: Duration) -> Result<Value, NodeError> {
-        let command = list(&command)?;
-        let body = stringify(&command)?;
-        let page = self.proxy.post("", &body, timeout).await?;
+    /// Sends each command at once, in a request of its own.
+    #[must_use]
+    pub fn without_batches(self) -> Self {
+        Self { is_batched: false, ..self }
+    }
+
+    async fn post_alone(&self, command: &Array, timeout: Duration) -> Result<Value, NodeError> {
+        let page = self.proxy.post("", &stringify(command)?, timeout).await?;
         result(&page.json(error)?)
     }
 
-    /// Puts the command into the next batch. The first one of a batch sends it when the current
-    /// task has ended.
-    async fn ask_in_batch(
-        self,
-        batches: Rc<Batches>,
-        command: Vec<Vec<u8>>,
-        timeout: Duration,
-    ) -> Result<Value, NodeError> {
-        let (sender, answer) = oneshot::channel();
-        let is_first = batches.borrow().is_empty();
-        batches.borrow_mut().push(Item { command, timeout, sender });
-        if is_first {
-            spawn_local(async move {
-                // It is never rejected.
-                drop(JsFuture::from(Promise::resolve(&JsValue::NULL)).await);
-                self.send_batch(batches.take()).await;
-            });
+    async fn post(self, commands: Vec<Array>, timeout: Duration) -> Results {
+        if commands.len() > 1 {
+            match self.post_pipeline(&commands, timeout).await {
+                Ok(Some(answers)) => return answers.iter().map(|it| result(&it)).collect(),
+                Ok(None) => self.paused_until.set(steady() + PIPELINE_PAUSE),
+                Err(error) => return std::vec![Err(error); commands.len()],
+            }
         }
-        answer.await.unwrap_or_else(|_| Err(NodeError::new("the batch was not sent")))
+        join_all(commands.iter().map(|command| self.post_alone(command, timeout))).await
     }
 
-    async fn send_batch(&self, batch: Vec<Item>) {
-        let post = async {
-            let commands = Array::new();
-            for Item { command, .. } in &batch {
-                let command = list(command)?;
-                commands.push(&command);
-            }
-            let timeout = batch.iter().map(|item| item.timeout).max().unwrap_or_default();
-            let page = self.proxy.post("/pipeline", &stringify(&commands)?, timeout).await?;
-            let answers = Array::from(&page.json(error)?);
-            if answers.length() as usize == batch.len() {
-                Ok(answers)
-            } else {
-                Err(NodeError::new("the answer to a pipeline has another length"))
-            }
-        };
-        let answers = post.await;
-        for (index, Item { sender, .. }) in (0..).zip(batch) {
-            let answer = answers.as_ref().map_err(NodeError::clone);
-            // A caller that is gone needs no answer.
-            let _gone = sender.send(answer.and_then(|answers| result(&answers.get(index))));
+    /// Returns `None` if the proxy has no pipelines.
+    async fn post_pipeline(
+        &self,
+        commands: &[Array],
+        timeout: Duration,
+    ) -> Result<Option<Array>, NodeError> {
+        let body = stringify(&commands.iter().collect::<Array>())?;
+        let page = self.proxy.post("/pipeline", &body, timeout).await?;
+        if NO_PIPELINE_STATUSES.contains(&page.status) && !is_suspension(page.text.as_bytes()) {
+            return Ok(None);
+        }
+        match page.json(error)?.dyn_into::<Array>() {
+            Ok(answers) if answers.length() as usize == commands.len() => Ok(Some(answers)),
+            Ok(_) | Err(_) => Err(NodeError::new("the answer to a pipeline has another length")),
         }
     }
 }
@@ -155,10 +146,16 @@ impl Node for Upstash {
         }
         let this = self.clone();
         async move {
-            match this.batches.clone() {
-                Some(batches) => this.ask_in_batch(batches, command, timeout).await,
-                None => this.ask(command, timeout).await,
+            let command = list(&command)?;
+            if !this.is_batched || steady() < this.paused_until.get() {
+                return this.post_alone(&command, timeout).await;
             }
+            let pipeline = this.pipelines.clone().current(|| {
+                let post =
+                    move |commands, timeout| Box::pin(this.clone().post(commands, timeout)) as _;
+                (invocation::mark(), Pipeline::new(Box::new(post)))
+            });
+            pipeline.send(command, timeout).await
         }
     }
 
@@ -172,6 +169,10 @@ impl Node for Upstash {
 
     fn is_http(&self) -> bool {
         true
+    }
+
+    fn shares_requests(&self) -> bool {
+        self.is_batched
     }
 
     fn prefers_hashes(&self) -> bool {

@@ -479,6 +479,10 @@ impl Host for Js {
         self.client.now()
     }
 
+    fn clock(&self) -> &Clock {
+        &self.client.clock
+    }
+
     fn list(&self) -> &RefCell<NodeList> {
         &self.client.list
     }
@@ -519,7 +523,7 @@ impl Host for Js {
                 return this.granted(fence, &token);
             }
             Event::Retrying { cause: Cause::Contended { .. }, .. } => (EventKind::Contended, None),
-            Event::Retrying { .. } => return,
+            Event::Retrying { .. } => (EventKind::Retrying, None),
             Event::Failed { cause, .. } => match cause {
                 Cause::Contended { retry_after } => (EventKind::FailedContended, retry_after),
                 Cause::NoQuorum => (EventKind::FailedNoQuorum, None),
@@ -547,6 +551,9 @@ impl Host for Js {
         for (node, response) in quorum.nodes().iter().zip(driver.session().responses()) {
             if matches!(response, Response::Overdue) {
                 silent.set(silent.get().union(NodeSet::from_iter([node])));
+            }
+            if matches!(kind, EventKind::Released | EventKind::Extended) {
+                continue;
             }
             let (remaining, failure) = match response {
                 Response::Rejected { remaining } => (remaining, None),

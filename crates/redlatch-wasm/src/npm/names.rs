@@ -94,6 +94,8 @@ impl Vote {
 pub(super) enum EventKind {
     /// An attempt failed because another client has the lock. The next one follows.
     Contended,
+    /// An attempt failed for another reason. The next one follows.
+    Retrying,
     /// The lock was not acquired because another client has it, perhaps for this time.
     FailedContended,
     /// Too few nodes answered.

@@ -35,8 +35,8 @@ impl Core {
     }
 
     /// As [`semaphore::pause`].
-    pub fn permit_pause(&self, looks: u32, left: f64, is_http: bool) -> f64 {
-        millis(semaphore::pause(looks, duration(left), is_http))
+    pub fn permit_pause(&self, looks: u32, had_turn: f64, left: f64) -> f64 {
+        millis(semaphore::pause(looks, duration(had_turn), duration(left)))
     }
 
     /// Begins the one [`Contest`] of this object.

@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     Denied,
     /// Commands that are sent now take this much longer to arrive.
     Slow(Duration),
+    /// All nodes with this fault together take one command in this time.
+    Congested(Duration),
 }
 
 #[derive(Clone)]
@@ -37,6 +39,7 @@ pub(crate) struct World {
     faults: Rc<[Cell<Fault>]>,
     texts: Rc<RefCell<HashMap<Vec<u8>, Vec<u8>>>>,
     count: Rc<Cell<u64>>,
+    congested_until: Rc<Cell<Duration>>,
     pub(crate) requests: Rc<Cell<usize>>,
 }
 
@@ -52,6 +55,7 @@ impl World {
             faults: (0..nodes).map(|_| Cell::new(Fault::None)).collect(),
             texts: Rc::default(),
             count: Rc::default(),
+            congested_until: Rc::default(),
             requests: Rc::default(),
         }
     }
@@ -164,12 +168,6 @@ impl World {
                 self.texts.borrow_mut().insert(key.to_vec(), text.to_vec());
                 Reply::Status("OK")
             }
-            [b"MGET", ref keys @ ..] => {
-                let token = |held: Key| Reply::Bytes(held.token.to_hex().to_vec());
-                Reply::Array(
-                    keys.iter().map(|key| node.key(now, key).map_or(Reply::Nil, token)).collect(),
-                )
-            }
             [b"GET", key] => {
                 self.texts.borrow().get(key).map_or(Reply::Nil, |text| Reply::Bytes(text.clone()))
             }
@@ -270,6 +268,11 @@ impl Node for Memory {
             world.sleep(delay).await;
             match world.faults[index].get() {
                 Fault::None | Fault::Slow(_) => {}
+                Fault::Congested(time) => {
+                    let until = world.congested_until.get().max(world.now()) + time;
+                    world.congested_until.set(until);
+                    world.sleep(until - world.now()).await;
+                }
                 Fault::Silent => pending().await,
                 Fault::Down => return Err(NodeError::new("connection refused")),
                 Fault::Denied => return Err(NodeError::new("NOPERM this user may not lock")),

@@ -53,7 +53,9 @@ impl LockContext {
         answer: &redis::Value,
     ) -> (Answer, Hints) {
         value::with_value(answer, |value| {
-            self.observe_clock(id, value);
+            if let Op::Acquire { .. } = op {
+                self.observe_clock(id, value);
+            }
             (dialect.decode(op, value), dialect.hints(op, value))
         })
     }

@@ -22,11 +22,13 @@ const OVERTAKEN = "the acquire had ended before the node could run it";
 declare const process: { on(event: "exit", listener: () => void): void };
 
 type Kind = (typeof KINDS)[number];
-type Call = Parameters<Peer["send"]>;
+type Args = readonly string[];
+type Options = Parameters<Peer["send"]>[1];
 
 interface Member {
     readonly kind: Kind;
-    readonly call: Call;
+    readonly args: Args;
+    readonly options: Options;
     resolve(reply: Reply | Promise<Reply>): void;
 }
 
@@ -47,7 +49,7 @@ export function expectRelease(lock: Lock, options: LockOptions): void {
 export function addBatches(peer: Peer, node: Node): void {
     if (!node.allowsBatches || !node.isOrdered) return;
     const batcher = new Batcher(peer, node);
-    peer.send = (...call) => batcher.send(call);
+    peer.send = batcher.send.bind(batcher);
 }
 
 class Batcher {
@@ -66,9 +68,9 @@ class Batcher {
         this.#check = new ShardCheck(node);
     }
 
-    send(call: Call): Promise<Reply> {
-        const kind = kindOf(call[0]);
-        this.#acquiring.delete(tokenOf(call[0]));
+    send(args: Args, options: Options, isWanted?: () => boolean): Promise<Reply> {
+        const kind = kindOf(args);
+        this.#acquiring.delete(tokenOf(args));
         if (kind && this.#ready++ === 0) {
             // A promise, because fake timers of tests may replace `queueMicrotask`.
             void Promise.resolve().then(() => {
@@ -79,13 +81,13 @@ class Batcher {
         // A single caller waits for nothing.
         if (kind && this.#ready > (this.#check.hasPassed ? 1 : UNCHECKED)) {
             if (this.#members.length === MAX_LEN) this.flush();
-            if (kind.sha1 === ACQUIRE) this.#acquiring.add(tokenOf(call[0]));
+            if (kind.sha1 === ACQUIRE) this.#acquiring.add(tokenOf(args));
             (unflushed ??= flushedAtExit()).add(this);
-            return new Promise((resolve) => this.#members.push({ kind, call, resolve }));
+            return new Promise((resolve) => this.#members.push({ kind, args, options, resolve }));
         }
         // Commands keep their order: a release must not overtake its acquire.
         this.flush();
-        return this.#sendAlone(...call);
+        return this.#sendAlone(args, options, isWanted);
     }
 
     flush(): void {
@@ -94,13 +96,13 @@ class Batcher {
         if (!first) return;
         this.#members = [];
         unflushed?.delete(this);
-        if (members.length >= MIN_LEN && this.#check.allowsBatch(first.call[0][HEAD] as string))
-            void this.#run(members, first.call[1]);
+        if (members.length >= MIN_LEN && this.#check.allowsBatch(first.args[HEAD] as string))
+            void this.#run(members, first.options);
         else for (const member of members) this.#settle(member, undefined, false);
     }
 
     /** If the deadline in `options` ends the batch, the others go on alone with their own. */
-    async #run(members: readonly Member[], options: Call[1]): Promise<void> {
+    async #run(members: readonly Member[], options: Options): Promise<void> {
         let answers: Reply = null;
         let mayHaveRun = true;
         try {
@@ -120,12 +122,16 @@ class Batcher {
     }
 
     /** Passes the `reply` on. Without one, the command goes alone. */
-    #settle({ kind, call, resolve }: Member, reply: Reply | undefined, mayHaveRun: boolean): void {
-        const isOvertaken = kind.sha1 === ACQUIRE && !this.#acquiring.delete(tokenOf(call[0]));
+    #settle(
+        { kind, args, options, resolve }: Member,
+        reply: Reply | undefined,
+        mayHaveRun: boolean,
+    ): void {
+        const isOvertaken = kind.sha1 === ACQUIRE && !this.#acquiring.delete(tokenOf(args));
         if (reply !== undefined) return resolve(reply);
         // An acquire that ran after its release would only leave a key.
         if (isOvertaken) return resolve(Promise.reject(new NodeError(OVERTAKEN)));
-        const alone = this.#sendAlone(...call);
+        const alone = this.#sendAlone(args, options);
         // The batch may have deleted the key. The lock would take that for a sign of its loss.
         resolve(mayHaveRun && kind.sha1 === RELEASE ? alone.then(() => [ACCEPTED]) : alone);
     }
@@ -147,11 +153,11 @@ function tokenOf(args: readonly string[]): string | undefined {
 
 /** The kind of a command, if it should be in a batch. */
 function kindOf(args: readonly string[]): Kind | undefined {
-    const [, sha1, count] = args;
-    const at = HEAD + Number(count);
-    const token = tokenOf(args);
+    const sha1 = args[1];
+    const at = HEAD + Number(args[HEAD - 1]);
+    const token = args[at];
     if (sha1 === RELEASE && token !== expected) return undefined;
-    // A later attempt most likely finds the lock taken, which a batch does not answer.
+    // A later attempt may find its reservation, which a batch does not take.
     if (sha1 === ACQUIRE && !token?.endsWith(FIRST_ATTEMPT)) return undefined;
     return KINDS.find(
         (kind) =>
@@ -164,18 +170,20 @@ function kindOf(args: readonly string[]): Kind | undefined {
 
 function encode(members: readonly Member[]): string[] {
     const command = ["EVALSHA", BATCH, ""];
-    for (const { kind, call } of members)
-        for (let at = HEAD; at < HEAD + kind.keys; at += 1) command.push(call[0][at] as string);
+    for (const { kind, args } of members)
+        for (let at = HEAD; at < HEAD + kind.keys; at += 1) command.push(args[at] as string);
     command[HEAD - 1] = `${command.length - HEAD}`;
     command.push(members.map(({ kind }) => kind.letter).join(""));
-    for (const { kind, call } of members)
+    for (const { kind, args } of members)
         for (let index = 0; index < kind.args.length; index += 1)
-            if (!kind.args[index]) command.push(call[0][HEAD + kind.keys + index] as string);
+            if (!kind.args[index]) command.push(args[HEAD + kind.keys + index] as string);
     return command;
 }
 
 /** The reply that the command would have got alone; `undefined` if the node has not run it. */
-function replyOf({ kind, call: [args] }: Member, answer: unknown): Reply | undefined {
+function replyOf({ kind, args }: Member, answer: unknown): Reply | undefined {
+    // The rejection of an acquire.
+    if (Array.isArray(answer)) return answer;
     const number = Number(answer ?? Number.NaN);
     if (kind.sha1 !== ACQUIRE)
         return number === ACCEPTED || number === REJECTED ? [number] : undefined;

@@ -2,6 +2,8 @@
 import { type Timer, inBackground, inForeground, wakeAfter } from "../clock.js";
 import { type NodeError, overdue } from "../error.js";
 import type { Signal } from "../node.js";
+import type { Peer } from "../scripts.js";
+import type { Backlog } from "./backlog.js";
 import { type Vote as Answer, Op } from "../constants.js";
 
 /** Follows how each node votes, for statistics. @internal */
@@ -24,6 +26,24 @@ export interface VoteRecorder {
  */
 const RELEASE_STEPS = 8;
 
+/**
+ * The options of `Node.send`. The getter is an own property, so that a transport can spread them,
+ * and is the same function in all, so that they share their shape.
+ */
+class SendOptions {
+    declare readonly signal: Signal;
+    readonly #round: Round;
+
+    constructor(round: Round) {
+        this.#round = round;
+        Object.defineProperty(this, "signal", { get: this.#signal, enumerable: true });
+    }
+
+    #signal(): Signal {
+        return this.#round.signal;
+    }
+}
+
 /** Commands that are sent together. */
 export class Round {
     readonly op: Op;
@@ -39,6 +59,8 @@ export class Round {
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
+    /** The backlogs of the nodes that owe an answer to a release, and answer in order. */
+    readonly #backlogs: (Backlog | undefined)[] = [];
     #isOver = false;
     /** Set while the application waits for the verdict. */
     #onChange: (() => void) | undefined;
@@ -47,24 +69,25 @@ export class Round {
         this.op = op;
         this.#timeout = timeout;
         this.recorder = recorder;
-        const round = this;
-        this.options = {
-            get signal() {
-                round.#controller ??= new AbortController();
-                round.#start();
-                return round.#controller.signal as Signal;
-            },
-        };
+        this.options = new SendOptions(this);
         if (recorder || op === Op.Release) this.#start();
     }
 
-    asked(node: number): void {
+    get signal(): Signal {
+        this.#controller ??= new AbortController();
+        this.#start();
+        return this.#controller.signal as Signal;
+    }
+
+    asked(node: number, { isOrdered, backlog }: Peer): void {
+        if (isOrdered && this.op === Op.Release) this.#backlogs[node] = backlog;
         this.#pending += 1;
         this.recorder?.asked(node);
     }
 
     answered(node: number, vote: Answer, error: NodeError | undefined): void {
         this.#pending -= 1;
+        this.#backlogs[node] &&= undefined;
         if (this.#pending === 0) clearTimeout(this.#timer);
         this.recorder?.vote(node, vote, error);
         this.#onChange?.();
@@ -89,7 +112,14 @@ export class Round {
     }
 
     #wait(steps: number, ms: number): void {
+        const before = this.#backlogs.map((backlog) => backlog?.answers);
         this.#timer = wakeAfter(ms, () => {
+            // A node that answers the commands before this one is not late: the client has sent
+            // more than it can read in time.
+            const isMoving = this.#backlogs.some(
+                (it, node) => it && it.answers > (before[node] ?? Infinity),
+            );
+            if (isMoving) return this.#wait(2, this.#timeout / 2);
             if (steps > 1) return this.#wait(steps - 1, ms);
             this.#isOver = true;
             this.#controller?.abort(overdue());

@@ -1,7 +1,7 @@
 // Sends the commands of one lock to the nodes, and passes their answers to the module.
 import type { Context } from "../context.js";
 import { textOf } from "../core.js";
-import { type NodeError, nodeError, unexpected } from "../error.js";
+import { type NodeError, nodeError, overdue, unexpected } from "../error.js";
 import type { Reply } from "../node.js";
 import type { Peer } from "../scripts.js";
 import { Vote as Answer, Op, Shape } from "../constants.js";
@@ -10,6 +10,8 @@ import { isDenied } from "./votes.js";
 
 /** No reply to a command of a lock is longer. */
 const MAX_ITEMS = 8;
+/** The answer of a node without the key to any command but an acquire. */
+const NO_KEY = [0];
 
 interface SentRelease {
     readonly args: string[];
@@ -26,16 +28,20 @@ export class Sender {
     lock: number | undefined;
     /** The arguments of the latest command. Those of one round are equal, and given once. */
     args: string[] = [];
+    /** How many commands the lock has sent. */
+    commands = 0;
     /** The commands that follow from the current input. */
     round: Round | undefined;
     /** For each node, the answer to its latest command. */
-    readonly latest: Promise<unknown>[] = [];
+    latest: Promise<unknown>[] = [];
     /** For each node, the answer that the next command waits for. */
     after: (Promise<unknown> | undefined)[] = [];
     readonly #context: Context;
     readonly #observer: VoteObserver | undefined;
     /** For each node that keeps the order, its latest command, if that is a release. */
-    readonly #releases: (SentRelease | undefined)[] = [];
+    #releases: (SentRelease | undefined)[] = [];
+    /** The nodes that were too far behind to get any command of this lock, as bits. */
+    #skipped = 0;
 
     constructor(context: Context, observer: VoteObserver | undefined) {
         this.#context = context;
@@ -46,16 +52,52 @@ export class Sender {
         // After a late timer, the releases of one attempt and the next attempt come together.
         if (this.round?.op !== op) this.round = new Round(op, timeout, this.#observer?.onSent(op));
         const { round } = this;
-        round.asked(node);
+        const peer = this.#context.nodes[node] as Peer;
+        round.asked(node, peer);
         // The module gets even an immediate answer in a microtask, when it has finished this input.
-        this.#request(node, round).then(
-            (reply) => this.#answered(id, node, round, reply),
-            (error: unknown) => this.#failed(id, node, round, nodeError(error)),
+        if (this.#skips(node, peer, op)) {
+            return queueMicrotask(() =>
+                op === Op.Acquire
+                    ? this.#failed(id, node, round, (peer.overdue ??= overdue(peer.timeoutHint)))
+                    : this.#answered(id, node, round, NO_KEY),
+            );
+        }
+        this.commands += 1;
+        const { backlog } = peer;
+        const number = op === Op.Acquire ? backlog.noteAcquire() : 0;
+        this.#request(node, peer, round).then(
+            (reply) => {
+                backlog.noteEnd(number);
+                this.#answered(id, node, round, reply);
+            },
+            (error: unknown) => {
+                backlog.noteEnd(number);
+                this.#failed(id, node, round, nodeError(error));
+            },
         );
     }
 
-    #request(node: number, { op, options }: Round): Promise<Reply> {
-        const target = this.#context.nodes[node] as Peer;
+    /** Forgets the commands of a lock that is over. */
+    close(): void {
+        this.lock = undefined;
+        this.args = [];
+        this.latest = [];
+        this.#releases = [];
+    }
+
+    /** A node that has got one command of a lock gets all others, so it never misses a release. */
+    #skips(node: number, { backlog }: Peer, op: Op): boolean {
+        if (this.latest[node] !== undefined) return false;
+        if (op !== Op.Acquire) return ((this.#skipped >> node) & 1) === 1;
+        if (!backlog.isBehind) return false;
+        const { nodes, clock } = this.#context;
+        const isMinority = 2 * nodes.filter((it) => it.backlog.isBehind).length < nodes.length;
+        if (!isMinority || backlog.takeProbe(clock.performance())) return false;
+        this.#skipped |= 1 << node;
+        return true;
+    }
+
+    #request(node: number, target: Peer, { op, options }: Round): Promise<Reply> {
         const { args } = this;
         const { retries } = target;
         const release = this.#releases[node];
@@ -101,10 +143,13 @@ function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];
     if (typeof reply === "string" || ArrayBuffer.isView(reply))
         return textOf(reply) === "OK" ? [Shape.Ok] : undefined;
-    const numbers = [Array.isArray(reply) ? Shape.Array : Shape.Int]
-        .concat(reply as number[])
-        .map((item) => (typeof item === "bigint" ? Number(item) : item));
-    return numbers.length <= 1 + MAX_ITEMS && numbers.every(Number.isSafeInteger)
-        ? numbers
-        : undefined;
+    const items: unknown[] = Array.isArray(reply) ? reply : [reply];
+    if (items.length > MAX_ITEMS) return undefined;
+    const numbers: number[] = [items === reply ? Shape.Array : Shape.Int];
+    for (const item of items) {
+        const number = typeof item === "bigint" ? Number(item) : item;
+        if (!Number.isSafeInteger(number)) return undefined;
+        numbers.push(number as number);
+    }
+    return numbers;
 }

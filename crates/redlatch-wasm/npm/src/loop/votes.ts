@@ -45,6 +45,11 @@ export function isDenied(core: Core, { code, message }: NodeError): boolean {
     return core.is_denied(encode(`${code} ${message}`));
 }
 
+/** Whether too few nodes have answered an attempt. A denial may concern only its key. */
+export function isOutage(core: Core, votes: readonly Vote[]): boolean {
+    return 2 * votes.filter(({ error }) => error && !isDenied(core, error)).length >= votes.length;
+}
+
 /** Whether the node may have the key of an acquire that failed. */
 export function mayHaveKey(vote: Vote): boolean {
     return vote.vote === "accepted" || isOverdue(vote);

@@ -74,7 +74,7 @@ export function commands(client: IoredisLike, name?: string): Node {
                 timeoutHint: "if idle connections get dropped, set `redisOptions.socketTimeout`",
             }),
         send(args) {
-            cork();
+            cork(args);
             const reply = call(client, args);
             watchdog?.watch(args, reply);
             return reply.then(hasStringNumbers ? withNumbers : undefined, rethrowForIoredis);

@@ -6,6 +6,9 @@
  * even if a signal ends the process in the same tick.
  */
 const UNCORKED = 8;
+/** After a moment with more arguments than that many acquires have, no write goes out at once. */
+const BUSY_WORDS = 112;
+const BUSY_MS = 50;
 /** The node begins to work on so many commands while the next are written. */
 const MAX_CORKED = 256;
 
@@ -26,22 +29,25 @@ let isExiting = false;
  * Returns a function to call before each write to the client's socket. The first writes go out at
  * once. The others follow after the pending microtasks, or when the process exits.
  */
-export function corkOf(client: object): () => void {
-    let writes = 0;
-    return () => {
+export function corkOf(client: object): (args: readonly string[]) => void {
+    let [writes, words, uncorked, busyUntil] = [0, 0, UNCORKED, 0];
+    return (args) => {
         const { stream } = client as { stream?: Corkable };
         // No microtask runs after the listeners for `exit`, which may release locks, too.
         if (!stream || isExiting) return;
         // With the first write: a listener that is added during `exit` would not be called.
         held ??= flushedAtExit();
         if (writes === 0) {
+            uncorked = performance.now() < busyUntil ? 0 : UNCORKED;
             // A promise, because fake timers of tests may replace `queueMicrotask`.
             void Promise.resolve().then(() => {
-                writes = 0;
+                if (words > BUSY_WORDS) busyUntil = performance.now() + BUSY_MS;
+                writes = words = 0;
                 held?.forEach(flush);
             });
         }
-        if (writes++ % MAX_CORKED !== UNCORKED) return;
+        words += args.length;
+        if (writes++ % MAX_CORKED !== uncorked) return;
         flush(stream);
         held.add(stream);
         stream.cork();

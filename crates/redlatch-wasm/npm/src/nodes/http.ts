@@ -81,7 +81,10 @@ export function httpProxy(
                     ...(isNext && { next: { revalidate: 0 } }),
                 });
                 // Always read: an unread body keeps its connection busy.
-                const text = await bodyText(response);
+                const text = await bodyText(
+                    response,
+                    path === "/pipeline" ? MAX_PIPELINE_KIB : MAX_BODY_KIB,
+                );
                 const json = parse(jsonOf(text));
                 if (response.status !== 200) {
                     const error = errorOf(json);
@@ -101,14 +104,15 @@ export function httpProxy(
 }
 
 /** Longer answers would only fill the memory: ours are tiny. */
-const MAX_BODY = 256 * 1024;
+const MAX_BODY_KIB = 256;
+const MAX_PIPELINE_KIB = 1024;
 
 interface Reader {
     read(): Promise<{ done: boolean; value?: Uint8Array }>;
     cancel(): Promise<void>;
 }
 
-async function bodyText(response: ResponseLike): Promise<string> {
+async function bodyText(response: ResponseLike, maxKib: number): Promise<string> {
     const body = response.body as { getReader?(): Reader } | null | undefined;
     // A `fetch` of the application may have no streams.
     if (typeof body?.getReader !== "function") return response.text();
@@ -119,10 +123,10 @@ async function bodyText(response: ResponseLike): Promise<string> {
         const { done, value } = await reader.read();
         if (done) return text + decoder.decode();
         length += value?.length ?? 0;
-        if (length > MAX_BODY) {
+        if (length > maxKib * 1024) {
             // Ends the transfer. Errors do not matter.
             reader.cancel().catch(() => {});
-            throw new NodeError("the answer has more than 256 KiB");
+            throw new NodeError(`the answer has more than ${maxKib} KiB`);
         }
         text += decoder.decode(value, { stream: true });
     }

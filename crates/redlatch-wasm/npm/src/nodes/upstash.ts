@@ -1,12 +1,18 @@
-import { InvalidRequestError, NodeError, answeredError, nodeError } from "../error.js";
+import { NO_PIPELINE_STATUSES, PIPELINE_PAUSE, SUSPENSIONS } from "../constants.js";
+import { InvalidRequestError, NodeError, answeredError } from "../error.js";
 import type { Node, Reply, Signal } from "../node.js";
+import { PerInvocation } from "../runtime.js";
 import { type HttpOptions, type HttpProxy, httpProxy, missing } from "./http.js";
+import { Pipeline, type Post } from "./pipeline.js";
 
 /** An Upstash database, or a proxy that speaks as one does. */
 export interface UpstashOptions extends HttpOptions {
     /** The REST token. One that may only read cannot lock. */
     readonly token: string | undefined;
-    /** Sends commands that are given at one moment as one `/pipeline` request. */
+    /**
+     * Whether commands that are ready together share a `/pipeline` request. Default: true. With
+     * `false`, each command is a request, which is sent at once.
+     */
     readonly batch?: boolean;
 }
 
@@ -32,12 +38,16 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     const secrets = [token];
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
-    const batches = options.batch && new Batches(proxy, secrets);
+    const sharesRequests = options.batch !== false;
+    const sendAlone: Send = async (args, signal) =>
+        result(await proxy.post("", JSON.stringify(args), signal), secrets);
+    const send = sharesRequests ? withPipelines(sendAlone, proxy, secrets) : sendAlone;
     const isUpstash = new URL(options.url as string).hostname.endsWith(".upstash.io");
     return {
         name: proxy.name,
         address: proxy.address,
         isHttp: true,
+        sharesRequests,
         prefersHashes: true,
         scriptHeader: isUpstash ? LOCK_KEYS_ONLY : undefined,
         async send(given, { signal }) {
@@ -45,8 +55,8 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
                 isUpstash && given[0] === "EVAL"
                     ? ["EVAL", LOCK_KEYS_ONLY + given[1], ...given.slice(2)]
                     : given;
-            if (batches) return batches.send(args, signal);
-            return result(await proxy.post("", JSON.stringify(args), signal), secrets);
+            // An application in JavaScript may send its own commands without a signal.
+            return signal ? send(args, signal) : sendAlone(args, signal);
         },
     };
 }
@@ -93,73 +103,39 @@ function result(json: unknown, secrets: readonly string[]): Reply {
     return (json as { result: Reply }).result;
 }
 
-interface Item {
-    readonly args: string[];
-    readonly signal: Signal;
-    resolve(reply: Reply): void;
-    reject(error: unknown): void;
+type Send = (args: string[], signal: Signal) => Promise<Reply>;
+
+function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly string[]): Send {
+    let pausedUntil = 0;
+    const post: Post = async (commands, signal) => {
+        const [first] = commands;
+        if (first && commands.length === 1)
+            return first.resolve(await sendAlone(first.args, signal));
+        const body = JSON.stringify(commands.map(({ args }) => args));
+        const answers = await proxy.post("/pipeline", body, signal).catch(unlessPathIsMissing);
+        if (answers === undefined) {
+            pausedUntil = Date.now() + PIPELINE_PAUSE;
+            for (const { args, signal, resolve } of commands) resolve(sendAlone(args, signal));
+            return;
+        }
+        if (!Array.isArray(answers) || answers.length !== commands.length)
+            throw new NodeError("the answer to a pipeline has another length");
+        for (const [index, { resolve, reject }] of commands.entries()) {
+            try {
+                resolve(result(answers[index], secrets));
+            } catch (error) {
+                reject(error);
+            }
+        }
+    };
+    const pipelines = new PerInvocation(() => new Pipeline(post));
+    return (args, signal) =>
+        Date.now() < pausedUntil ? sendAlone(args, signal) : pipelines.current.send(args, signal);
 }
 
-/**
- * Commands of the same turn of the event loop, as one request. A turn belongs to one request of a
- * worker, so nothing is shared between two of them.
- */
-class Batches {
-    readonly #proxy: HttpProxy;
-    readonly #secrets: readonly string[];
-    #items: Item[] = [];
-
-    constructor(proxy: HttpProxy, secrets: readonly string[]) {
-        this.#proxy = proxy;
-        this.#secrets = secrets;
-    }
-
-    send(args: string[], signal: Signal): Promise<Reply> {
-        return new Promise((resolve, reject) => {
-            const item = { args, signal, resolve, reject };
-            if (this.#items.push(item) === 1) {
-                queueMicrotask(() => {
-                    const items = this.#items;
-                    this.#items = [];
-                    void this.#post(items);
-                });
-            }
-        });
-    }
-
-    async #post(items: Item[]): Promise<void> {
-        // Aborted when no caller waits for its answers any more.
-        const controller = new AbortController();
-        let waiting = 0;
-        const gone = items.map((item) => () => {
-            item.reject(nodeError(item.signal.reason));
-            if (--waiting === 0) controller.abort(item.signal.reason);
-        });
-        items.forEach(({ signal }, index) => {
-            waiting += 1;
-            if (signal.aborted) gone[index]?.();
-            else signal.addEventListener("abort", gone[index] as () => void, { once: true });
-        });
-        try {
-            const body = JSON.stringify(items.map(({ args }) => args));
-            const json = await this.#proxy.post("/pipeline", body, controller.signal);
-            if (!Array.isArray(json) || json.length !== items.length) {
-                throw new NodeError("the answer to a pipeline has another length");
-            }
-            json.forEach((one: unknown, index) => {
-                const item = items[index] as Item;
-                try {
-                    item.resolve(result(one, this.#secrets));
-                } catch (error) {
-                    item.reject(error);
-                }
-            });
-        } catch (error) {
-            for (const item of items) item.reject(error);
-        } finally {
-            items.forEach(({ signal }, index) => {
-                signal.removeEventListener("abort", gone[index] as () => void);
-            });
-        }
-    }
+/** Throws the error of a pipeline, unless the proxy may run its commands one by one. */
+function unlessPathIsMissing(error: NodeError): void {
+    const { message } = error;
+    const isRefused = NO_PIPELINE_STATUSES.some((status) => message.startsWith(`HTTP ${status}`));
+    if (!isRefused || SUSPENSIONS.some((words) => message.includes(words))) throw error;
 }

@@ -25,6 +25,7 @@ export async function startUpstash(redisPort, token, login) {
         const url = new URL(request.url, "http://stub");
         seen.requests.push({ method: request.method, url: request.url, headers: request.headers, body });
         if (request.headers["upstash-sync-token"]) seen.sync.push(request.headers["upstash-sync-token"]);
+        await link.connect?.(response);
         await travel();
         const [status, error] = (await link.before?.(body)) ?? [];
         if (status) return send(response, status, { error });
@@ -69,6 +70,29 @@ export async function startUpstash(redisPort, token, login) {
         link,
         close: () => (redis.disconnect(), close(server)),
     };
+}
+
+/**
+ * Lets these databases together serve six requests at a time, as Cloudflare does for one
+ * invocation. workerd has no such limit. Returns a function that lifts it.
+ */
+export function limitConnections(stubs) {
+    const [open, waiting] = [new Set(), new Map()];
+    const admit = () => {
+        for (const [response, proceed] of waiting) {
+            if (open.size === 6) return;
+            waiting.delete(response);
+            proceed(open.add(response));
+        }
+    };
+    for (const { link } of stubs) {
+        link.connect = (response) => new Promise((proceed) => {
+            response.once("close", () => (open.delete(response), waiting.delete(response), admit()));
+            waiting.set(response, proceed);
+            admit();
+        });
+    }
+    return () => stubs.forEach(({ link }) => void delete link.connect);
 }
 
 async function transaction(redis, commands) {

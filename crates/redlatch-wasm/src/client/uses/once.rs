@@ -85,13 +85,20 @@ impl Redlatch {
         let (inner, options) = (&self.inner, keep.for_run()?);
         let wait = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
         let mut contest = Contest::new(inner.now(), inner.quorum, options.ttl, wait, inner.is_http);
+        // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of the
+        // time beyond the wait is left for replicas that are late themselves.
+        let begun_at = inner.runtime.steady();
+        let begin_by = begun_at.saturating_add(options.ttl / 2 + wait / 2);
         let mut last_error = Error::Closed;
         loop {
             match contest.next(inner.now(), inner.random_byte()?) {
                 Step::Attempt { after } => {
                     inner.pause(after).await;
                     let spent = contest.spent_requests();
-                    match self.start(name.clone(), &options.for_claim(), spent).await {
+                    let left =
+                        options.clone().after(inner.runtime.steady().saturating_sub(begun_at));
+                    let slot = self.admit(&name, &left, begin_by).await?;
+                    match self.start_in(slot, name.clone(), &options.for_claim(), spent).await {
                         Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
                         Err(error) => last_error = error,
                     }

@@ -1,4 +1,5 @@
 //! Lets a limited number of clients do something at the same time.
+//! [`redlatch_core::recipes::semaphore`] says how waiters keep their order.
 
 use std::boxed::Box;
 use std::cell::Cell;
@@ -8,12 +9,17 @@ use std::iter;
 use std::rc::Rc;
 use std::string::{String, ToString as _};
 use std::sync::Arc;
+use std::time::Duration;
 use std::vec::Vec;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::future::{join, select_ok};
+use futures_util::stream::FuturesUnordered;
 use redlatch_core::names::{NEXT_PERMIT, PERMIT_COUNT};
-use redlatch_core::recipes::semaphore::{self, FIRST_LOOKS, HTTP_LOOKS, OTHER_ROUNDS};
-use redlatch_types::{Error, Options, Resources, semaphore_key};
+use redlatch_core::recipes::semaphore::{self, MIN_LOOKS, SECOND_ATTEMPT_ROUNDS, SPARE_PERMITS};
+use redlatch_core::settings::MAX_REQUESTS;
+use redlatch_core::{Cause, Instant};
+use redlatch_types::{Error, Options, Resources, Votes, semaphore_key};
 
 use crate::client::{Guard, Inner, LeaseView, Redlatch};
 use crate::nodes::Value;
@@ -51,38 +57,28 @@ impl Semaphore {
     /// The most permits.
     pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
-    /// Acquires a permit. If all are taken, waits for up to [`Options::wait`].
+    /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
+    /// [`Options::wait`].
     ///
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
     pub async fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        let (options, inner) = (options.into(), &self.redlatch.inner);
-        let give_up_at = inner.now().saturating_add(options.max_wait());
-        let mut refusal = match self.try_acquire(&options).await {
-            Err(error) if error.is_contended() && options.can_wait() => error,
-            result => return result,
+        let inner = &*self.redlatch.inner;
+        let order = semaphore::order(self.permits, inner.random_byte()?.into());
+        let search = Search {
+            semaphore: self,
+            inner,
+            options: options.into().exclusive()?,
+            permits: order.map(|permit| self.lock(permit)).collect(),
+            give_up_at: Instant::ZERO,
+            // Two rounds each are for the first attempt and for the last, and one compares the
+            // number of permits. In a pipeline, that one and the first look cost no request.
+            requests: Cell::new(
+                if inner.shares_requests { 3 } else { 5 } * inner.nodes.len() as u32,
+            ),
         };
-        // Only the client whose turn it is looks for the next free permit.
-        let wait = give_up_at.saturating_duration_since(inner.now());
-        let turn = options.for_turn(inner.dialect, wait);
-        let others = OTHER_ROUNDS * inner.nodes.len() as u32 + FIRST_LOOKS + HTTP_LOOKS;
-        let turn = self.redlatch.start(self.lock(NEXT_PERMIT).into(), &turn, others).await;
-        let turn = turn.map_err(|error| self.explain(error))?;
-        let mut looks = 0;
-        let result = loop {
-            let left = give_up_at.saturating_duration_since(inner.now());
-            match self.try_others(&self.order(), refusal, 1, &options).await {
-                Err(error) if error.is_contended() && !left.is_zero() => refusal = error,
-                result => break result,
-            }
-            looks += 1;
-            inner.pause(semaphore::pause(looks, left, inner.is_http)).await;
-        };
-        // A function may be frozen before its requests are sent.
-        if inner.is_http && inner.wait_until.is_none() {
-            drop(turn.release().await);
-        }
-        result
+        // Names the semaphore instead of one permit.
+        search.run().await.map_err(|error| error.about(&Resources::from(&*self.name)))
     }
 
     /// Acquires a permit if there is one.
@@ -90,16 +86,7 @@ impl Semaphore {
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        let options = options.into().exclusive()?;
-        self.compare_permits();
-        let mut permits = self.order();
-        // The first one is usually free, so it is not worth a look.
-        match self.try_permit(&permits.remove(0), &options).await {
-            Err(error) if error.is_contended() && !permits.is_empty() => {
-                self.try_others(&permits, error, FIRST_LOOKS, &options).await
-            }
-            result => result,
-        }
+        self.acquire(options.into().once()).await
     }
 
     /// Runs `work` while holding a permit, like [`Redlatch::using`].
@@ -113,50 +100,6 @@ impl Semaphore {
     ) -> Result<T, Error> {
         let guard = self.acquire(options.into().renewed_up_to(Options::MAX_HOLD)).await?;
         guard.run_and_release(work).await
-    }
-
-    /// Tries these permits. Over HTTP, it first `looks` at so many nodes of the `refusal`, and
-    /// leaves out those that all of them have.
-    async fn try_others(
-        &self,
-        permits: &[String],
-        mut refusal: Error,
-        looks: u32,
-        options: &Options,
-    ) -> Result<Guard, Error> {
-        let inner = &self.redlatch.inner;
-        let mut nodes = if inner.is_http { Inner::rejecting(&refusal) } else { Vec::new() };
-        if inner.random_byte()? % 2 == 1 {
-            nodes.reverse();
-        }
-        let keys = permits.iter().map(|permit| [&inner.key_prefix, permit.as_bytes()].concat());
-        let command: Vec<_> = iter::once(b"MGET".to_vec()).chain(keys).collect();
-        let asked = nodes.iter().take(looks as usize).map(|it| inner.ask(*it, command.clone()));
-        // A user who may not send this command, or a cluster, leaves all of them to be tried.
-        let holders = join_all(asked).await.into_iter().filter_map(|answer| match answer {
-            Ok(Value::Array(values)) => Some(values),
-            Ok(_) | Err(_) => None,
-        });
-        let holders: Vec<_> = holders.collect();
-        for (index, permit) in permits.iter().enumerate() {
-            let is_taken = |values: &Vec<Value>| matches!(values.get(index), Some(Value::Text(_)));
-            if holders.is_empty() || !holders.iter().all(is_taken) {
-                match self.try_permit(permit, options).await {
-                    Err(error) if error.is_contended() => refusal = error,
-                    result => return result,
-                }
-            }
-        }
-        Err(refusal)
-    }
-
-    async fn try_permit(&self, permit: &str, options: &Options) -> Result<Guard, Error> {
-        self.redlatch.try_acquire(permit, options).await.map_err(|error| self.explain(error))
-    }
-
-    fn order(&self) -> Vec<String> {
-        let random = self.redlatch.inner.random_byte().map_or(0, usize::from);
-        semaphore::order(self.permits, random).map(|permit| self.lock(permit)).collect()
     }
 
     /// Compares the number of permits with that of other clients, once and in the background.
@@ -182,9 +125,179 @@ impl Semaphore {
     fn lock(&self, which: impl fmt::Display) -> String {
         semaphore_key(&self.name, which)
     }
+}
 
-    /// Names the semaphore instead of one permit.
-    fn explain(&self, error: Error) -> Error {
-        error.about(&Resources::from(&*self.name))
+/// One call's search for a permit.
+struct Search<'a> {
+    semaphore: &'a Semaphore,
+    inner: &'a Inner,
+    options: Options,
+    /// In the order in which the call tries them.
+    permits: Vec<String>,
+    give_up_at: Instant,
+    /// The HTTP requests that the call has spent or set aside.
+    requests: Cell<u32>,
+}
+
+/// The result of a look. A key counts as taken if all nodes that have answered have it.
+struct View {
+    answering: Vec<usize>,
+    free: Vec<String>,
+    has_waiter: bool,
+}
+
+impl Search<'_> {
+    async fn run(mut self) -> Result<Guard, Error> {
+        let (redlatch, inner) = (&self.semaphore.redlatch, self.inner);
+        let first = Resources::from(&*self.permits[0]);
+        let slot = redlatch.admit(&first, &self.options, Duration::MAX).await?;
+        let wait = self.options.max_wait().saturating_sub(slot.outage);
+        self.give_up_at = inner.now().saturating_add(wait);
+        self.semaphore.compare_permits();
+        let (single, can_wait) = (self.options.clone().once(), self.options.can_wait());
+        let look = self.look(0..if inner.is_http { inner.nodes.len() } else { 0 });
+        let (result, mut view) =
+            join(redlatch.start_in(slot, first, &single, self.others()), look).await;
+        view.free.retain(|permit| *permit != self.permits[0]);
+        let must_queue = can_wait && view.has_waiter && view.free.len() < SPARE_PERMITS;
+        let result = match result {
+            Ok(guard) if must_queue => {
+                drop(guard.release().await);
+                Err(self.all_taken())
+            }
+            Err(error) if error.is_contended() && !must_queue => {
+                self.try_each(&view.free, error).await
+            }
+            result => result,
+        };
+        match result {
+            Err(error) if can_wait && error.failure().is_worth_waiting() => {
+                self.wait(view.answering, error).await
+            }
+            result => result,
+        }
+    }
+
+    /// Waits for the turn, and then for a permit.
+    async fn wait(&self, answering: Vec<usize>, refusal: Error) -> Result<Guard, Error> {
+        let (redlatch, inner) = (&self.semaphore.redlatch, self.inner);
+        let options = self.options.for_turn(inner.dialect, self.left(), inner.is_http);
+        // The turn has no fence, so it does not need the round that a lock keeps for a seal.
+        let others = self.requests.get() + MIN_LOOKS - inner.nodes.len() as u32;
+        let turn =
+            match redlatch.start(self.semaphore.lock(NEXT_PERMIT).into(), &options, others).await {
+                Err(error) if inner.is_http && error.failure().is_worth_waiting() => {
+                    return self.poll(answering, None, error).await;
+                }
+                result => result?,
+            };
+        if !inner.is_http {
+            let options = self.options.clone().wait(self.left());
+            let waits = self.permits.iter().map(|it| Box::pin(redlatch.acquire(&**it, &options)));
+            // Dropping the others releases permits that were granted at the same moment.
+            return select_ok(waits).await.map(|(guard, _)| guard);
+        }
+        let result = self.poll(answering, Some(&turn), refusal).await;
+        // A function may be frozen before its requests are sent.
+        if inner.wait_until.is_none() {
+            drop(turn.release().await);
+        }
+        result
+    }
+
+    /// Looks for a free permit until the wait is over. Without the turn it looks once, because the
+    /// client that has it may have ended.
+    async fn poll(
+        &self,
+        mut answering: Vec<usize>,
+        turn: Option<&Guard>,
+        mut refusal: Error,
+    ) -> Result<Guard, Error> {
+        let (inner, nodes) = (self.inner, self.inner.nodes.len());
+        let (since, mut is_last) = (inner.now(), self.left().is_zero());
+        loop {
+            let mut view = self.look(answering.first().copied()).await;
+            if view.answering.is_empty() {
+                view = self.look(0..nodes).await;
+                answering = view.answering;
+            } else {
+                // The nodes take turns, because one of them may have a stale key.
+                answering.rotate_left(1);
+            }
+            let if_none_is_free = if refusal.is_contended() { refusal } else { self.all_taken() };
+            refusal = match self.try_each(&view.free, if_none_is_free).await {
+                Err(error) if error.failure().is_worth_waiting() => error,
+                result => return result,
+            };
+            let Some(turn) = turn.filter(|_| !is_last) else { return Err(refusal) };
+            let looks =
+                MAX_REQUESTS.saturating_sub(self.requests.get() + turn.commands() + nodes as u32);
+            let pause =
+                semaphore::pause(looks, inner.now().saturating_duration_since(since), self.left());
+            is_last = pause >= self.left();
+            inner.pause(pause).await;
+        }
+    }
+
+    /// Reads all keys on a majority of these nodes. A user who may not send `MGET`, or a cluster,
+    /// leaves all permits to be tried.
+    async fn look(&self, nodes: impl IntoIterator<Item = usize>) -> View {
+        let turn = self.semaphore.lock(NEXT_PERMIT);
+        let names = iter::once(&turn).chain(&self.permits);
+        let keys = names.map(|name| [&self.inner.key_prefix, name.as_bytes()].concat());
+        let command: Vec<_> = iter::once(b"MGET".to_vec()).chain(keys).collect();
+        let ask = async |node| (node, self.inner.ask(node, command.clone()).await);
+        let mut pending: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
+        self.spend(pending.len());
+        let (majority, mut answers) = (pending.len() / 2 + 1, Vec::new());
+        while answers.len() < majority && answers.len() + pending.len() >= majority {
+            if let Some((node, Ok(Value::Array(values)))) = pending.next().await {
+                answers.push((node, values));
+            }
+        }
+        let is_taken = |index: usize| {
+            !answers.is_empty()
+                && answers.iter().all(|(_, it)| matches!(it.get(index), Some(Value::Text(_))))
+        };
+        let free = (1..).zip(&self.permits).filter(|(index, _)| !is_taken(*index));
+        View {
+            answering: answers.iter().map(|(node, _)| *node).collect(),
+            free: free.map(|(_, permit)| permit.clone()).collect(),
+            has_waiter: is_taken(0),
+        }
+    }
+
+    /// Makes one attempt at each of these permits, until one is granted or the nodes fail.
+    async fn try_each(&self, permits: &[String], mut refusal: Error) -> Result<Guard, Error> {
+        let single = self.options.clone().once();
+        for permit in permits {
+            self.spend(2 * self.inner.nodes.len());
+            match self.semaphore.redlatch.start((&**permit).into(), &single, self.others()).await {
+                Err(error) if error.is_contended() => refusal = error,
+                result => return result,
+            }
+        }
+        Err(refusal)
+    }
+
+    /// The error of a call that has only seen, in a look, that no permit is free for it.
+    fn all_taken(&self) -> Error {
+        let cause = Cause::Contended { retry_after: None };
+        Error::of(cause, Resources::from(&*self.semaphore.name), Votes::new(Vec::new()))
+    }
+
+    /// The requests that an attempt at a permit must leave. A call that can wait does not repeat
+    /// one after a split vote.
+    fn others(&self) -> u32 {
+        let own = SECOND_ATTEMPT_ROUNDS * self.inner.nodes.len() as u32 - 1;
+        if self.options.can_wait() { MAX_REQUESTS.saturating_sub(own) } else { 0 }
+    }
+
+    fn spend(&self, requests: usize) {
+        self.requests.set(self.requests.get() + requests as u32);
+    }
+
+    fn left(&self) -> Duration {
+        self.give_up_at.saturating_duration_since(self.inner.now())
     }
 }

@@ -1,0 +1,76 @@
+// Keeps the attempts of one acquire within the windows of its client.
+import type { Context } from "../context.js";
+import type { Vote } from "../error.js";
+import type { Admission, Window } from "../window.js";
+
+export class Attempts {
+    readonly #context: Context;
+    readonly #giveUpAt: number;
+    /** The window in which the acquire has a slot. */
+    #window: Window | undefined;
+    /** Set while an attempt is under way. */
+    #begunAt: number | undefined;
+    #nodeTimeout = 0;
+    /** The callback of a timer that waits for a slot. */
+    #heldBack: (() => void) | undefined;
+    #isOver = false;
+
+    /** Takes over the slot for the first attempt. */
+    constructor(context: Context, window: Window, giveUpAt: number) {
+        this.#context = context;
+        this.#window = window;
+        this.#giveUpAt = giveUpAt;
+    }
+
+    /** An attempt that takes a reservation has no slot, because the reservation is short. */
+    noteSent(nodeTimeout: number): void {
+        this.#begunAt ??= this.#context.clock.performance();
+        this.#nodeTimeout = nodeTimeout;
+        this.#wakeWithoutSlot();
+    }
+
+    /** Ends an attempt. It has `outageVotes` if too few nodes answered. */
+    noteVerdict(outageVotes?: readonly Vote[]): void {
+        if (this.#begunAt !== undefined)
+            this.#window?.noteVerdict(this.#begunAt, this.#nodeTimeout, outageVotes);
+        this.#begunAt = undefined;
+        this.#leave();
+    }
+
+    /** Ends the acquire. */
+    end(): void {
+        this.#isOver = true;
+        this.#wakeWithoutSlot();
+        this.#leave();
+    }
+
+    /**
+     * Calls `wake` for a timer that has fired. If that may begin a retry, it waits for a slot.
+     * To the state machine, the timer is merely late.
+     */
+    pace(wake: () => void): void {
+        if (this.#isOver || this.#begunAt !== undefined) return wake();
+        const proceed = ({ window }: Admission): void => {
+            if (this.#heldBack !== wake) return window?.leave();
+            this.#heldBack = undefined;
+            this.#window = window;
+            wake();
+            if (this.#isOver || this.#begunAt === undefined) this.#leave();
+        };
+        this.#heldBack = wake;
+        const admission = this.#context.retryWindow.current.enter(Infinity, this.#giveUpAt);
+        if (admission instanceof Promise) void admission.then(proceed);
+        else proceed(admission);
+    }
+
+    /** The module sets no further timer before this one has reached it. */
+    #wakeWithoutSlot(): void {
+        if (this.#heldBack) queueMicrotask(this.#heldBack);
+        this.#heldBack = undefined;
+    }
+
+    #leave(): void {
+        this.#window?.leave();
+        this.#window = undefined;
+    }
+}

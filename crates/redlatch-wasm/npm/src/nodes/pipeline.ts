@@ -1,0 +1,82 @@
+// Lets the commands for one HTTP node share few requests. On Cloudflare, the seventh request of an
+// invocation waits for a connection while its timeout runs.
+import { MAX_OPEN_REQUESTS, MAX_PIPELINE } from "../constants.js";
+import type { Reply, Signal } from "../node.js";
+import { endOfTurn } from "../runtime.js";
+
+export interface Command {
+    readonly args: string[];
+    readonly signal: Signal;
+    resolve(reply: Reply | Promise<Reply>): void;
+    reject(error: unknown): void;
+}
+
+/** Sends commands in one request, and settles them unless that fails. */
+export type Post = (commands: Command[], signal: Signal) => Promise<void>;
+
+export class Pipeline {
+    readonly #post: Post;
+    /** The commands that wait for a request, each with the listener of its signal. */
+    readonly #waiting = new Map<Command, () => void>();
+    readonly #open = new Set<AbortController>();
+    #isScheduled = false;
+
+    constructor(post: Post) {
+        this.#post = post;
+    }
+
+    get isIdle(): boolean {
+        return this.#waiting.size + this.#open.size === 0;
+    }
+
+    send(args: string[], signal: Signal): Promise<Reply> {
+        return new Promise((resolve, reject) => {
+            const command = { args, signal, resolve, reject };
+            const drop = (): void => {
+                this.#waiting.delete(command);
+                reject(signal.reason);
+            };
+            if (signal.aborted) return drop();
+            signal.addEventListener("abort", drop);
+            this.#waiting.set(command, drop);
+            void this.#flush();
+        });
+    }
+
+    async #flush(): Promise<void> {
+        if (this.#isScheduled) return;
+        this.#isScheduled = true;
+        await endOfTurn();
+        this.#isScheduled = false;
+        while (this.#waiting.size > 0 && this.#open.size < MAX_OPEN_REQUESTS) {
+            const commands: Command[] = [];
+            for (const [command, drop] of this.#waiting) {
+                this.#waiting.delete(command);
+                command.signal.removeEventListener("abort", drop);
+                if (commands.push(command) === MAX_PIPELINE) break;
+            }
+            void this.#request(commands);
+        }
+    }
+
+    /** A command whose time is over still gets its answer, which may show a key to release. */
+    async #request(commands: Command[]): Promise<void> {
+        const controller = new AbortController();
+        const close = (): unknown => this.#open.delete(controller) && this.#flush();
+        const abortIfUnwanted = (): void => {
+            if (!commands.every(({ signal }) => signal.aborted)) return;
+            controller.abort(commands[0]?.signal.reason);
+            // A `fetch` of the application may ignore the signal.
+            close();
+        };
+        this.#open.add(controller);
+        for (const { signal } of commands) signal.addEventListener("abort", abortIfUnwanted);
+        try {
+            await this.#post(commands, controller.signal);
+        } catch (error) {
+            for (const { reject } of commands) reject(error);
+        }
+        for (const { signal } of commands) signal.removeEventListener("abort", abortIfUnwanted);
+        close();
+    }
+}

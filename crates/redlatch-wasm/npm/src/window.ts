@@ -1,0 +1,137 @@
+// Bounds the attempts that a client has under way. `load.rs` of the core has the rules.
+import { onAbort } from "./abort.js";
+import { type TimeSource, type Timer, wakeAfter } from "./clock.js";
+import { PROMPT_DIVISOR, SWEEP_INTERVAL } from "./constants.js";
+import type { Vote } from "./error.js";
+import type { Signal } from "./node.js";
+
+/** The end of a wait for a slot. */
+export interface Admission {
+    /** Set if the call has a slot, which it must give back to this window. */
+    readonly window?: Window;
+    /** For how many ms of the wait the nodes were out. */
+    readonly outage: number;
+    /** Set if that has ended the wait: the answers to the latest attempt. */
+    readonly votes?: readonly Vote[];
+}
+
+type Bounds = readonly [fewest: number, usual: number, most: number];
+
+interface Waiter {
+    /** The window's time of outage when the call came. */
+    readonly outageBefore: number;
+    readonly maxOutage: number;
+    readonly deadline: number;
+    resolve(admission: Admission): void;
+    forgetSignal(): void;
+}
+
+export class Window {
+    readonly #clock: TimeSource;
+    readonly #bounds: Bounds;
+    #size: number;
+    #used = 0;
+    #fastest = Infinity;
+    readonly #waiters = new Set<Waiter>();
+    /** It stays open: a new iterator would pass over the places of all deleted waiters. */
+    readonly #order = this.#waiters.values();
+    #timer: Timer | undefined;
+    /** It has `votes` once it counts. */
+    #outage:
+        | { readonly since: number; readonly noticedAt: number; votes?: readonly Vote[] }
+        | undefined;
+    #pastOutages = 0;
+
+    constructor(clock: TimeSource, bounds: Bounds) {
+        this.#clock = clock;
+        this.#bounds = bounds;
+        this.#size = bounds[1];
+    }
+
+    get isIdle(): boolean {
+        return this.#used === 0;
+    }
+
+    /**
+     * Takes a slot. Waits for one until the `deadline`, until the nodes have been out for
+     * `maxOutage` ms, or until the signal aborts.
+     */
+    enter(maxOutage: number, deadline: number, signal?: Signal): Admission | Promise<Admission> {
+        if (signal?.aborted) return { outage: 0 };
+        if (this.#used < this.#size) {
+            // Without attempts, the client has not seen whether an outage has ended.
+            if (this.#used++ === 0) this.#outage = undefined;
+            return { window: this, outage: 0 };
+        }
+        return new Promise((resolve) => {
+            const waiter: Waiter = {
+                outageBefore: this.#outageTime(),
+                maxOutage,
+                deadline,
+                resolve,
+                forgetSignal: onAbort(signal, () => this.#dismiss(waiter, { outage: 0 })),
+            };
+            if (this.#waiters.size === 0) this.#sweepSoon();
+            this.#waiters.add(waiter);
+        });
+    }
+
+    /** Notes the verdict of an attempt. It has `outageVotes` if too few nodes answered. */
+    noteVerdict(begunAt: number, nodeTimeout: number, outageVotes?: readonly Vote[]): void {
+        const now = this.#clock.performance();
+        const [fewest, usual, most] = this.#bounds;
+        if (!outageVotes) {
+            this.#pastOutages = this.#outageTime();
+            this.#outage = undefined;
+            this.#fastest = Math.min(this.#fastest, now - begunAt);
+        } else if (!this.#outage) {
+            this.#outage = { since: begunAt, noticedAt: now };
+        } else if (begunAt >= this.#outage.noticedAt) {
+            this.#outage.votes = outageVotes;
+        }
+        const isPrompt = now - begunAt - this.#fastest < nodeTimeout / PROMPT_DIVISOR;
+        const ifPrompt = this.#waiters.size > 0 ? most : Math.max(this.#size, usual);
+        const goal = outageVotes ? fewest : isPrompt ? ifPrompt : usual;
+        this.#size += Math.sign(goal - this.#size);
+    }
+
+    /** Gives a slot back. */
+    leave(): void {
+        for (this.#used -= 1; this.#used < this.#size && this.#waiters.size > 0; this.#used += 1) {
+            const waiter = this.#order.next().value as Waiter;
+            this.#dismiss(waiter, {
+                window: this,
+                outage: this.#outageTime() - waiter.outageBefore,
+            });
+        }
+    }
+
+    #outageTime(): number {
+        const outage = this.#outage;
+        return this.#pastOutages + (outage?.votes ? this.#clock.performance() - outage.since : 0);
+    }
+
+    #dismiss(waiter: Waiter, admission: Admission): void {
+        this.#waiters.delete(waiter);
+        if (this.#waiters.size === 0) clearTimeout(this.#timer);
+        waiter.forgetSignal();
+        waiter.resolve(admission);
+    }
+
+    /** One timer serves all waiters, of which there may be 100,000. */
+    #sweepSoon(): void {
+        this.#timer = wakeAfter(SWEEP_INTERVAL, () => {
+            this.#sweepSoon();
+            const [now, time, votes] = [
+                this.#clock.performance(),
+                this.#outageTime(),
+                this.#outage?.votes,
+            ];
+            for (const waiter of this.#waiters) {
+                const outage = time - waiter.outageBefore;
+                const isOver = now >= waiter.deadline || (votes && outage >= waiter.maxOutage);
+                if (isOver) this.#dismiss(waiter, { outage, ...(votes && { votes }) });
+            }
+        });
+    }
+}

@@ -1,0 +1,164 @@
+//! Bounds the attempts that a client has under way. [`redlatch_core::load`] has the rules.
+
+use std::boxed::Box;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::mem;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use redlatch_core::load::{PROMPT_DIVISOR, SWEEP_INTERVAL};
+use redlatch_types::Votes;
+
+use super::runtime::Runtime;
+
+/// All its times are those of the steady clock.
+pub(super) struct Window {
+    runtime: Rc<dyn Runtime>,
+    bounds: [usize; 3],
+    state: RefCell<State>,
+}
+
+/// The right to make one attempt. Dropping it lets the next call in.
+pub(super) struct Slot {
+    window: Rc<Window>,
+    taken_at: Duration,
+    /// For how much of the wait for it the nodes were out.
+    pub(super) outage: Duration,
+}
+
+/// A slot; or, if the reason for having none is an outage, the answers to the latest attempt.
+pub(super) type Admission = Result<Slot, Option<Votes>>;
+
+#[derive(Default)]
+struct State {
+    size: usize,
+    used: usize,
+    fastest: Duration,
+    waiters: VecDeque<Waiter>,
+    is_sweeping: bool,
+    outage: Option<Outage>,
+    past_outages: Duration,
+}
+
+struct Waiter {
+    /// The window's time of outage when the call came.
+    outage_before: Duration,
+    max_outage: Duration,
+    deadline: Duration,
+    caller: oneshot::Sender<Admission>,
+}
+
+struct Outage {
+    since: Duration,
+    noticed_at: Duration,
+    /// Set once it counts.
+    votes: Option<Votes>,
+}
+
+impl Window {
+    pub(super) fn new(runtime: Rc<dyn Runtime>, bounds: [usize; 3]) -> Self {
+        let state = State { size: bounds[1], fastest: Duration::MAX, ..State::default() };
+        Self { runtime, bounds, state: RefCell::new(state) }
+    }
+
+    /// Takes a slot. Waits for one until the `deadline`, or until the nodes have been out for
+    /// `max_outage`.
+    pub(super) async fn enter(
+        self: Rc<Self>,
+        max_outage: Duration,
+        deadline: Duration,
+    ) -> Admission {
+        let (caller, admission) = oneshot::channel();
+        let outage_before = self.state.borrow().outage_time(self.runtime.steady());
+        self.state.borrow_mut().waiters.push_back(Waiter {
+            outage_before,
+            max_outage,
+            deadline,
+            caller,
+        });
+        self.admit();
+        let has_to_wait = !self.state.borrow().waiters.is_empty();
+        if has_to_wait && !mem::replace(&mut self.state.borrow_mut().is_sweeping, true) {
+            self.runtime.spawn(Box::pin(self.clone().sweep()));
+        }
+        admission.await.unwrap_or(Err(None))
+    }
+
+    /// Gives the free slots to the first waiters.
+    fn admit(self: &Rc<Self>) {
+        let (now, mut state) = (self.runtime.steady(), self.state.borrow_mut());
+        while state.used < state.size
+            && let Some(waiter) = state.waiters.pop_front()
+        {
+            if !waiter.caller.is_canceled() {
+                state.used += 1;
+                let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
+                // The caller is there, so this does not drop the slot.
+                let _sent =
+                    waiter.caller.send(Ok(Slot { window: self.clone(), taken_at: now, outage }));
+            }
+        }
+    }
+
+    /// Ends the waits whose time is over. One timer serves all, of which there may be 100,000.
+    async fn sweep(self: Rc<Self>) {
+        while self.state.borrow().is_sweeping {
+            self.runtime.sleep(SWEEP_INTERVAL).await;
+            let (now, mut state) = (self.runtime.steady(), self.state.borrow_mut());
+            let votes = state.outage.as_ref().and_then(|outage| outage.votes.clone());
+            for waiter in mem::take(&mut state.waiters) {
+                let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
+                if now >= waiter.deadline || votes.is_some() && outage >= waiter.max_outage {
+                    let _gone = waiter.caller.send(Err(votes.clone()));
+                } else {
+                    state.waiters.push_back(waiter);
+                }
+            }
+            state.is_sweeping = !state.waiters.is_empty();
+        }
+    }
+}
+
+impl Slot {
+    /// Ends the attempt. It has `outage_votes` if too few nodes answered.
+    pub(super) fn end(self, node_timeout: Duration, outage_votes: Option<Votes>) {
+        let Window { runtime, bounds: [fewest, usual, most], state } = &*self.window;
+        let (now, mut state) = (runtime.steady(), state.borrow_mut());
+        let took = now.saturating_sub(self.taken_at);
+        let is_prompt = took.saturating_sub(state.fastest) < node_timeout / PROMPT_DIVISOR;
+        let goal = match outage_votes {
+            Some(_) => *fewest,
+            None if is_prompt && !state.waiters.is_empty() => *most,
+            None if is_prompt => state.size.max(*usual),
+            None => *usual,
+        };
+        state.size = goal.clamp(state.size - 1, state.size + 1);
+        match (outage_votes, &mut state.outage) {
+            (None, _) => {
+                state.past_outages = state.outage_time(now);
+                (state.outage, state.fastest) = (None, state.fastest.min(took));
+            }
+            (Some(_), None) => {
+                state.outage = Some(Outage { since: self.taken_at, noticed_at: now, votes: None });
+            }
+            (votes, Some(outage)) if self.taken_at >= outage.noticed_at => outage.votes = votes,
+            (Some(_), Some(_)) => {}
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.window.state.borrow_mut().used -= 1;
+        self.window.admit();
+    }
+}
+
+impl State {
+    fn outage_time(&self, now: Duration) -> Duration {
+        let outage = self.outage.as_ref().filter(|outage| outage.votes.is_some());
+        self.past_outages + outage.map_or(Duration::ZERO, |outage| now.saturating_sub(outage.since))
+    }
+}

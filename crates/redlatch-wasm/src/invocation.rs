@@ -1,0 +1,96 @@
+//! Tells the invocations of a Worker apart. They share memory, but the requests, timers and tasks
+//! of each end with it, so none may wait for another.
+
+use std::boxed::Box;
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+use std::vec::Vec;
+
+use js_sys::{Promise, Reflect};
+use redlatch_core::load::MAX_INVOCATIONS;
+use wasm_bindgen::prelude::*;
+use wasm_bindgen_futures::{JsFuture, spawn_local};
+
+#[wasm_bindgen]
+extern "C" {
+    #[wasm_bindgen(js_namespace = performance, js_name = now)]
+    fn performance_now() -> f64;
+
+    type WebSocketPair;
+    #[wasm_bindgen(constructor, catch)]
+    fn new() -> Result<WebSocketPair, JsValue>;
+}
+
+/// More than the tasks that run between an answer and the commands that follow from it.
+const TURN_STEPS: usize = 8;
+
+/// Says whether it is certainly called in the invocation that has made it.
+pub(crate) type Mark = Box<dyn Fn() -> bool>;
+
+/// A queue of which each invocation has its own, for as long as it uses it.
+pub(crate) struct PerInvocation<T> {
+    /// The one that was used last comes first.
+    entries: RefCell<Vec<(Mark, Weak<T>)>>,
+}
+
+impl<T> PerInvocation<T> {
+    pub(crate) const fn new() -> Self {
+        Self { entries: RefCell::new(Vec::new()) }
+    }
+
+    /// Returns the queue of this invocation, which `create` makes if there is none.
+    pub(crate) fn current(&self, create: impl FnOnce() -> (Mark, T)) -> Rc<T> {
+        let mut entries = self.entries.borrow_mut();
+        entries.retain(|(_, value)| value.strong_count() > 0);
+        if let Some(index) = entries.iter().position(|(is_current, _)| is_current())
+            && let Some(value) = entries[index].1.upgrade()
+        {
+            entries[..=index].rotate_right(1);
+            return value;
+        }
+        let (mark, value) = create();
+        let value = Rc::new(value);
+        entries.insert(0, (mark, Rc::downgrade(&value)));
+        entries.truncate(MAX_INVOCATIONS);
+        value
+    }
+}
+
+/// Marks the current invocation. A runtime that does not isolate requests has only one.
+pub(crate) fn mark() -> Mark {
+    let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
+    if !has("WebSocketPair") && !has("EdgeRuntime") {
+        return Box::new(|| true);
+    }
+    // workerd throws if an invocation touches an I/O object of another. This one is never
+    // connected.
+    let socket =
+        WebSocketPair::new().and_then(|pair| Reflect::get_u32(&pair, 0)).unwrap_or_default();
+    let is_current =
+        move || Reflect::get(&socket, &"readyState".into()).is_ok_and(|it| it.as_f64().is_some());
+    if is_current() {
+        return Box::new(is_current);
+    }
+    // In any runtime, one turn of the event loop belongs to one invocation.
+    let is_this_turn = Rc::new(Cell::new(true));
+    let flag = is_this_turn.clone();
+    spawn_local(async move {
+        end_of_turn().await;
+        flag.set(false);
+    });
+    Box::new(move || is_this_turn.get())
+}
+
+/// Completes late in the current turn of the event loop.
+pub(crate) async fn end_of_turn() {
+    for _ in 0..TURN_STEPS {
+        // It is never rejected.
+        drop(JsFuture::from(Promise::resolve(&JsValue::NULL)).await);
+    }
+}
+
+/// Reads the engine's steady clock, which in a Worker advances only between turns.
+pub(crate) fn steady() -> Duration {
+    Duration::from_secs_f64(performance_now() / 1e3)
+}
