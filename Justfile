@@ -130,6 +130,7 @@ properties FACTOR="100":
 # What is too slow for every commit: larger models, a million seeds, each crate by itself, unused dependencies, a release
 [group('test')]
 nightly: properties alone unused fuzz release-test accuracy (doubt "sim --seeds 1000000") (doubt "model --nightly") (doubt "bugs") \
+    (sim-npm "--seeds 100000") sim-npm-canary \
     (run "live --random 200") (run "live --random 200 --adapter wasm") (run "live --random 10 --backend containers") \
     (run "live --smoke --backend containers") (run "live --smoke --backend containers --adapter wasm")
 
@@ -160,6 +161,17 @@ npm-test *ARGS:
     scripts/commands.sh
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/test.js {{ ARGS }}
+
+# The npm package in virtual time, e.g. `just sim-npm --seeds 100000`, or `--seed 7` for the commands of one run
+[group('test')]
+sim-npm *ARGS:
+    node crates/redlatch-wasm/npm/scripts/test.js --prepare
+    @scripts/sim-npm.sh {{ ARGS }}
+
+# Does that simulation find the faults of release 0.1.1?
+[group('test')]
+sim-npm-canary:
+    @scripts/sim-npm-canary.sh
 
 # One table of behaviour with all four clients, e.g. `just conformance --test-name-pattern=revoke`
 [group('test')]
@@ -292,6 +304,11 @@ bench-core *ARGS:
 [group('measure')]
 bench-wasm:
     node crates/redlatch-wasm/npm/scripts/bench.js bench.js
+
+# Time and memory of 10,000 and 100,000 locks at once in Node, beside node-redlock: three minutes
+[group('measure')]
+bench-burst:
+    node crates/redlatch-wasm/npm/scripts/bench.js bench-burst.js
 
 # Times and requests of a Worker in workerd, beside @upstash/lock: two minutes; see docs/bench.md
 [group('measure')]

@@ -25,6 +25,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 LOGS = ROOT / "target/test-logs"
 NPM = "crates/redlatch-wasm/npm/scripts/test.js"
+REPORTER = ROOT / "crates/redlatch-wasm/npm/test/lib/reporter.js"
+LIMITS = "tests/simulation/limits.test.js"
 
 # The test programs of each stage, by their packages. `just test-rest` runs all others.
 CARGO_TESTS = {
@@ -41,6 +43,7 @@ ABOUT = {
     "command": "the command on real servers",
     "simulator": "the protocol in virtual time, 500 seeds of each profile",
     "edge": "the edge driver in Node and workerd",
+    "npm": "the npm package in virtual time, 3,000 seeds",
     "live": "the native driver on real servers that fail",
 }
 # Each stage begins when these have ended. Several run at once, because most tests wait for servers.
@@ -55,6 +58,7 @@ AFTER = {
     "command": BUILT,
     "simulator": [*BUILT, "command"],
     "edge": [*BUILT, "package"],
+    "npm": ["setup", "package"],
     # Its runs are in real time, so it lets the busiest stages end first.
     "live": [*BUILT, "native", "simulator"],
 }
@@ -65,7 +69,8 @@ SHOWN = {"setup", "build", "package"}
 # How cargo, Node and the harness report a test that has passed, and one that has failed.
 PASSED = re.compile(r"^test \S+ .*\.\.\. ok$|^ok: |^passed  ")
 FAILED = re.compile(
-    r"^test (\S+) .*\.\.\. (?:FAILED|ignored)|^failed: (.*)|^(?:FAILED|unknown|skipped) +([a-z-]+) "
+    r"^test (\S+) .*\.\.\. (?:FAILED|ignored)|^failed: (.*)|^FAILED seed (\d+)"
+    r"|^(?:FAILED|unknown|skipped) +([a-z-]+) "
 )
 # The simulator prints a row for each profile, whatever its verdict.
 PROFILE = re.compile(r"^[a-z]+ +500 ")
@@ -123,8 +128,13 @@ class Stages:
             # A failure outside of all tests has the name of the file.
             is_test = test and not test.endswith(".js")
             chosen = [f"--test-name-pattern={re.escape(test or '')}"] if is_test else []
-            reporter = "--test-reporter=./lib/reporter.js"
+            reporter = f"--test-reporter={REPORTER}"
             yield ["node", NPM, "--prepared", reporter, *chosen, "edge.test.js"], ROOT
+        elif stage == "npm":
+            if not test or test.isdigit():
+                yield ["scripts/sim-npm.sh", *(["--seed", test] if test else [])], ROOT
+            if not test or not test.isdigit():
+                yield ["node", f"--test-reporter={REPORTER}", LIMITS], ROOT
         elif stage == "simulator":
             yield [self.programs["redlatch-harness"][0], "sim", "--seeds", "500"], ROOT
         elif stage == "live":

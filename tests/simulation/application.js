@@ -1,0 +1,201 @@
+// A correct application on a bad day. Its one fault is far shorter than its waits and ttls, or
+// strikes only a minority, so every error is a finding.
+import { createNodes } from "./node.js";
+import { all, at, createInvocation, imitate, note, pick, random, sleep, world } from "./world.js";
+
+const [TTL, WAIT, KEEP, PERMITS] = [60_000, 25_000, 3_600_000, 2];
+/** Over HTTP, a call with the default wait makes so many requests at most. */
+const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
+/** How many calls that came clearly later may be served before a waiter, without a fault. */
+const MAX_OVERTAKEN = 4;
+
+/** Each takes the lock of `name` for the time of `work`. */
+const calls = {
+    using: ({ client }, name, options, work) => client.using(name, TTL, options, work),
+    readers: ({ client }, name, options, work) => client.using(name, TTL, options, work),
+    several: ({ client }, name, options, work) => client.using([`{${name}}a`, `{${name}}${pick("b", "c")}`], TTL, options, work),
+    once: ({ api, client }, name, options, work) => api.runOnce(client, name, 1, KEEP, options, work),
+    lead: ({ api, client }, name, options, work) => api.lead(client, name, TTL, options, work),
+    semaphore: ({ api, client }, name, options, work) => new api.Semaphore(client, name, PERMITS).using(TTL, options, work),
+    "drop-in": ({ client }, name, _, work) => client.using([name], TTL, { retryCount: WAIT / 200 }, work),
+    async acquire({ client, plan }, name, options, work) {
+        const lock = await client.acquire(name, TTL, options);
+        await work(undefined, lock);
+        await lock.release().catch((error) => (error.name === "UnconfirmedError" && plan.fault.kind !== "none") || Promise.reject(error));
+    },
+};
+
+/**
+ * Draws a situation. Its `load` is one of these:
+ *
+ * rivals  a few calls for one lock, some of which give up
+ * stream  workers that take one lock again and again, beside a call that waits for it
+ * burst   many calls of one client at once, for different locks
+ * ending  two such bursts on the global client of a worker; one of their invocations ends half-way
+ * lists   a burst for locks that a client with another list of nodes holds
+ */
+export function draw() {
+    const load = random() < 0.9 ? "rivals" : random() < 0.8 ? "stream" : pick("burst", "burst", "ending", "lists");
+    const transport = load === "lists" || (load !== "ending" && pick(true, false)) ? "socket" : pick("pipelines", "pipelines", "requests");
+    const isSocket = transport === "socket";
+    const nodes = load === "lists" ? 5 : pick(1, 3, 3, isSocket ? 5 : 3);
+    const from = random() * 1200;
+    const kind = ["stream", "lists"].includes(load) ? "none" : pick("none", "outage", "hang", "lost answers");
+    return {
+        load,
+        transport,
+        nodes,
+        call: load === "stream" ? pick("using", "semaphore") : pick(...Object.keys(calls).filter((it) => isSocket || it !== "drop-in")),
+        runtime: isSocket ? "node" : load === "ending" ? pick("workerd", "other edge") : "workerd",
+        trip: load === "stream" ? pick(2, 20) : pick(2, 30, 100),
+        wait: load === "stream" ? pick(DEFAULT_WAIT, WAIT) : WAIT,
+        // A slow client needs few calls to be overloaded.
+        cost: load === "burst" && isSocket ? 1.5 / nodes : 0.02,
+        fault: { kind, nodes: pick(nodes, 1), from, to: from + pick(300, 1000) },
+    };
+}
+
+export class Application {
+    findings = new Set();
+    #api;
+    #plan;
+    #nodes;
+    /** For each name: who is at work, how often work has begun, and the last fence of a writer. */
+    #resources = new Map();
+    #waiters = new Set();
+
+    constructor(api, plan) {
+        [this.#api, this.#plan, this.#nodes] = [api, plan, createNodes(plan)];
+        imitate(plan.runtime);
+    }
+
+    async run() {
+        await this[this.#plan.load]();
+        // Releases are repeated at growing intervals.
+        await new Promise((wake) => at(Math.max(world.now, this.#plan.fault.to) + 5000, wake));
+        for (const name of this.#resources.keys()) {
+            const keys = [name, `{${name}}a`, `${name}#1`, `${name}#2`, `${name}#next`];
+            const values = this.#nodes.map((node) => node.execute(["MGET", ...keys]));
+            const isTaken = (_, index) => 2 * values.filter((ofNode) => ofNode[index]).length > values.length;
+            if (!name.startsWith("ended") && keys.some(isTaken)) this.#find("a key without a holder");
+        }
+    }
+
+    rivals() {
+        const common = pick(undefined, this.#client());
+        const count = pick(1, 2, 4);
+        // Alone, a call has the time to be renewed.
+        const ms = () => (count === 1 && this.#plan.call !== "acquire" && random() < 0.1 ? TTL * 1.2 : pick(20, 400));
+        return all(count, () => this.#invoke(random() * 500, () => {
+            const controller = new AbortController();
+            if (random() < 0.15) setTimeout(() => controller.abort(), random() * 600);
+            return this.#call(common ?? this.#client(), "job", ms(), controller.signal);
+        }));
+    }
+
+    async stream() {
+        let isServed = false;
+        const workers = all(PERMITS, async () => {
+            for (const client = this.#client(); !isServed; ) await this.#invoke(0, () => this.#call(client, "job", 190 + 20 * random()));
+        });
+        await this.#invoke(300 + random() * 200, () => this.#call(this.#client(), "job", 20));
+        isServed = true;
+        await workers;
+    }
+
+    burst(client = this.#client(), prefix = "job", onStart = () => {}) {
+        const count = { socket: 400, pipelines: pick(50, 100), requests: 40 }[this.#plan.transport];
+        // A client that cannot tell invocations apart joins only the commands of one turn.
+        const isFew = this.#plan.runtime === "other edge";
+        const spread = pick(0, 50);
+        return this.#invoke(prefix === "job" ? 10 : 0, () => (onStart(), all(isFew ? 6 : count, async (index) => {
+            if (spread) await sleep(random() * spread);
+            await this.#call(client, prefix + index, 10 + random() * spread);
+        })));
+    }
+
+    ending() {
+        const client = this.#client();
+        void this.burst(client, "ended", () => setTimeout(() => (world.invocation.hasEnded = true), random() * 3 * this.#plan.trip));
+        return this.burst(client);
+    }
+
+    async lists() {
+        const { Redlatch, ioredis } = this.#api;
+        const nodes = this.#nodes.map((node) => ioredis(node.connect()));
+        const late = (node) => ({ ...node, send: (...args) => node.send(...args).finally(() => sleep(this.#plan.trip / 2)) });
+        // The node that both lists have answers first, so its rejection prevents the grant.
+        const [holder, client] = [new Redlatch(nodes.slice(0, 3)), new Redlatch([nodes[2], ...nodes.slice(3).map(late)])];
+        for (let round = 0; round < 2; round += 1) await all(20, (index) => client.using(`warm${index}`, TTL, () => {}));
+        await all(20, (index) => holder.acquire(`held${index}`, TTL));
+        await sleep(500);
+        await all(20, (index) => client.tryAcquire(`held${index}`, TTL).then(() => this.#find("two holders"), () => {}));
+    }
+
+    #client() {
+        const { Redlatch, Redlock, ioredis, upstash } = this.#api;
+        const { call, transport } = this.#plan;
+        if (call === "drop-in") return new Redlock(this.#nodes.map((node) => node.connect()));
+        const options = { token: "secret", ...(transport === "requests" && { batch: false }) };
+        return new Redlatch(this.#nodes.map((node) =>
+            transport === "socket" ? ioredis(node.connect()) : upstash({ url: `https://n${node.index}.test`, fetch: node.fetch, ...options })));
+    }
+
+    /** Runs `handler` after `ms`. In a worker, its invocation ends when `waitUntil` has no work. */
+    #invoke(ms, handler) {
+        const invocation = this.#plan.runtime === "node" ? null : createInvocation();
+        return new Promise((resolve) => at(world.now + ms, async () => {
+            resolve(await handler());
+            if (!invocation) return;
+            while (invocation.background.length > 0) await invocation.background.pop();
+            invocation.hasEnded = true;
+        }, invocation));
+    }
+
+    async #call(client, name, ms, signal) {
+        const { invocation } = world;
+        const plan = this.#plan;
+        const caller = { since: world.now, overtaken: 0, isReader: plan.call === "readers" && pick(true, false) };
+        const options = { wait: plan.wait, signal, shared: caller.isReader, ...(invocation && { waitUntil: (work) => invocation.background.push(work) }) };
+        if (!this.#resources.has(name)) this.#resources.set(name, { holders: new Set(), runs: 0, fence: 0 });
+        const resource = this.#resources.get(name);
+        const work = async (_, lock) => {
+            note(() => `the call of ${caller.since.toFixed(1)} works on ${name}`);
+            if (world.invocation !== invocation) this.#find("work runs in another invocation");
+            if (plan.wait === DEFAULT_WAIT && invocation?.requests > MAX_REQUESTS) this.#find("too many requests");
+            this.#enter(resource, caller, lock);
+            await sleep(ms);
+            resource.holders.delete(caller);
+            // A job that was asked to stop is not done.
+            if (signal?.aborted) resource.runs -= 1;
+        };
+        this.#waiters.add(caller);
+        try {
+            const outcome = await calls[plan.call]({ api: this.#api, client, plan }, name, options, work);
+            if (outcome?.state && resource.runs !== 1 && !signal?.aborted) this.#find(`the job ran ${resource.runs} times`);
+        } catch (error) {
+            if (error !== signal?.reason) this.#find(error.name, error.message);
+        }
+        this.#waiters.delete(caller);
+    }
+
+    #enter(resource, caller, lock) {
+        const { call, load, trip } = this.#plan;
+        const holders = [...resource.holders.add(caller)];
+        resource.runs += 1;
+        if (holders.length > (call === "semaphore" ? PERMITS : 1) && !holders.every((it) => it.isReader)) this.#find("two holders");
+        if (lock && call !== "semaphore" && !caller.isReader) {
+            if (lock.fence <= resource.fence) this.#find("a fence did not rise");
+            resource.fence = lock.fence;
+        }
+        this.#waiters.delete(caller);
+        if (load !== "stream") return;
+        for (const waiter of this.#waiters)
+            if (waiter.since + trip < caller.since && ++waiter.overtaken > MAX_OVERTAKEN) this.#find("a waiter is passed over");
+    }
+
+    #find(finding, detail = "") {
+        note(() => `FINDING ${finding} ${detail}`);
+        this.findings.add(finding);
+    }
+}

@@ -1,0 +1,99 @@
+// The promises of docs/limits.md about overload, each in one fixed situation in virtual time.
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+import { test } from "node:test";
+import { createNodes } from "./node.js";
+import { all, createInvocation, imitate, run, sleep, world } from "./world.js";
+
+const { Redlatch, Semaphore, ioredis, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
+const [TTL, HOUR] = [60_000, 3_600_000];
+
+const simulated = (name, body) => test(name, async () => assert.ok(await run(1, body), "a call hangs"));
+const hanging = (nodes, to = HOUR) => ({ fault: { kind: "hang", nodes, from: 0, to } });
+const nodesOf = (plan) => createNodes({ nodes: 3, trip: 10, cost: 0.02, ...hanging(0), ...plan });
+const outcomes = async (count, call) => new Set(await all(count, (id) => call(`job${id}`).then(() => "ok", (error) => error.name ?? error)));
+
+function service(nodes, wrap = (node) => node) {
+    imitate("node");
+    return new Redlatch(nodes.map((node) => ioredis(node.connect())).map(wrap));
+}
+
+function worker(nodes, options) {
+    imitate("workerd");
+    world.invocation = createInvocation();
+    return new Redlatch(nodes.map(({ index, fetch }) => upstash({ url: `https://n${index}.test`, token: "secret", fetch, ...options })));
+}
+
+for (const hung of [0, 1]) {
+    simulated(`50 jobs take a second and 24 requests at most while ${hung} of 3 nodes hang`, async () => {
+        const client = worker(nodesOf({ trip: 100, ...hanging(hung) }));
+        assert.deepEqual(await outcomes(50, (job) => runOnce(client, job, 1, HOUR, () => sleep(10))), new Set(["ok"]));
+        assert.ok(world.now <= 1000 && world.invocation.requests <= 24, `${world.now} ms, ${world.invocation.requests} requests`);
+    });
+}
+
+simulated("a free permit takes one round trip and one request to each node", async () => {
+    await new Semaphore(worker(nodesOf({ trip: 100 })), "exports", 2).acquire(TTL);
+    assert.deepEqual([world.now < 150, world.invocation.requests], [true, 3]);
+});
+
+for (const [batch, wait] of [[true, 10_000], [false, 10_000], [true, 30_000], [false, 30_000]]) {
+    simulated(`a wait of ${wait} ms for a permit takes 40 requests at most with batch: ${batch}`, async () => {
+        const semaphore = () => new Semaphore(client, "exports", 1);
+        const client = worker(nodesOf(), { batch });
+        await semaphore().acquire(TTL);
+        world.invocation.requests = 0;
+        await assert.rejects(semaphore().acquire(TTL, { wait }), { name: "ContendedError" });
+        assert.ok(world.now >= wait && world.invocation.requests <= 40, `${world.invocation.requests}`);
+    });
+}
+
+simulated("`tryAcquire` waits for a slot, and releases that take long to read are confirmed", async () => {
+    const client = service(nodesOf({ cost: 0.5 }));
+    const locks = await all(1000, (id) => client.tryAcquire(`job${id}`, TTL));
+    await Promise.all(locks.map((lock) => lock.release()));
+});
+
+simulated("a process that stands still fails only the attempts that are under way", async () => {
+    const client = service(nodesOf());
+    setTimeout(() => (world.now += 2000), 2);
+    const failed = await all(500, (id) => client.tryAcquire(`job${id}`, TTL).then(() => false, () => true));
+    assert.equal(failed.lastIndexOf(true), 31);
+});
+
+simulated("an outage ends the calls without a slot with their wait, and a signal at once", async () => {
+    const [client, controller] = [service(nodesOf(hanging(2))), new AbortController()];
+    const calls = outcomes(1000, (job) => client.acquire(job, TTL, { wait: 3000 }));
+    setTimeout(() => controller.abort(), 100);
+    await assert.rejects(client.acquire("last", TTL, { signal: controller.signal }), /aborted/);
+    assert.equal(world.now, 100);
+    assert.ok((await calls).has("NoQuorumError") && world.now >= 3000 && world.now < 3700, `${world.now}`);
+});
+
+simulated("calls that wait for taken locks hold up no call for a free one", async () => {
+    const nodes = nodesOf();
+    const [holder, client] = [service(nodes), service(nodes)];
+    await outcomes(300, (job) => holder.acquire(job, TTL));
+    void outcomes(300, (job) => client.acquire(job, TTL));
+    await sleep(1500);
+    const before = world.now;
+    await client.acquire("free", TTL);
+    assert.ok(world.now - before < 30);
+});
+
+simulated("a job that cannot begin while its run is remembered says that the client is overloaded", async () => {
+    const client = service(nodesOf({ cost: 0.5 }));
+    assert.deepEqual(await outcomes(1000, (job) => runOnce(client, job, 1, 5000, () => {})), new Set(["ok", "OverloadedError"]));
+});
+
+simulated("a node that hangs collects few commands, and keeps no key when it is back", async () => {
+    const nodes = nodesOf(hanging(1, 10_000));
+    let commands = 0;
+    const counted = (node) => ({ ...node, send: (...args) => ((commands += 1), node.send(...args)) });
+    const client = service(nodes, (node, index) => (index === 0 ? counted(node) : node));
+    assert.deepEqual(await outcomes(2500, (job) => client.using(job, TTL, () => {})), new Set(["ok"]));
+    assert.ok(commands < 2200, `${commands}`);
+    await sleep(12_000);
+    await client.acquire("job0", TTL);
+    assert.equal(nodes[0].execute(["MGET", ...(await all(2500, (id) => `job${id}`))]).filter(Boolean).length, 1);
+});

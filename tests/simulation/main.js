@@ -1,0 +1,51 @@
+// Runs the packed npm package in virtual time, against the model of a node: `just sim-npm`.
+//
+//   --seeds COUNT     how many situations to try
+//   --seed FIRST      where to begin; without --seeds, prints the commands of that one
+//   --package FOLDER  a project that has installed another version of the package
+import { createRequire } from "node:module";
+import { resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { Application, draw } from "./application.js";
+import { run, world } from "./world.js";
+
+/** How many commands before its first finding a failure prints. */
+const CONTEXT = 60;
+
+const text = { type: "string" };
+const { values } = parseArgs({ options: { seeds: text, seed: text, package: text } });
+const [first, count] = [Number(values.seed ?? 1), Number(values.seeds ?? (values.seed ? 1 : 3000))];
+if (!Number.isInteger(first + count) || count < 1) throw new Error("--seed and --seeds take whole numbers");
+const require = createRequire(resolve(values.package ?? `${import.meta.dirname}/../../target/npm/fresh`, "package.json"));
+const api = { ...require("redlatch"), Redlock: require("redlatch/redlock").default };
+
+async function play(seed, trace) {
+    let plan, application;
+    world.trace = trace;
+    const hasEnded = await run(seed, () => (application = new Application(api, (plan = draw()))).run());
+    return { plan, trace, time: world.now, findings: hasEnded ? [...application.findings] : ["a call hangs"] };
+}
+
+// Clients with different lists warn of each other.
+process.emitWarning = () => {};
+Error.stackTraceLimit = 0;
+const [kinds, failures] = [new Map(), new Map()];
+for (let seed = first; seed < first + count; seed += 1) {
+    const { plan, time, findings } = await play(seed);
+    if (seed % 100 === 0 && (await play(seed)).time !== time) findings.push("the seed does not repeat");
+    const kind = plan.load === "lists" ? "lists" : `${plan.load} of ${plan.call} by ${plan.transport}`;
+    kinds.set(kind, (kinds.get(kind) ?? true) && findings.length === 0);
+    for (const finding of findings) failures.set(`${kind}: ${finding}`, [...(failures.get(`${kind}: ${finding}`) ?? []), seed]);
+}
+
+const shown = count === 1 ? first : failures.values().next().value?.[0];
+if (shown !== undefined) {
+    const { plan, trace } = await play(shown, []);
+    const end = trace.findIndex((line) => line.includes("FINDING")) + 1 || trace.length;
+    console.log([...(count === 1 ? trace : trace.slice(0, end).slice(-CONTEXT)), `seed ${shown}: ${JSON.stringify(plan)}`].join("\n"));
+}
+for (const [kind, hasPassed] of [...kinds].sort()) if (hasPassed) console.log(`ok: ${kind}`);
+for (const [finding, seeds] of [...failures].sort())
+    console.log(`FAILED seed ${seeds[0]}, and ${seeds.length - 1} more: ${finding}; replay: just sim-npm --seed ${seeds[0]}`);
+console.log(`${count} seeds, ${new Set([...failures.values()].flat()).size} with findings`);
+process.exitCode = failures.size > 0 ? 1 : 0;

@@ -1,0 +1,64 @@
+//! The model of a node, for `../node.js`. Commands and replies pass through one buffer as text.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use redlatch_node::{Node, Notified, Value, reservation};
+
+thread_local! {
+    static NODES: RefCell<BTreeMap<u32, Node>> = RefCell::default();
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Gives the buffer this length, and returns where it is.
+#[unsafe(no_mangle)]
+extern "C" fn buffer(len: usize) -> *mut u8 {
+    BUFFER.with_borrow_mut(|buffer| {
+        buffer.resize(len, 0);
+        buffer.as_mut_ptr()
+    })
+}
+
+/// Forgets all nodes.
+#[unsafe(no_mangle)]
+extern "C" fn reset() {
+    NODES.take();
+}
+
+/// Runs a command. The buffer has the subscribed channels and then each argument, with a zero byte
+/// between them. It gets the reply and then each notified waiter, in JSON. Returns its length.
+#[unsafe(no_mangle)]
+extern "C" fn execute(node: u32, now_ms: f64) -> usize {
+    let input = BUFFER.take();
+    let parts: Vec<_> = input.split(|byte| *byte == 0).collect();
+    let Some((channels, args)) = parts.split_first() else { return 0 };
+    let mut output = Vec::new();
+    let reply = NODES.with_borrow_mut(|nodes| {
+        let node = nodes.entry(node).or_insert_with(|| Node::new(u64::from(node) + 1));
+        node.execute(now_ms as u64, args, &mut |nonce| {
+            let digits = reservation(nonce).to_hex();
+            if !channels.windows(16).any(|client| digits.starts_with(client)) {
+                return Notified::NoListener;
+            }
+            output.push(Value::Bytes(digits[..32].into()));
+            Notified::Delivered
+        })
+    });
+    output.insert(0, reply);
+    BUFFER.set(json(&Value::Array(output)).into_bytes());
+    BUFFER.with_borrow(Vec::len)
+}
+
+/// The texts are ASCII, for which a string literal of Rust is also one of JSON.
+fn json(value: &Value) -> String {
+    match value {
+        Value::Nil => "null".to_owned(),
+        Value::Int(int) => int.to_string(),
+        Value::Status(text) => format!("{text:?}"),
+        Value::Bytes(text) => format!("{:?}", String::from_utf8_lossy(text)),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(","))
+        }
+        Value::Error(text) => format!("{{\"error\":{text:?}}}"),
+    }
+}

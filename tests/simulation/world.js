@@ -1,0 +1,103 @@
+// Virtual time and seeded randomness for the whole process.
+//
+// Each event is one turn of the event loop, and belongs to an invocation of a worker or to none. An
+// invocation that has ended gets no further turn.
+import crypto from "node:crypto";
+
+const EPOCH = 1_800_000_000_000;
+/** A run that takes longer hangs. */
+const MAX_MS = 3_600_000;
+
+export const world = { now: 0, invocation: undefined, trace: undefined };
+let state = 0;
+/** The latest comes first. */
+let events = [];
+
+/** Runs `main` from time zero, and resolves to whether it has ended. */
+export async function run(seed, main) {
+    [world.now, world.invocation, state, events] = [0, undefined, Math.imul(seed, 0x9e3779b1), []];
+    let isOver = false;
+    const ended = main();
+    ended.catch(() => {}).then(() => (isOver = true));
+    for (await turn(); !isOver; await turn()) {
+        let event = events.pop();
+        while (event && (!event.wake || event.invocation?.hasEnded)) event = events.pop();
+        if (!event || event.time > MAX_MS) return false;
+        [world.now, world.invocation] = [Math.max(world.now, event.time), event.invocation];
+        event.wake(event.time);
+    }
+    return ended.then(() => true);
+}
+
+/** Resolves when all other microtasks have run. */
+const turn = () => new Promise((resolve) => queueMicrotask(() => process.nextTick(resolve)));
+
+/** Calls `wake` with its time. That is before now if the process was busy. */
+export function at(time, wake, invocation = null) {
+    const event = { time, wake, invocation };
+    let [low, high] = [0, events.length];
+    while (low < high) {
+        const middle = (low + high) >> 1;
+        if (events[middle].time > time) low = middle + 1;
+        else high = middle;
+    }
+    events.splice(low, 0, event);
+    return event;
+}
+
+export function random() {
+    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
+    return (Math.imul(state ^ (state >>> 15), 0x85ebca6b) >>> 0) / 2 ** 32;
+}
+
+export const pick = (...choices) => choices[Math.floor(random() * choices.length)];
+export const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
+export const all = (count, task) => Promise.all(Array.from({ length: count }, (_, index) => task(index)));
+export const createInvocation = () => ({ open: new Set(), waiting: new Set(), background: [], requests: 0 });
+export const wallClock = () => EPOCH + Math.floor(world.now);
+export const note = (text) => world.trace?.push(`${world.now.toFixed(1).padStart(9)} ${text()}`);
+
+/** Makes the runtime look like Cloudflare's, like another that isolates requests, or like Node. */
+export function imitate(runtime) {
+    delete globalThis.WebSocketPair;
+    delete globalThis.EdgeRuntime;
+    if (runtime === "other edge") globalThis.EdgeRuntime = "simulated";
+    if (runtime === "workerd") globalThis.WebSocketPair = WebSocketPair;
+}
+
+class WebSocketPair {
+    0 = this;
+    #owner = world.invocation;
+
+    get readyState() {
+        if (world.invocation !== this.#owner) throw "Cannot perform I/O on behalf of a different request";
+        return 1;
+    }
+}
+
+/** Node's own takes most of the time of a run. */
+class AbortController {
+    #listeners = new Set();
+    signal = Object.assign(new AbortSignal(), {
+        addEventListener: (_, listener) => this.#listeners.add(listener),
+        removeEventListener: (_, listener) => this.#listeners.delete(listener),
+    });
+
+    abort(reason = "aborted") {
+        if (this.signal.reason !== undefined) return;
+        this.signal.reason = reason;
+        for (const listener of this.#listeners) listener();
+    }
+}
+
+class AbortSignal {
+    get aborted() {
+        return this.reason !== undefined;
+    }
+}
+
+globalThis.AbortController = AbortController;
+globalThis.setTimeout = (wake, ms) => at(world.now + Math.max(ms || 0, 1), () => wake(), world.invocation);
+globalThis.clearTimeout = (timer) => timer && (timer.wake = undefined);
+[Date.now, performance.now, Math.random] = [wallClock, () => world.now, random];
+crypto.randomFillSync = (bytes) => (bytes.set(bytes.map(() => random() * 256)), bytes);
