@@ -145,8 +145,9 @@ export const table = {
             work: [async (scene) => assert.deepEqual(await scene.contents(), all("record"))],
             outcome: "ran",
         },
-        "a new call leaves a free permit to a waiter": {
+        "a new call leaves the last free permit to a waiter": {
             given: [
+                permits(1),
                 (scene) => scene.set("lock", undefined, undefined, "#next"),
                 (scene) => scene.onKey("redlatch:queue:{NAME#next}", () => scene.set("record").then(() => scene.set("free", undefined, undefined, "#next"))),
             ],
@@ -156,7 +157,7 @@ export const table = {
             except: Object.fromEntries(["native", "fred", "command"].map((client) => [client, "the nodes reserve the permit for its waiters"])),
         },
         "a waiter that has died keeps no call from a free permit": {
-            given: [(scene) => scene.set("lock", undefined, undefined, "#next")],
+            given: [permits(1), (scene) => scene.set("lock", undefined, undefined, "#next")],
             call: { ...permit, wait: 300 },
             outcome: "ran",
         },

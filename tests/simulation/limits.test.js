@@ -97,3 +97,35 @@ simulated("a node that hangs collects few commands, and keeps no key when it is 
     await client.acquire("job0", TTL);
     assert.equal(nodes[0].execute(["MGET", ...(await all(2500, (id) => `job${id}`))]).filter(Boolean).length, 1);
 });
+
+simulated("calls for one lock keep their wait behind a burst", async () => {
+    const client = service(nodesOf({ cost: 0.5 }));
+    void outcomes(1000, (job) => client.acquire(job, TTL));
+    assert.deepEqual(await outcomes(5, () => client.using("same", TTL, { wait: 1000 }, () => sleep(20))), new Set(["ok"]));
+});
+
+simulated("keys of another type fail no other call", async () => {
+    const refuse = () => sleep(100).then(() => Promise.reject(new Error("WRONGTYPE")));
+    const client = service(nodesOf(), (node) => ({ send: (args) => (args[3].startsWith("job") ? refuse() : node.send(args)), prefersHashes: true }));
+    void outcomes(200, (job) => client.tryAcquire(job, TTL));
+    await client.tryAcquire("free", TTL);
+});
+
+simulated("a service renews more locks over HTTP than two requests can carry", async () => {
+    const client = worker(nodesOf({ nodes: 1, trip: 100 }));
+    imitate("node");
+    world.invocation.connections = Infinity;
+    assert.deepEqual(await outcomes(2000, (job) => client.using(job, 3000, () => sleep(10_000))), new Set(["ok"]));
+});
+
+simulated("a command with a short timeout waits for no open request", async () => {
+    const client = worker(nodesOf({ nodes: 1, trip: 200 }));
+    await all(6, (id) => sleep(10 * id).then(() => client.tryAcquire(`job${id}`, 1000)));
+});
+
+simulated("after a burst, calls over HTTP get free permits at once again", async () => {
+    const semaphore = new Semaphore(worker(nodesOf({ nodes: 1, trip: 30 })), "exports", 4);
+    const timed = (since) => semaphore.using(TTL, () => sleep(200)).then(() => world.now - since);
+    const times = await all(40, (id) => sleep(Math.max(id - 7, 0) * 150).then(() => timed(world.now)));
+    assert.ok(Math.max(...times.slice(20)) < 400, `${times}`);
+});

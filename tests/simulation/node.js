@@ -5,8 +5,6 @@ import { at, note, random, wallClock, world } from "./world.js";
 
 const module = readFileSync(new URL("../../target/wasm/model.wasm", import.meta.url));
 const model = new WebAssembly.Instance(new WebAssembly.Module(module)).exports;
-/** The connections of an invocation on Cloudflare. */
-const CONNECTIONS = 6;
 
 export function createNodes(plan) {
     model.reset();
@@ -76,7 +74,7 @@ class Node {
         if (signal.aborted) return reject(signal.reason);
         invocation.requests += 1;
         signal.addEventListener("abort", () => (end(), reject(signal.reason)));
-        if (invocation.open.size < CONNECTIONS) begin();
+        if (invocation.open.size < invocation.connections) begin();
         else invocation.waiting.add(begin);
     });
 

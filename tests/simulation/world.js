@@ -53,7 +53,8 @@ export function random() {
 export const pick = (...choices) => choices[Math.floor(random() * choices.length)];
 export const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 export const all = (count, task) => Promise.all(Array.from({ length: count }, (_, index) => task(index)));
-export const createInvocation = () => ({ open: new Set(), waiting: new Set(), background: [], requests: 0 });
+/** It has as many connections as one on Cloudflare. */
+export const createInvocation = () => ({ connections: 6, open: new Set(), waiting: new Set(), background: [], requests: 0 });
 export const wallClock = () => EPOCH + Math.floor(world.now);
 export const note = (text) => world.trace?.push(`${world.now.toFixed(1).padStart(9)} ${text()}`);
 

@@ -38,6 +38,13 @@ pub const MAX_PIPELINE: usize = 64;
 /// The most open requests of a node with pipelines. With only one, a lost request would hold up all
 /// commands, and a slow node would not get its release before the worker is frozen.
 pub const MAX_OPEN_REQUESTS: usize = 2;
+/// A command waits for an open request only if its timeout has room for so many round trips.
+pub const WAITING_TRIPS: u32 = 3;
+/// The round trip of a node that has not answered yet.
+pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
+/// Outside of Workers, each full pipeline that a node answers allows one more full one, up to this
+/// many open requests. Thousands of locks could not be renewed in time otherwise.
+pub const MAX_FULL_REQUESTS: usize = 32;
 /// The statuses with which a proxy answers a path that it does not have.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
 /// How long such a proxy gets single commands.

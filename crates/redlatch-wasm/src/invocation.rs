@@ -57,10 +57,15 @@ impl<T> PerInvocation<T> {
     }
 }
 
+/// Whether this is a runtime like Cloudflare Workers.
+pub(crate) fn has_isolated_requests() -> bool {
+    let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
+    has("WebSocketPair") || has("EdgeRuntime")
+}
+
 /// Marks the current invocation. A runtime that does not isolate requests has only one.
 pub(crate) fn mark() -> Mark {
-    let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
-    if !has("WebSocketPair") && !has("EdgeRuntime") {
+    if !has_isolated_requests() {
         return Box::new(|| true);
     }
     // workerd throws if an invocation touches an I/O object of another. This one is never

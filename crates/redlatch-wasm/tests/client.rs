@@ -7,7 +7,9 @@ use std::future::{pending, ready};
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use redlatch_wasm::{
     Builder, Error, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task, Upstash,
     Vote,
@@ -535,4 +537,18 @@ fn workers_that_take_permits_again_and_again_do_not_overtake_a_waiter() {
             world.run(async { futures_util::join!(worker(190), worker(210), waiter) });
         assert_eq!(overtaken, 0);
     }
+}
+
+#[test]
+fn calls_that_are_not_polled_keep_no_slots() {
+    let world = World::of(1);
+    let client = world.http_client();
+    world.run(async {
+        let calls = (0..20).map(|id| client.acquire(format!("job:{id}"), 30 * SECOND));
+        let mut parked: FuturesUnordered<_> = calls.collect();
+        drop(parked.next().await);
+        drop(client.acquire("inner", 30 * SECOND).await.unwrap());
+        assert!(world.now() < SECOND);
+        assert!(parked.all(|result| ready(result.is_ok())).await);
+    });
 }

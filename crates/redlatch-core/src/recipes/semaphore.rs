@@ -20,9 +20,9 @@ pub const MAX_TURN_TTL: Duration = Duration::from_secs(30);
 /// How long the nodes remember the number of permits.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 
-/// A new call keeps its permit if so many others are free for the waiters. Otherwise all calls of a
-/// large semaphore would have to pass the turn one by one, and its queue would never end.
-pub const SPARE_PERMITS: usize = 4;
+/// A new call keeps its permit if so many others are free for the waiters. Otherwise all calls
+/// would have to pass the turn one by one, and its queue would never end.
+pub const SPARE_PERMITS: usize = 2;
 /// The requests that the wait for the turn leaves for looks.
 pub const MIN_LOOKS: u32 = 5;
 /// With fewer rounds in its budget, a lock can repeat its releases, but not its attempt.

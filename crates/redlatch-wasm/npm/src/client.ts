@@ -36,7 +36,6 @@ import { Window } from "./window.js";
 import {
     ASK_TIMEOUT,
     Content,
-    MAX_ADMISSION,
     OVERLOADED,
     PIPELINE_SLOTS,
     REQUEST_SLOTS,
@@ -87,6 +86,8 @@ export interface Extras extends Request {
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
     readonly observer?: VoteObserver;
+    /** Whether the recipe has made an attempt before, and so does not wait behind new calls. */
+    readonly isRetry?: boolean;
     /** Until when the call may wait for a slot, by the steady clock. */
     readonly beginBy?: number;
     /** For how long an outage may keep it from a slot, if that is not the `wait` of this lock. */
@@ -251,27 +252,30 @@ export class Client {
         const key = names.join("\0");
         let wait = settings[Setting.Wait] ?? WAIT;
         const canWait = wait > 0 && !hasIsolatedRequests();
-        // A call that counts its attempts makes them itself. Readers need no line.
-        let isFirst = canWait && !maxAttempts && !shared;
-        if (isFirst && !this.#lines.tryEnter(key)) {
-            // Refuses an invalid call before the wait.
-            openLoop(context, names, settings, options, extras).detach();
-            isFirst = await this.#lines.enter(key, wait, signal);
-            wait = Math.max(wait - (clock.performance() - since), 0);
-        }
         // The default is that of the core.
         const timeout = options.nodeTimeout ?? Math.min(Math.max(ttl / 10, 50), 500);
-        const patience = Math.min(wait, timeOfAttempts(options, timeout));
-        const beginBy = Math.min(clock.performance() + MAX_ADMISSION, extras.beginBy ?? Infinity);
+        const patience = timeOfAttempts(options, timeout);
+        const windows = extras.isRetry ? context.retryWindow : context.firstWindow;
         // Even with a free slot, this lets the application start its other calls before the clock
         // of this one runs.
-        const { window, outage, votes } = await context.firstWindow.current.enter(
-            extras.maxOutage ?? patience,
-            beginBy,
+        let admission = await windows.current.enter(
+            extras.maxOutage ?? Math.min(wait, patience),
+            extras.beginBy,
             signal,
         );
-        const attempts =
-            window && new Attempts(context, window, clock.performance() + patience - outage);
+        // A call that counts its attempts makes them itself. Readers need no line.
+        let isFirst = canWait && !maxAttempts && !shared && admission.window !== undefined;
+        if (isFirst && !this.#lines.tryEnter(key)) {
+            admission.window?.leave();
+            // Refuses an invalid call before the wait.
+            openLoop(context, names, settings, options, extras).detach();
+            const enteredAt = clock.performance() - admission.outage;
+            isFirst = await this.#lines.enter(key, wait - admission.outage, signal);
+            wait -= clock.performance() - enteredAt;
+            admission = await context.retryWindow.current.enter(wait, undefined, signal);
+        }
+        const { window, outage, votes } = admission;
+        const attempts = window && new Attempts(context, window, Math.min(wait, patience) - outage);
         let loop: LockLoop | undefined;
         try {
             if (!attempts)

@@ -170,6 +170,7 @@ async function compete(
             isSingleAttempt: true,
             isClaim,
             otherRequests: detail,
+            isRetry: contest !== undefined,
             beginBy,
             maxOutage,
         };

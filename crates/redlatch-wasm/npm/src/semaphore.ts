@@ -193,7 +193,11 @@ class Search {
                 ...(isRenewed && { renewUpTo: ALWAYS }),
             },
             // The turn has no fence, so it does not need the round that a lock keeps for a seal.
-            { otherRequests: this.#requests + MIN_LOOKS - nodes.length, outlivesCaller: true },
+            {
+                otherRequests: this.#requests + MIN_LOOKS - nodes.length,
+                outlivesCaller: true,
+                isRetry: true,
+            },
         );
         try {
             return await (isHttp ? this.#poll(answering, turn) : turn && this.#queueForAll());
@@ -215,7 +219,9 @@ class Search {
             const own = new AbortController();
             waits.add(own);
             const options = { ...this.#options, wait: this.#left(), signal: own.signal };
-            const lock = await this.#redlatch.acquire(permit, this.#ttl, options);
+            const lock = await this.#redlatch.acquireLock(permit, this.#ttl, options, {
+                isRetry: true,
+            });
             waits.delete(own);
             stop();
             if (!own.signal.aborted) return lock;
@@ -283,7 +289,10 @@ class Search {
     }
 
     /** Makes one attempt at each of these permits, until one is granted or the nodes fail. */
-    async #try(permits: readonly string[], extras?: Extras): Promise<Lock | undefined> {
+    async #try(
+        permits: readonly string[],
+        extras: Extras = { isRetry: true },
+    ): Promise<Lock | undefined> {
         const nodes = this.#context.nodes.length;
         for (const permit of permits) {
             this.#requests += 2 * nodes;

@@ -1,7 +1,7 @@
 // Bounds the attempts that a client has under way. `load.rs` of the core has the rules.
 import { onAbort } from "./abort.js";
 import { type TimeSource, type Timer, wakeAfter } from "./clock.js";
-import { PROMPT_DIVISOR, SWEEP_INTERVAL } from "./constants.js";
+import { MAX_ADMISSION, PROMPT_DIVISOR, SWEEP_INTERVAL } from "./constants.js";
 import type { Vote } from "./error.js";
 import type { Signal } from "./node.js";
 
@@ -56,7 +56,7 @@ export class Window {
      * Takes a slot. Waits for one until the `deadline`, until the nodes have been out for
      * `maxOutage` ms, or until the signal aborts.
      */
-    enter(maxOutage: number, deadline: number, signal?: Signal): Admission | Promise<Admission> {
+    enter(maxOutage: number, deadline = Infinity, signal?: Signal): Admission | Promise<Admission> {
         if (signal?.aborted) return { outage: 0 };
         if (this.#used < this.#size) {
             // Without attempts, the client has not seen whether an outage has ended.
@@ -67,7 +67,7 @@ export class Window {
             const waiter: Waiter = {
                 outageBefore: this.#outageTime(),
                 maxOutage,
-                deadline,
+                deadline: Math.min(deadline, this.#clock.performance() + MAX_ADMISSION),
                 resolve,
                 forgetSignal: onAbort(signal, () => this.#dismiss(waiter, { outage: 0 })),
             };

@@ -328,6 +328,17 @@ describe("in workerd", () => {
         });
     }
 
+    test("a wait over sockets keeps to the budget of requests", async () => {
+        await all("SET", "sockets", "another");
+        const { name, connections } = await call("sockets");
+        assert.ok(name === "ContendedError" && connections <= 40, `${name} after ${connections}`);
+    });
+
+    test("a lock whose timers have ended with its request is forgotten, but not before it has expired", async () => {
+        await call("keep/kept");
+        assert.deepEqual([await call("later/600000"), await call("later/7200000")], [[true], [false]]);
+    });
+
     test("an invocation that ends with a full window and open requests holds up no other", async () => {
         link([0, 1, 2], (body) => (body.includes("abandoned") ? never() : undefined));
         await call("abandon");
@@ -338,17 +349,6 @@ describe("in workerd", () => {
         t.after(limitConnections(fleet.nodes.map(({ stub }) => stub)));
         t.after(hold([2]));
         assert.equal(await call("many/limited"), 100);
-    });
-
-    test("a wait over sockets keeps to the budget of requests", async () => {
-        await all("SET", "sockets", "another");
-        const { name, connections } = await call("sockets");
-        assert.ok(name === "ContendedError" && connections <= 40, `${name} after ${connections}`);
-    });
-
-    test("a lock whose timers have ended with its request is forgotten, but not before it has expired", async () => {
-        await call("keep/kept");
-        assert.deepEqual([await call("later/600000"), await call("later/7200000")], [[true], [false]]);
     });
 });
 

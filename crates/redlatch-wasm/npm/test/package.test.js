@@ -133,10 +133,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 55_600],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 15_000],
-    ["all that there is", 'export * from "redlatch"', {}, 64_600],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 57_900],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 56_000],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 15_300],
+    ["all that there is", 'export * from "redlatch"', {}, 65_000],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 58_100],
 ];
 
 for (const [what, code, options, max] of bundles) {
@@ -155,7 +155,7 @@ test("the README tells the size", () => {
 test("what is not used is not in a bundle", async () => {
     assert.equal(await bundle('import { Redlatch } from "redlatch"; import Redlock from "redlatch/redlock"; console.log(1)', { external: ["events"] }), "console.log(1);\n");
     const part = await bundle('import { upstash } from "redlatch"; console.log(upstash)');
-    assert.ok(part.length < 6500 && !part.includes("WebAssembly"), `${part.length} bytes`);
+    assert.ok(part.length < 7000 && !part.includes("WebAssembly"), `${part.length} bytes`);
     for (const code of ['export { Redlatch } from "redlatch"', 'export { default } from "redlatch/redlock"']) {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");

@@ -4,11 +4,13 @@ use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
+use std::string::ToString as _;
 use std::time::Duration;
 use std::vec::Vec;
 
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, Either, abortable, select};
+use redlatch_core::inspection::WRONG_TYPE;
 use redlatch_core::{
     Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, Op, OtherList,
     Released, Response,
@@ -176,8 +178,11 @@ impl Host {
         let Some(slot) = driver.host.slot.take().filter(|_| cause != Some(Cause::Cancelled)) else {
             return;
         };
-        // A denial may concern only this key.
-        let is_outage = cause == Some(Cause::NoQuorum) && !driver.session().is_denied();
+        // A denial, or a key of another type, may concern only this lock.
+        let is_of_key = |response: Response<&NodeError>| matches!(response, Response::Failed(error) if error.to_string().contains(WRONG_TYPE));
+        let is_outage = cause == Some(Cause::NoQuorum)
+            && !driver.session().is_denied()
+            && !driver.session().responses().any(is_of_key);
         let node_timeout = driver.session().config().node_timeout();
         slot.end(node_timeout, is_outage.then(|| Self::votes(driver)));
     }

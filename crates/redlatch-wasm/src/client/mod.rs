@@ -80,7 +80,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into(), 0).await
+        self.start(&self.inner.first_window, resources.into(), &options.into(), 0).await
     }
 
     /// Acquires the lock on `resources` if it is free.
@@ -92,7 +92,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(resources.into(), &options.into().once(), 0).await
+        self.start(&self.inner.first_window, resources.into(), &options.into().once(), 0).await
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
@@ -115,11 +115,12 @@ impl Redlatch {
     /// Acquires a lock. The call makes so many `other_requests` meanwhile.
     async fn start(
         &self,
+        window: &PerInvocation<Window>,
         resources: Resources,
         options: &Options,
         other_requests: u32,
     ) -> Result<Guard, Error> {
-        let slot = self.admit(&resources, options, Duration::MAX).await?;
+        let slot = self.admit(window, &resources, options, Duration::MAX).await?;
         let options = options.clone().after(slot.outage);
         self.start_in(slot, resources, &options, other_requests).await
     }
@@ -128,6 +129,7 @@ impl Redlatch {
     /// clock. An outage ends that with the wait of the `options`.
     async fn admit(
         &self,
+        window: &PerInvocation<Window>,
         resources: &Resources,
         options: &Options,
         begin_by: Duration,
@@ -140,7 +142,7 @@ impl Redlatch {
         inner.config(options)?;
         let max_outage = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
         let deadline = begin_by.min(inner.runtime.steady() + MAX_ADMISSION);
-        let admission = inner.window(&inner.first_window).enter(max_outage, deadline).await;
+        let admission = inner.window(window).enter(max_outage, deadline).await;
         admission.map_err(|votes| match votes {
             Some(votes) => Error::NoQuorum { resources: resources.clone(), votes },
             None => Error::overloaded(resources.clone()),

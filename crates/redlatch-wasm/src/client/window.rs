@@ -24,6 +24,8 @@ pub(super) struct Window {
 pub(super) struct Slot {
     window: Rc<Window>,
     taken_at: Duration,
+    /// Until its caller has it: the number of sweeps before it was offered.
+    offered_after: Option<u64>,
     /// For how much of the wait for it the nodes were out.
     pub(super) outage: Duration,
 }
@@ -35,6 +37,9 @@ pub(super) type Admission = Result<Slot, Option<Votes>>;
 struct State {
     size: usize,
     used: usize,
+    /// The used slots that their callers do not have yet.
+    offered: usize,
+    sweeps: u64,
     fastest: Duration,
     waiters: VecDeque<Waiter>,
     is_sweeping: bool,
@@ -83,7 +88,9 @@ impl Window {
         if has_to_wait && !mem::replace(&mut self.state.borrow_mut().is_sweeping, true) {
             self.runtime.spawn(Box::pin(self.clone().sweep()));
         }
-        admission.await.unwrap_or(Err(None))
+        let mut slot = admission.await.unwrap_or(Err(None))?;
+        slot.take();
+        Ok(slot)
     }
 
     /// Gives the free slots to the first waiters.
@@ -94,10 +101,15 @@ impl Window {
         {
             if !waiter.caller.is_canceled() {
                 state.used += 1;
+                state.offered += 1;
                 let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
                 // The caller is there, so this does not drop the slot.
-                let _sent =
-                    waiter.caller.send(Ok(Slot { window: self.clone(), taken_at: now, outage }));
+                let _sent = waiter.caller.send(Ok(Slot {
+                    window: self.clone(),
+                    taken_at: now,
+                    offered_after: Some(state.sweeps),
+                    outage,
+                }));
             }
         }
     }
@@ -106,6 +118,7 @@ impl Window {
     async fn sweep(self: Rc<Self>) {
         while self.state.borrow().is_sweeping {
             self.runtime.sleep(SWEEP_INTERVAL).await;
+            self.withdraw_offers();
             let (now, mut state) = (self.runtime.steady(), self.state.borrow_mut());
             let votes = state.outage.as_ref().and_then(|outage| outage.votes.clone());
             for waiter in mem::take(&mut state.waiters) {
@@ -119,9 +132,31 @@ impl Window {
             state.is_sweeping = !state.waiters.is_empty();
         }
     }
+
+    /// Frees the slots of futures that are not being polled, such as those of a buffered stream
+    /// whose consumer waits for another lock.
+    fn withdraw_offers(self: &Rc<Self>) {
+        let mut state = self.state.borrow_mut();
+        state.used -= mem::take(&mut state.offered);
+        state.sweeps += 1;
+        drop(state);
+        self.admit();
+    }
 }
 
 impl Slot {
+    /// Accepts the offer of this slot. If that was withdrawn, the window has one slot too many.
+    fn take(&mut self) {
+        let Some(sweeps) = self.offered_after.take() else { return };
+        let mut state = self.window.state.borrow_mut();
+        if sweeps == state.sweeps {
+            state.offered -= 1;
+        } else {
+            state.used += 1;
+        }
+        self.taken_at = self.window.runtime.steady();
+    }
+
     /// Ends the attempt. It has `outage_votes` if too few nodes answered.
     pub(super) fn end(self, node_timeout: Duration, outage_votes: Option<Votes>) {
         let Window { runtime, bounds: [fewest, usual, most], state } = &*self.window;
@@ -151,6 +186,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        self.take();
         self.window.state.borrow_mut().used -= 1;
         self.window.admit();
     }

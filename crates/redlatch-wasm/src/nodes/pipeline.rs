@@ -11,12 +11,14 @@ use std::vec::Vec;
 use futures_channel::oneshot;
 use futures_util::future::LocalBoxFuture;
 use js_sys::Array;
-use redlatch_core::load::{MAX_OPEN_REQUESTS, MAX_PIPELINE};
+use redlatch_core::load::{
+    ASSUMED_TRIP, MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE, WAITING_TRIPS,
+};
 use redlatch_types::Vote;
 use wasm_bindgen_futures::spawn_local;
 
 use super::{NodeError, Value};
-use crate::invocation::{end_of_turn, steady};
+use crate::invocation::{end_of_turn, has_isolated_requests, steady};
 
 /// The result of each command of a request.
 pub(super) type Results = Vec<Result<Value, NodeError>>;
@@ -26,8 +28,14 @@ type Post = Box<dyn Fn(Vec<Array>, Duration) -> LocalBoxFuture<'static, Results>
 pub(super) struct Pipeline {
     post: Post,
     waiting: RefCell<VecDeque<Command>>,
-    /// The tasks that send requests, one at a time each.
-    senders: Cell<usize>,
+    open: Cell<usize>,
+    /// How many requests may be open if the next one is full.
+    max_full: Cell<usize>,
+    is_scheduled: Cell<bool>,
+    /// Whether a command of this turn has no time to wait for an open request.
+    is_urgent: Cell<bool>,
+    /// The fastest round trip of the node, in any invocation.
+    trip: Rc<Cell<Option<Duration>>>,
 }
 
 struct Command {
@@ -37,8 +45,16 @@ struct Command {
 }
 
 impl Pipeline {
-    pub(super) fn new(post: Post) -> Self {
-        Self { post, waiting: RefCell::default(), senders: Cell::new(0) }
+    pub(super) fn new(post: Post, trip: Rc<Cell<Option<Duration>>>) -> Self {
+        Self {
+            post,
+            waiting: RefCell::default(),
+            open: Cell::new(0),
+            max_full: Cell::new(MAX_OPEN_REQUESTS),
+            is_scheduled: Cell::new(false),
+            is_urgent: Cell::new(false),
+            trip,
+        }
     }
 
     pub(super) async fn send(
@@ -49,34 +65,57 @@ impl Pipeline {
         let (caller, answer) = oneshot::channel();
         let deadline = steady().saturating_add(timeout);
         self.waiting.borrow_mut().push_back(Command { args, deadline, caller });
-        if self.senders.get() < MAX_OPEN_REQUESTS {
-            self.senders.set(self.senders.get() + 1);
-            spawn_local(self.send_all());
+        if timeout < WAITING_TRIPS * self.trip.get().unwrap_or(ASSUMED_TRIP) {
+            self.is_urgent.set(true);
         }
+        self.flush_soon();
         answer.await.unwrap_or_else(|_| Err(NodeError::new(Vote::TIMED_OUT)))
     }
 
-    async fn send_all(self: Rc<Self>) {
-        loop {
-            end_of_turn().await;
-            let now = steady();
-            let commands = self.take(now);
-            let Some(deadline) = commands.iter().map(|it| it.deadline).max() else { break };
-            let (args, callers): (_, Vec<_>) =
-                commands.into_iter().map(|it| (it.args, it.caller)).unzip();
-            for (caller, result) in callers.into_iter().zip((self.post)(args, deadline - now).await)
-            {
-                let _gone = caller.send(result);
-            }
+    fn flush_soon(self: Rc<Self>) {
+        if self.waiting.borrow().is_empty() || self.is_scheduled.replace(true) {
+            return;
         }
-        self.senders.set(self.senders.get() - 1);
+        spawn_local(async move {
+            end_of_turn().await;
+            self.is_scheduled.set(false);
+            let (now, mut waiting) = (steady(), self.waiting.borrow_mut());
+            waiting.retain(|command| now < command.deadline);
+            while let count @ 1.. = waiting.len().min(MAX_PIPELINE)
+                && self.has_room(count)
+            {
+                self.open.update(|open| open + 1);
+                spawn_local(self.clone().request(waiting.drain(..count).collect()));
+            }
+            self.is_urgent.set(false);
+        });
     }
 
-    /// Takes the commands of the next request, and drops those whose time is over.
-    fn take(&self, now: Duration) -> Vec<Command> {
-        let mut waiting = self.waiting.borrow_mut();
-        waiting.retain(|command| now < command.deadline);
-        let count = waiting.len().min(MAX_PIPELINE);
-        waiting.drain(..count).collect()
+    /// Whether a request with so many commands may leave.
+    fn has_room(&self, commands: usize) -> bool {
+        let max = if commands < MAX_PIPELINE { MAX_OPEN_REQUESTS } else { self.max_full.get() };
+        self.is_urgent.get() || self.open.get() < max
+    }
+
+    async fn request(self: Rc<Self>, commands: Vec<Command>) {
+        let deadline = commands.iter().map(|it| it.deadline).max().unwrap_or_default();
+        let (args, callers): (_, Vec<_>) =
+            commands.into_iter().map(|it| (it.args, it.caller)).unzip();
+        let sent_at = steady();
+        let results = (self.post)(args, deadline.saturating_sub(sent_at)).await;
+        if results.iter().all(Result::is_err) {
+            self.max_full.update(|max| (max - 1).max(MAX_OPEN_REQUESTS));
+        } else {
+            let took = steady().saturating_sub(sent_at);
+            self.trip.update(|trip| Some(took.min(trip.unwrap_or(took))));
+            if results.len() == MAX_PIPELINE && !has_isolated_requests() {
+                self.max_full.update(|max| (max + 1).min(MAX_FULL_REQUESTS));
+            }
+        }
+        for (caller, result) in callers.into_iter().zip(results) {
+            let _gone = caller.send(result);
+        }
+        self.open.update(|open| open - 1);
+        self.flush_soon();
     }
 }

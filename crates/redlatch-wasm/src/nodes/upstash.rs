@@ -33,6 +33,7 @@ pub struct Upstash {
     locks_keys_only: bool,
     is_batched: bool,
     pipelines: Rc<PerInvocation<Pipeline>>,
+    trip: Rc<Cell<Option<Duration>>>,
     /// Until when a proxy that has refused a pipeline gets single commands, by the steady clock.
     paused_until: Rc<Cell<Duration>>,
 }
@@ -59,6 +60,7 @@ impl Upstash {
             locks_keys_only,
             is_batched: true,
             pipelines: Rc::new(PerInvocation::new()),
+            trip: Rc::default(),
             paused_until: Rc::default(),
         }
     }
@@ -151,9 +153,10 @@ impl Node for Upstash {
                 return this.post_alone(&command, timeout).await;
             }
             let pipeline = this.pipelines.clone().current(|| {
+                let trip = this.trip.clone();
                 let post =
                     move |commands, timeout| Box::pin(this.clone().post(commands, timeout)) as _;
-                (invocation::mark(), Pipeline::new(Box::new(post)))
+                (invocation::mark(), Pipeline::new(Box::new(post), trip))
             });
             pipeline.send(command, timeout).await
         }

@@ -16,10 +16,10 @@ export class Attempts {
     #isOver = false;
 
     /** Takes over the slot for the first attempt. */
-    constructor(context: Context, window: Window, giveUpAt: number) {
+    constructor(context: Context, window: Window, wait: number) {
         this.#context = context;
         this.#window = window;
-        this.#giveUpAt = giveUpAt;
+        this.#giveUpAt = context.clock.performance() + wait;
     }
 
     /** An attempt that takes a reservation has no slot, because the reservation is short. */

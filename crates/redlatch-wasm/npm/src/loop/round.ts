@@ -39,6 +39,11 @@ class SendOptions {
         Object.defineProperty(this, "signal", { get: this.#signal, enumerable: true });
     }
 
+    /** For the package's own nodes. */
+    get timeout(): number {
+        return this.#round.timeout;
+    }
+
     #signal(): Signal {
         return this.#round.signal;
     }
@@ -55,7 +60,7 @@ export class Round {
     readonly options: { readonly signal: Signal };
     /** How many nodes have answered a release by deleting the key. */
     hadKey = 0;
-    readonly #timeout: number;
+    readonly timeout: number;
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
@@ -67,7 +72,7 @@ export class Round {
 
     constructor(op: Op, timeout: number, recorder: VoteRecorder | undefined) {
         this.op = op;
-        this.#timeout = timeout;
+        this.timeout = timeout;
         this.recorder = recorder;
         this.options = new SendOptions(this);
         if (recorder || op === Op.Release) this.#start();
@@ -108,7 +113,7 @@ export class Round {
 
     #start(): void {
         const steps = this.op === Op.Release ? RELEASE_STEPS : 1;
-        if (!this.#timer) this.#wait(steps, Math.ceil(this.#timeout / steps));
+        if (!this.#timer) this.#wait(steps, Math.ceil(this.timeout / steps));
     }
 
     #wait(steps: number, ms: number): void {
@@ -119,7 +124,7 @@ export class Round {
             const isMoving = this.#backlogs.some(
                 (it, node) => it && it.answers > (before[node] ?? Infinity),
             );
-            if (isMoving) return this.#wait(2, this.#timeout / 2);
+            if (isMoving) return this.#wait(2, this.timeout / 2);
             if (steps > 1) return this.#wait(steps - 1, ms);
             this.#isOver = true;
             this.#controller?.abort(overdue());

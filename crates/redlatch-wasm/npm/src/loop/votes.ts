@@ -12,7 +12,7 @@ import {
 } from "../error.js";
 import { warn } from "../events.js";
 import type { Peer } from "../scripts.js";
-import { Vote as Answer } from "../constants.js";
+import { Vote as Answer, WRONG_TYPE } from "../constants.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Pending]: "silent",
@@ -45,9 +45,11 @@ export function isDenied(core: Core, { code, message }: NodeError): boolean {
     return core.is_denied(encode(`${code} ${message}`));
 }
 
-/** Whether too few nodes have answered an attempt. A denial may concern only its key. */
+/** Whether too few nodes have answered an attempt. Some errors may concern only its key. */
 export function isOutage(core: Core, votes: readonly Vote[]): boolean {
-    return 2 * votes.filter(({ error }) => error && !isDenied(core, error)).length >= votes.length;
+    const isOfKey = (error: NodeError): boolean =>
+        isDenied(core, error) || error.message.includes(WRONG_TYPE);
+    return 2 * votes.filter(({ error }) => error && !isOfKey(error)).length >= votes.length;
 }
 
 /** Whether the node may have the key of an acquire that failed. */

@@ -1,8 +1,8 @@
 // Lets the commands for one HTTP node share few requests. On Cloudflare, the seventh request of an
 // invocation waits for a connection while its timeout runs.
-import { MAX_OPEN_REQUESTS, MAX_PIPELINE } from "../constants.js";
+import { MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE } from "../constants.js";
 import type { Reply, Signal } from "../node.js";
-import { endOfTurn } from "../runtime.js";
+import { endOfTurn, hasIsolatedRequests } from "../runtime.js";
 
 export interface Command {
     readonly args: string[];
@@ -20,6 +20,10 @@ export class Pipeline {
     readonly #waiting = new Map<Command, () => void>();
     readonly #open = new Set<AbortController>();
     #isScheduled = false;
+    /** Whether a command of this turn has no time to wait for an open request. */
+    #isUrgent = false;
+    /** How many requests may be open if the next one is full. */
+    #maxFull = MAX_OPEN_REQUESTS;
 
     constructor(post: Post) {
         this.#post = post;
@@ -29,7 +33,7 @@ export class Pipeline {
         return this.#waiting.size + this.#open.size === 0;
     }
 
-    send(args: string[], signal: Signal): Promise<Reply> {
+    send(args: string[], signal: Signal, isUrgent: boolean): Promise<Reply> {
         return new Promise((resolve, reject) => {
             const command = { args, signal, resolve, reject };
             const drop = (): void => {
@@ -39,6 +43,7 @@ export class Pipeline {
             if (signal.aborted) return drop();
             signal.addEventListener("abort", drop);
             this.#waiting.set(command, drop);
+            this.#isUrgent ||= isUrgent;
             void this.#flush();
         });
     }
@@ -48,7 +53,7 @@ export class Pipeline {
         this.#isScheduled = true;
         await endOfTurn();
         this.#isScheduled = false;
-        while (this.#waiting.size > 0 && this.#open.size < MAX_OPEN_REQUESTS) {
+        while (this.#waiting.size > 0 && this.#hasRoom()) {
             const commands: Command[] = [];
             for (const [command, drop] of this.#waiting) {
                 this.#waiting.delete(command);
@@ -57,6 +62,12 @@ export class Pipeline {
             }
             void this.#request(commands);
         }
+        this.#isUrgent = false;
+    }
+
+    #hasRoom(): boolean {
+        const max = this.#waiting.size < MAX_PIPELINE ? MAX_OPEN_REQUESTS : this.#maxFull;
+        return this.#isUrgent || this.#open.size < max;
     }
 
     /** A command whose time is over still gets its answer, which may show a key to release. */
@@ -73,7 +84,10 @@ export class Pipeline {
         for (const { signal } of commands) signal.addEventListener("abort", abortIfUnwanted);
         try {
             await this.#post(commands, controller.signal);
+            if (commands.length === MAX_PIPELINE && !hasIsolatedRequests())
+                this.#maxFull = Math.min(this.#maxFull + 1, MAX_FULL_REQUESTS);
         } catch (error) {
+            this.#maxFull = Math.max(this.#maxFull - 1, MAX_OPEN_REQUESTS);
             for (const { reject } of commands) reject(error);
         }
         for (const { signal } of commands) signal.removeEventListener("abort", abortIfUnwanted);

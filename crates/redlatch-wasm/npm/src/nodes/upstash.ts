@@ -1,4 +1,11 @@
-import { NO_PIPELINE_STATUSES, PIPELINE_PAUSE, SUSPENSIONS } from "../constants.js";
+import {
+    ASK_TIMEOUT,
+    ASSUMED_TRIP,
+    NO_PIPELINE_STATUSES,
+    PIPELINE_PAUSE,
+    SUSPENSIONS,
+    WAITING_TRIPS,
+} from "../constants.js";
 import { InvalidRequestError, NodeError, answeredError } from "../error.js";
 import type { Node, Reply, Signal } from "../node.js";
 import { PerInvocation } from "../runtime.js";
@@ -50,13 +57,13 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
         sharesRequests,
         prefersHashes: true,
         scriptHeader: isUpstash ? LOCK_KEYS_ONLY : undefined,
-        async send(given, { signal }) {
+        async send(given, { signal, timeout }: { signal: Signal; timeout?: number }) {
             const args =
                 isUpstash && given[0] === "EVAL"
                     ? ["EVAL", LOCK_KEYS_ONLY + given[1], ...given.slice(2)]
                     : given;
             // An application in JavaScript may send its own commands without a signal.
-            return signal ? send(args, signal) : sendAlone(args, signal);
+            return signal ? send(args, signal, timeout) : sendAlone(args, signal);
         },
     };
 }
@@ -103,7 +110,7 @@ function result(json: unknown, secrets: readonly string[]): Reply {
     return (json as { result: Reply }).result;
 }
 
-type Send = (args: string[], signal: Signal) => Promise<Reply>;
+type Send = (args: string[], signal: Signal, timeout?: number) => Promise<Reply>;
 
 function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly string[]): Send {
     let pausedUntil = 0;
@@ -128,9 +135,18 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
             }
         }
     };
-    const pipelines = new PerInvocation(() => new Pipeline(post));
-    return (args, signal) =>
-        Date.now() < pausedUntil ? sendAlone(args, signal) : pipelines.current.send(args, signal);
+    let fastest: number | undefined;
+    const timed: Post = async (...request) => {
+        const sentAt = performance.now();
+        await post(...request);
+        fastest = Math.min(fastest ?? Infinity, performance.now() - sentAt);
+    };
+    const pipelines = new PerInvocation(() => new Pipeline(timed));
+    return (args, signal, timeout = ASK_TIMEOUT) => {
+        if (Date.now() < pausedUntil) return sendAlone(args, signal);
+        const isUrgent = timeout < WAITING_TRIPS * (fastest ?? ASSUMED_TRIP);
+        return pipelines.current.send(args, signal, isUrgent);
+    };
 }
 
 /** Throws the error of a pipeline, unless the proxy may run its commands one by one. */

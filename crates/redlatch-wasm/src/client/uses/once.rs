@@ -89,6 +89,7 @@ impl Redlatch {
         // time beyond the wait is left for replicas that are late themselves.
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(options.ttl / 2 + wait / 2);
+        let mut window = &inner.first_window;
         let mut last_error = Error::Closed;
         loop {
             match contest.next(inner.now(), inner.random_byte()?) {
@@ -97,7 +98,8 @@ impl Redlatch {
                     let spent = contest.spent_requests();
                     let left =
                         options.clone().after(inner.runtime.steady().saturating_sub(begun_at));
-                    let slot = self.admit(&name, &left, begin_by).await?;
+                    let slot = self.admit(window, &name, &left, begin_by).await?;
+                    window = &inner.retry_window;
                     match self.start_in(slot, name.clone(), &options.for_claim(), spent).await {
                         Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
                         Err(error) => last_error = error,

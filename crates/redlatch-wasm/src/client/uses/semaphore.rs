@@ -150,7 +150,8 @@ impl Search<'_> {
     async fn run(mut self) -> Result<Guard, Error> {
         let (redlatch, inner) = (&self.semaphore.redlatch, self.inner);
         let first = Resources::from(&*self.permits[0]);
-        let slot = redlatch.admit(&first, &self.options, Duration::MAX).await?;
+        let slot =
+            redlatch.admit(&inner.first_window, &first, &self.options, Duration::MAX).await?;
         let wait = self.options.max_wait().saturating_sub(slot.outage);
         self.give_up_at = inner.now().saturating_add(wait);
         self.semaphore.compare_permits();
@@ -184,16 +185,25 @@ impl Search<'_> {
         let options = self.options.for_turn(inner.dialect, self.left(), inner.is_http);
         // The turn has no fence, so it does not need the round that a lock keeps for a seal.
         let others = self.requests.get() + MIN_LOOKS - inner.nodes.len() as u32;
-        let turn =
-            match redlatch.start(self.semaphore.lock(NEXT_PERMIT).into(), &options, others).await {
-                Err(error) if inner.is_http && error.failure().is_worth_waiting() => {
-                    return self.poll(answering, None, error).await;
-                }
-                result => result?,
-            };
+        let turn = match redlatch
+            .start(
+                &self.inner.retry_window,
+                self.semaphore.lock(NEXT_PERMIT).into(),
+                &options,
+                others,
+            )
+            .await
+        {
+            Err(error) if inner.is_http && error.failure().is_worth_waiting() => {
+                return self.poll(answering, None, error).await;
+            }
+            result => result?,
+        };
         if !inner.is_http {
             let options = self.options.clone().wait(self.left());
-            let waits = self.permits.iter().map(|it| Box::pin(redlatch.acquire(&**it, &options)));
+            let waits = self.permits.iter().map(|it| {
+                Box::pin(redlatch.start(&inner.retry_window, (&**it).into(), &options, 0))
+            });
             // Dropping the others releases permits that were granted at the same moment.
             return select_ok(waits).await.map(|(guard, _)| guard);
         }
@@ -272,7 +282,12 @@ impl Search<'_> {
         let single = self.options.clone().once();
         for permit in permits {
             self.spend(2 * self.inner.nodes.len());
-            match self.semaphore.redlatch.start((&**permit).into(), &single, self.others()).await {
+            match self
+                .semaphore
+                .redlatch
+                .start(&self.inner.retry_window, (&**permit).into(), &single, self.others())
+                .await
+            {
                 Err(error) if error.is_contended() => refusal = error,
                 result => return result,
             }
