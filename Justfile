@@ -26,9 +26,10 @@ stage STAGE TEST="":
 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
 [group('test')]
-test-rest: setup fmt-check lint prove build-tests \
-    (beside "other-tests" "clippy doc-check bare build-modules") \
-    (beside "live edge-test other-npm conformance promises site-test" "harness")
+test-rest: setup fmt-check lint prove (npm-test "--prepare") \
+    (beside "other-npm" "build-tests") \
+    (beside "other-tests" "clippy doc-check bare build-playground") \
+    (beside "live edge-test conformance promises site-test" "harness")
 
 [private]
 beside RECIPES OTHERS:
@@ -41,12 +42,13 @@ build-tests:
 [private]
 other-tests: (cargo-test "--workspace $(python3 -B scripts/targets.py)") (cargo-test "--workspace --doc")
 
+# It calls no cargo, which would wait for the build beside it.
 [private]
-other-npm: (npm-test "$(cd crates/redlatch-wasm/npm/test && printf '%s\n' *.test.js | grep -vx edge.test.js)")
+other-npm:
+    cd crates/redlatch-wasm/npm/test && node ../scripts/test.js --prepared $(printf '%s\n' *.test.js | grep -vx edge.test.js)
 
 [private]
-build-modules: wasm
-    scripts/worker-rs.sh
+build-playground:
     scripts/playground.sh
 
 # The protocol, its model and the client's test double: a green result in minutes, with nothing but Rust

@@ -31,6 +31,8 @@ process.emitWarning = () => {};
 Error.stackTraceLimit = 0;
 const [kinds, failures] = [new Map(), new Map()];
 for (let seed = first; seed < first + count; seed += 1) {
+    // Only a real turn of the event loop lets the module free the clients of earlier seeds.
+    await new Promise(setImmediate);
     const { plan, time, findings } = await play(seed);
     if (seed % 100 === 0 && (await play(seed)).time !== time) findings.push("the seed does not repeat");
     const kind = plan.load === "lists" ? "lists" : `${plan.load} of ${plan.call} by ${plan.transport}`;
