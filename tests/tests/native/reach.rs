@@ -2,6 +2,8 @@
 //! Clusters, names and passwords that change; and both versions of the protocol that servers speak.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -508,34 +510,26 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
 #[tokio::test]
 async fn a_provider_that_fails_or_panics_is_asked_again() {
     let server = RedisServer::builder().password(PASSWORD).start();
-    let times = Arc::new(Mutex::new(0));
+    let (is_first, is_sealed) = (AtomicBool::new(true), Arc::new(AtomicBool::new(true)));
+    let vault = Arc::clone(&is_sealed);
     let provider = move |_: &str| {
-        let time = {
-            let mut times = times.lock().expect("no panic");
-            *times += 1;
-            *times
-        };
+        let (is_first, is_sealed) = (is_first.swap(false, SeqCst), vault.load(SeqCst));
         async move {
-            assert_ne!(time, 1, "the first time it panics");
-            let credentials = Credentials::password(PASSWORD);
-            if time > 2 { Ok(credentials) } else { Err("the vault is sealed") }
+            assert!(!is_first, "the first time it panics");
+            if is_sealed { Err("the vault is sealed") } else { Ok(Credentials::password(PASSWORD)) }
         }
     };
     let url = format!("redis://{}", server.addr());
     let redlatch = client_builder().node(url).credentials(provider).build().expect("a client");
-    let mut told = Vec::new();
-    let let_in = async || match redlatch.try_acquire("job", options()).await {
-        Ok(_) => true,
-        Err(error) => {
-            told.push(error.to_string());
-            false
-        }
-    };
-    let mut let_in = let_in;
-    eventually("it is let in at last", async || let_in().await).await;
-    let told = told.join("\n");
-    assert!(told.contains("no credentials: the vault is sealed"), "{told}");
-    assert!(!told.contains(PASSWORD), "{told}");
+    let acquire = async || redlatch.try_acquire("job", options()).await;
+    eventually("the error is that of the provider", async || {
+        let text = acquire().await.expect_err("no credentials").to_string();
+        assert!(!text.contains(PASSWORD), "{text}");
+        text.contains("no credentials: the vault is sealed")
+    })
+    .await;
+    is_sealed.store(false, SeqCst);
+    eventually("it is let in at last", async || acquire().await.is_ok()).await;
 }
 
 // Names that lead elsewhere.
