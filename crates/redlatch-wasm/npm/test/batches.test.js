@@ -68,6 +68,8 @@ async function untilBatches(client) {
         await useAll(client);
         return client.batches >= 4;
     });
+    // Within one tick, a lock would propose its last fence again, which a batch does not take.
+    await new Promise((resolve) => setTimeout(resolve, 2));
     return Object.assign(client, { batches: 0, commands: 0 });
 }
 
