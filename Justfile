@@ -26,10 +26,10 @@ stage STAGE TEST="":
 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
 [group('test')]
-test-rest: setup fmt-check lint prove (npm-test "--prepare") \
-    (beside "other-npm" "build-tests") \
-    (beside "other-tests" "clippy doc-check bare build-playground") \
-    (beside "live edge-test conformance promises site-test" "harness")
+test-rest: setup fmt-check (npm-test "--prepare") \
+    (beside "other-npm" "build-tests lint prove bare site") \
+    (beside "other-tests" "clippy doc-check") \
+    (beside "live edge-test conformance promises built-site-test" "harness")
 
 [private]
 beside RECIPES OTHERS:
@@ -48,8 +48,8 @@ other-npm:
     cd crates/redlatch-wasm/npm/test && node ../scripts/test.js --prepared $(printf '%s\n' *.test.js | grep -vx edge.test.js)
 
 [private]
-build-playground:
-    scripts/playground.sh
+built-site-test:
+    node --test --test-reporter=spec docs/site/test.js
 
 # The protocol, its model and the client's test double: a green result in minutes, with nothing but Rust
 [group('test')]
@@ -189,8 +189,7 @@ promises *ARGS:
 
 # Every page of the website in Chromium: errors, links, requests to other hosts, and whether it fits on a phone
 [group('test')]
-site-test: site
-    node --test --test-reporter=spec docs/site/test.js
+site-test: site built-site-test
 
 # Format, lints, documentation, the bare target; no test is run
 [group('check')]
@@ -224,7 +223,8 @@ alone:
 # Documentation without a warning, as users see it
 [group('check')]
 doc-check:
-    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps
+    @# With an example, the dependencies have the features with which clippy has checked them.
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps --lib --example quick_start
 
 # Dependencies that nothing uses
 [group('check')]

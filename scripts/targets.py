@@ -2,15 +2,24 @@
 
 import json
 import subprocess
+from pathlib import Path
 
 import stages
 
 
-def all_tests() -> set[str]:
+def sources(kind: str) -> dict[str, Path]:
+    """Returns the main file of each target of this kind."""
     command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
     packages = json.loads(subprocess.check_output(command))["packages"]
     targets = (target for package in packages for target in package["targets"])
-    return {target["name"] for target in targets if target["kind"] == ["test"]}
+    return {it["name"]: Path(it["src_path"]) for it in targets if it["kind"] == [kind]}
 
 
-print("--lib --bins", *(f"--test={name}" for name in sorted(all_tests() - stages.tests())))
+def has_tests(main: Path) -> bool:
+    return any("#[cfg(test)]" in file.read_text() for file in main.parent.rglob("*.rs"))
+
+
+# Building the programs that have no tests, and their dependencies, would take minutes.
+programs = (f"--bin={name}" for name, main in sources("bin").items() if has_tests(main))
+tests = (f"--test={name}" for name in sorted(sources("test").keys() - stages.tests()))
+print("--lib", *programs, *tests)
