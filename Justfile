@@ -317,3 +317,4 @@ bench-burst:
 bench-edge:
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/bench.js bench-edge.js
+    node crates/redlatch-wasm/npm/scripts/bench.js bench-cpu.js

@@ -17,6 +17,7 @@ export const sections = [
             { text: "Recipes", file: "docs/recipes.md" },
             { text: "Edge workers", file: "docs/edge.md" },
             { text: "Node services", file: "docs/node-services.md" },
+            { text: "Webhooks and queues", file: "docs/webhooks.md" },
             { text: "Unit tests without Redis", file: "docs/unit-tests.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
             { text: "Waiting for a lock", file: "docs/waiting.md" },

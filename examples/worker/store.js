@@ -6,15 +6,15 @@ const WRITE = `
     redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'json', ARGV[2])
     return 1`;
 
-/** One account, in a Redis. */
+/** One record, in a Redis. */
 export function storeOf(node, key) {
     const send = (...args) => node.send(args, { signal: AbortSignal.timeout(5000) });
     return {
         key,
         read: async () => JSON.parse((await send("HGET", key, "json")) ?? '{"version":0}'),
         /** Rejects if a later holder of the lock has written. */
-        async write(account, fence) {
-            if (!(await send("EVAL", WRITE, "1", key, `${fence}`, JSON.stringify(account)))) throw new Error("another request was faster");
+        async write(record, fence) {
+            if (!(await send("EVAL", WRITE, "1", key, `${fence}`, JSON.stringify(record)))) throw new Error("another request was faster");
         },
     };
 }

@@ -1,14 +1,9 @@
 // A Worker that calls an API for a user, with a token that it has to refresh now and then.
-import { Redlatch, upstash, upstashFromEnv, webdis } from "redlatch";
+import { Redlatch } from "redlatch";
+import { nodesOf } from "./nodes.js";
 import page from "./page.html";
 import { storeOf } from "./store.js";
 import { validAccount } from "./token.js";
-
-function nodesOf(env) {
-    if (!env.NODES) return [upstashFromEnv(env)];
-    // [{ "url": …, "token": … }] for Upstash, [{ "url": …, "user": …, "password": … }] for Webdis.
-    return JSON.parse(env.NODES).map((node) => ("token" in node ? upstash(node) : webdis(node)));
-}
 
 async function call(env, ctx) {
     const [asked, nodes] = [Date.now(), nodesOf(env)];

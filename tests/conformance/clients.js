@@ -32,10 +32,10 @@ export const clients = {
         return outcomeOf(await edge.run(args, work));
     },
 
-    async npm({ plain, restartGuard, fenceRetention, keyPrefix, ...call }, nodes, work) {
+    async npm({ plain, restartGuard, fenceRetention, keyPrefix, defaultWait, defaultHold, ...call }, nodes, work) {
         try {
             const all = nodes.map(({ url, token }) => npm.upstash({ url, token, insecure: true }));
-            const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix });
+            const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix, wait: defaultWait, renewUpTo: defaultHold });
             return { outcome: await inJavaScript(redlatch, call, async () => ((await work()) ? "ran" : "failed")) };
         } catch (error) {
             return { outcome: errors[error.name] ?? error.name, message: error.message };
@@ -44,7 +44,9 @@ export const clients = {
 
     async command(call, nodes, work) {
         const environment = { REDLATCH_NODES: nodes.map(({ redis }) => redis).join(), REDLATCH_CONFIG: "/dev/null" };
-        const { code, lines, message } = await runProgram("redlatch", commandLine(call), work, environment);
+        const lease = call.op === "extend" && (await runProgram("redlatch", commandLine({ ...call, op: "acquire" }), work, environment)).lines[0];
+        const { code, lines, message } = await runProgram("redlatch", commandLine(call), work, environment, lease);
+        if (lease && code === 0) await work();
         if (call.op === "inspect" && lines.length > 0) {
             const { state, done, shared } = JSON.parse(lines.join("\n"));
             return { outcome: done ? "done" : shared ? "shared" : state };
@@ -68,10 +70,16 @@ const errors = {
 
 const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
 
-async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, ...options }, work) {
+async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, ...options }, work) {
     switch (op) {
         case "lock":
             return redlatch.using(name, ttl, options, work);
+        case "extend": {
+            const lock = await redlatch.acquire(name, ttl, options);
+            await lock.extend(duration);
+            await lock.extend();
+            return work();
+        }
         case "nested":
             return redlatch.using(name, ttl, { shared: outerShared, nodeTimeout: ttl }, () => redlatch.using(name, ttl, options, work));
         case "once": {
@@ -103,7 +111,9 @@ function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard
     return {
         lock,
         nested: ["run", ...common, "--keep-nodes", ...(outerShared ? ["--shared"] : []), "--", join(target, "debug/redlatch"), ...lock],
-        once: [...run, ...times({ once: ttl }), "--exit-if-done=10", "--exit-if-running=11", ...work],
+        once: [...run, ...times({ once: ttl, "recover-after": flags.recoverAfter }), "--exit-if-done=10", "--exit-if-running=11", ...work],
+        acquire: ["acquire", ...common, ...times({ ttl })],
+        extend: ["extend", ...common.slice(1), ...times({ for: flags.duration })],
         lead: ["lead", ...common, ...times({ ttl }), ...work],
         permit: [...run, ...times({ ttl }), `--limit=${permits}`, ...work],
         revoke: ["revoke", ...common, ...set("now", "foreign")],
@@ -121,12 +131,13 @@ function outcomeOf(line = "") {
 }
 
 /** The program prints `working` when its work begins, and then reads the exit code of the work. */
-async function runProgram(name, args, work, environment = {}) {
+async function runProgram(name, args, work, environment = {}, input = "") {
     const child = start(join(target, "debug", name), args, { stdio: "pipe", env: { ...process.env, ...environment }, detached: true });
     let message = "";
     child.stderr.on("data", (bytes) => (message += bytes));
     // A command that has lost its lock is stopped before it reads.
     child.stdin.on("error", () => {});
+    if (input) child.stdin.end(input);
     const closed = new Promise((resolve) => child.once("close", resolve));
     const lines = [];
     for await (const line of createInterface({ input: child.stdout })) {

@@ -29,7 +29,7 @@ after(async () => {
     }
 });
 
-async function check({ given = [], call, work = [], outcome, message, leaves, scripts = "current" }, client) {
+async function check({ given = [], call, work = [], outcome, message, leaves, lasts, scripts = "current" }, client) {
     const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, client);
     try {
         for (const step of given) await step(scene);
@@ -40,6 +40,7 @@ async function check({ given = [], call, work = [], outcome, message, leaves, sc
         await scene.quiet();
         // A call returns when a majority has answered.
         if (leaves) await until(`the keys are ${leaves}`, async () => assert.deepEqual(await scene.contents(), leaves) ?? true);
+        if (lasts) await scene.checkTtl(lasts);
     } finally {
         await scene.close();
     }

@@ -15,6 +15,7 @@ const values = {
     lock: `${"a".repeat(32)}00000001`,
     rival: `${"b".repeat(32)}00000001`,
     done: `${"a".repeat(32)}fffffffe`,
+    "done by a rival": `${"b".repeat(32)}fffffffe`,
     revoked: `${"a".repeat(32)}ffffffff`,
     readers: `${"f".repeat(32)}fffffffd`,
     foreign: "of another library",
@@ -94,6 +95,17 @@ export class Scene {
             return Object.keys(values).find((content) => values[content] === value || isMarked(values[content])) ?? value ?? "free";
         };
         return Promise.all(this.#servers.map(read));
+    }
+
+    /** Checks that the key lives for about this long on a majority. */
+    async checkTtl(ms) {
+        const ttls = await Promise.all(this.#servers.map(({ client }) => client.pttl(this.#name)));
+        assert.ok(ttls.filter((ttl) => ttl <= ms && ttl > ms * 0.9).length >= 2, `${ttls}`);
+    }
+
+    /** The restart guard lets the nodes vote. */
+    async declareFresh() {
+        for (const { client } of this.#servers) await client.set("redlatch:run_id", /run_id:(\w+)/.exec(await client.info("server"))[1]);
     }
 
     /** These nodes close each connection. */

@@ -6,11 +6,13 @@
 // outcome  one word, which each client's results, errors or exit codes are mapped to
 // message  a part of the error
 // leaves   the content of the key on each node afterwards
+// lasts    the ttl of that key
 // scripts  "released" for nodes that have only the scripts of the last release
 // except   the clients that cannot express the row, each with the reason
 import assert from "node:assert/strict";
 
 const HOUR = 3_600_000;
+const DAY = 24 * HOUR;
 const MAJORITY = [0, 1];
 
 // Steps. Those without nodes concern all three.
@@ -19,6 +21,9 @@ const down = (...nodes) => (scene) => scene.cut(nodes);
 const user = (rights) => (scene) => scene.logIn(rights);
 const wrongPassword = (scene) => scene.logIn("+@all ~* &*", "wrong");
 const permits = (...numbers) => (scene) => Promise.all(numbers.map((number) => scene.set("lock", undefined, undefined, `#${number}`)));
+const lasts = (ms) => (scene) => scene.checkTtl(ms);
+const fresh = (scene) => scene.declareFresh();
+const allow = (rights) => (scene) => scene.allow(rights);
 const fail = () => false;
 /** The client under test does this too, as another client. */
 const meanwhile = (call, outcome) => async (scene) => assert.equal((await scene.call(call)).outcome, outcome);
@@ -28,6 +33,8 @@ const after = (command, step) => (scene) => scene.onCommand(command, () => step(
 const all = (content) => [content, content, content];
 const lock = { op: "lock", wait: 0 };
 const once = { op: "once" };
+const webhook = { op: "once", ttl: DAY, recoverAfter: HOUR };
+const extend = { op: "extend", duration: DAY };
 const revoke = { op: "revoke" };
 const inspect = { op: "inspect" };
 const lead = { op: "lead" };
@@ -58,6 +65,20 @@ export const table = {
             except: { edge: "it spends no request on an error", npm: "it spends no request on an error" },
         },
     },
+
+    extensions: {
+        "a duration counts, and a later extension does not shorten it": { call: extend, work: [lasts(DAY)], outcome: "ran" },
+        "a short one does not shorten the lock": { call: { ...extend, duration: 1000 }, work: [lasts(HOUR)], outcome: "ran" },
+        "one above the restart guard is refused": { given: [fresh], call: { ...extend, restartGuard: HOUR }, outcome: "invalid", message: "restart guard" },
+    },
+
+    defaults: Object.fromEntries(
+        [
+            ["a call takes them", { call: { op: "lock", defaultHold: 0 }, outcome: "invalid", message: "at least 1" }],
+            ["an option of the call wins", { given: [key("lock")], call: { ...lock, defaultWait: DAY }, outcome: "contended" }],
+            ["a job keeps its own wait", { given: [key("lock")], call: { ...once, defaultWait: DAY }, outcome: "running" }],
+        ].map(([name, row]) => [name, { ...row, except: { command: "its defaults are in a file" } }]),
+    ),
 
     "shared locks": {
         "readers share a lock": {
@@ -105,7 +126,20 @@ export const table = {
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
         "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },
-        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, outcome: "ran", leaves: all("done") },
+        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, outcome: "ran", leaves: all("done"), lasts: HOUR },
+        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, outcome: "ran", leaves: all("done"), lasts: DAY },
+        "the lock has that time, and the mark has keep": { call: webhook, work: [lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "keep may then exceed the restart guard": { given: [fresh], call: { ...webhook, restartGuard: HOUR }, outcome: "ran", lasts: DAY },
+        "without it, keep may equal the guard, and the mark lasts no longer": { given: [fresh], call: { ...once, restartGuard: HOUR }, outcome: "ran", lasts: HOUR },
+        "a mark that fails is repeated": {
+            given: [user("+@all ~* &*")],
+            call: once,
+            work: [allow("-set"), (scene) => scene.onDenial(() => scene.allow("+set"))],
+            outcome: "ran",
+            lasts: HOUR,
+        },
+        "if it keeps failing, the job has still run": { given: [user("+@all ~* &*")], call: once, work: [allow("-set")], outcome: "ran" },
+        "the marks of two winners add up": { given: [key("done", [0]), key("done by a rival", [1])], call: once, outcome: "done" },
     },
 
     lead: {
@@ -219,7 +253,9 @@ export const table = {
             ["a short fence retention", { ...lock, fenceRetention: 1000 }, "a minute or longer", { command: "it has no such setting" }],
             ["a restart guard of zero", { ...lock, restartGuard: 0 }, "the restart guard must be 1 ms to 100 years"],
             ["a ttl above the restart guard", { ...lock, restartGuard: 1000 }, "the ttl is longer than the restart guard"],
-            ["a keep above it", { ...once, restartGuard: 60_000 }, "the ttl is longer than the restart guard"],
+            ["a keep above it", { ...once, restartGuard: 60_000 }, /`keep`.*`restartGuard`.*`recoverAfter`/],
+            ["a time of recovery above it", { ...webhook, restartGuard: 60_000 }, "at most the restart guard"],
+            ["one that could be taken for a claim", { ...webhook, recoverAfter: 9999 }, "at least 10 s"],
             ["a ttl of zero", { ...lock, ttl: 0 }, /ttl.* 1/],
             ["a ttl that drift uses up", { ...lock, ttl: 2 }, "drift"],
             ["a node timeout of zero", { ...lock, nodeTimeout: 0 }, /node ?timeout/i],

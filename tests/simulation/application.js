@@ -1,5 +1,6 @@
 // A correct application on a bad day. Its one fault is far shorter than its waits and ttls, or
 // strikes only a minority, so every error is a finding.
+import { subscribe } from "node:diagnostics_channel";
 import { createNodes } from "./node.js";
 import { all, at, createInvocation, imitate, note, pick, random, sleep, world } from "./world.js";
 
@@ -9,12 +10,17 @@ const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
 /** How many calls that came clearly later may be served before a waiter, without a fault. */
 const MAX_OVERTAKEN = 4;
 
+/** The locks that are held, by the events of the package. */
+const balances = new Map();
+for (const [event, change] of [["acquired", 1], ["released", -1], ["lost", -1]])
+    subscribe(`redlatch:${event}`, ({ resources }) => balances.set(`${resources}`, (balances.get(`${resources}`) ?? 0) + change));
+
 /** Each takes the lock of `name` for the time of `work`. */
 const calls = {
     using: ({ client }, name, options, work) => client.using(name, TTL, options, work),
     readers: ({ client }, name, options, work) => client.using(name, TTL, options, work),
     several: ({ client }, name, options, work) => client.using([`{${name}}a`, `{${name}}${pick("b", "c")}`], TTL, options, work),
-    once: ({ api, client }, name, options, work) => api.runOnce(client, name, 1, KEEP, options, work),
+    once: ({ api, client }, name, options, work) => api.runOnce(client, name, 1, KEEP, { ...options, ...pick({}, { recoverAfter: TTL }) }, work),
     lead: ({ api, client }, name, options, work) => api.lead(client, name, TTL, options, work),
     semaphore: ({ api, client }, name, options, work) => new api.Semaphore(client, name, PERMITS).using(TTL, options, work),
     "drop-in": ({ client }, name, _, work) => client.using([name], TTL, { retryCount: WAIT / 200 }, work),
@@ -70,6 +76,7 @@ export class Application {
     }
 
     async run() {
+        balances.clear();
         await this[this.#plan.load]();
         // Releases are repeated at growing intervals.
         await new Promise((wake) => at(Math.max(world.now, this.#plan.fault.to) + 5000, wake));
@@ -78,7 +85,11 @@ export class Application {
             const values = this.#nodes.map((node) => node.execute(["MGET", ...keys]));
             const isTaken = (_, index) => 2 * values.filter((ofNode) => ofNode[index]).length > values.length;
             if (!name.startsWith("ended") && keys.some(isTaken)) this.#find("a key without a holder");
+            const marks = this.#nodes.filter((node) => node.execute(["MGET", `${name}@1`])[0]?.endsWith("fffffffe"));
+            if (this.#resources.get(name).isDone && 2 * marks.length <= this.#nodes.length) this.#find("a finished job has no mark");
         }
+        for (const [name, balance] of balances)
+            if (name.endsWith("#next") || (balance !== 0 && name.includes("job"))) this.#find("the events do not add up", name);
     }
 
     rivals() {
@@ -172,6 +183,7 @@ export class Application {
         this.#waiters.add(caller);
         try {
             const outcome = await calls[plan.call]({ api: this.#api, client, plan }, name, options, work);
+            resource.isDone ||= outcome?.state === "ran";
             if (outcome?.state && resource.runs !== 1 && !signal?.aborted) this.#find(`the job ran ${resource.runs} times`);
         } catch (error) {
             if (error !== signal?.reason) this.#find(error.name, error.message);

@@ -1,11 +1,12 @@
-// The promises of docs/limits.md about overload, each in one fixed situation in virtual time.
+// The promises of docs/limits.md, each in one fixed situation in virtual time.
 import assert from "node:assert/strict";
+import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { createNodes } from "./node.js";
 import { all, createInvocation, imitate, run, sleep, world } from "./world.js";
 
-const { Redlatch, Semaphore, ioredis, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
+const { Redlatch, Semaphore, ioredis, isDone, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
 const [TTL, HOUR] = [60_000, 3_600_000];
 
 const simulated = (name, body) => test(name, async () => assert.ok(await run(1, body), "a call hangs"));
@@ -128,4 +129,13 @@ simulated("after a burst, calls over HTTP get free permits at once again", async
     const timed = (since) => semaphore.using(TTL, () => sleep(200)).then(() => world.now - since);
     const times = await all(40, (id) => sleep(Math.max(id - 7, 0) * 150).then(() => timed(world.now)));
     assert.ok(Math.max(...times.slice(20)) < 400, `${times}`);
+});
+
+simulated("a mark that fails for 5 s is reported, and repeated in the background", async () => {
+    const [client, events] = [worker(nodesOf({ fault: { kind: "outage", nodes: 3, from: 500, to: 20_000 } })), []];
+    subscribe("redlatch:not-marked", ({ resources }) => events.push(...resources));
+    const { state } = await runOnce(client, "job", 1, HOUR, () => sleep(1000));
+    assert.deepEqual([state, events, Math.round(world.now / 1000)], ["ran", ["job@1"], 6]);
+    await sleep(25_000);
+    assert.ok(world.invocation.requests <= 30 && (await isDone(client, "job", 1)));
 });

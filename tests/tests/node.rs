@@ -13,7 +13,8 @@ use redis::{Connection, ConnectionLike, PubSub};
 use redlatch_core::inspection::Replacement;
 use redlatch_core::wire::batch::Kind;
 use redlatch_core::wire::{
-    BATCH, Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
+    BATCH, Compare, Dialect, Form, Keys, MARK, MARKER, Wire, WireError, all_scripts,
+    encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 use redlatch_node::{Node, Notified, Notify, Value};
@@ -116,7 +117,12 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
                 replacement.encode(names[0], |args| args.iter().map(|it| it.to_vec()).collect())
             );
         }
-        7.. => wire.encode(&draw_op(rng), form, &mut buffer)?,
+        7 => {
+            let (token, ttl) = (draw_op(rng).token().to_hex(), rng.u8(1..15).to_string());
+            let args = [b"EVALSHA", MARK.sha1.as_bytes(), b"1", names[0], &token, ttl.as_bytes()];
+            return Ok(args.map(Vec::from).into());
+        }
+        8.. => wire.encode(&draw_op(rng), form, &mut buffer)?,
     };
     Ok(args.as_slice().iter().map(|arg| arg.to_vec()).collect())
 }

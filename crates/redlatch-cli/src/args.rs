@@ -100,6 +100,10 @@ pub(crate) struct RunArgs {
     /// it has succeeded
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "ttl")]
     pub(crate) once: Option<Duration>,
+    /// With --once: let another host run the job this long after this one has died; at least 10s
+    /// [default: the time of --once]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, requires = "once")]
+    pub(crate) recover_after: Option<Duration>,
     /// With --once: exit with this code if another host has finished the job [default: 0]
     #[arg(long, value_name = "CODE", requires = "once")]
     pub(crate) exit_if_done: Option<u8>,
@@ -133,7 +137,7 @@ Examples:
 --once: a host skips the command only if a majority of the nodes shows that another
 one runs it or has run it. Anything else in the way is an error. If the command fails,
 or a signal stops it, another host that waits (--wait) or starts later may run it. If
-redlatch is killed, no host runs it until the time is over. All hosts have to start
+redlatch is killed, no host runs it until --recover-after is over. All hosts have to start
 within this time.
 
 Losing the lock: a lock is lost if it cannot be renewed, or reaches --max-hold.
@@ -257,6 +261,9 @@ pub(crate) struct AcquireArgs {
 pub(crate) struct ExtendArgs {
     #[command(flatten)]
     pub(crate) source: LeaseFlags,
+    /// Extend the lock for this long, if that is longer than its ttl
+    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub(crate) duration: Option<Duration>,
     /// Print the lease as JSON; otherwise it is printed as it was read
     #[arg(long)]
     pub(crate) json: bool,

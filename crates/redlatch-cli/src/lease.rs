@@ -100,9 +100,10 @@ pub(crate) async fn extend(args: ExtendArgs) -> Result<Exit, Failure> {
         None => Sink::StandardOutput,
     };
     let redlatch = settings.connect().await?;
-    let result = match extend_lease(&redlatch, &lease, &settings).await {
+    let result = match extend_lease(&redlatch, &lease, args.duration, &settings).await {
         Ok(lease) => document::write(&lease, form).and_then(|text| sink.write(&text)).map(|()| {
-            log.info(format_args!("extended {} for {}", lease.resources, human(lease.ttl)));
+            let ttl = args.duration.unwrap_or_default().max(lease.ttl);
+            log.info(format_args!("extended {} for {}", lease.resources, human(ttl)));
             Exit::Done
         }),
         Err(failure) => Err(failure),
@@ -115,13 +116,18 @@ pub(crate) async fn extend(args: ExtendArgs) -> Result<Exit, Failure> {
 async fn extend_lease(
     redlatch: &Redlatch,
     lease: &LeaseParts,
+    duration: Option<Duration>,
     settings: &Settings,
 ) -> Result<LeaseParts, Failure> {
     redlatch.connect_within(Duration::MAX).await;
     let guard = redlatch.adopt(lease, &settings.options())?;
-    match guard.extend().await {
+    let extended = match duration {
+        Some(ttl) => guard.extend_for(ttl).await,
+        None => guard.extend().await,
+    };
+    match extended {
         Ok(()) => Ok(guard.into_parts()?),
-        Err(error @ Error::AtRisk { .. }) => {
+        Err(error @ (Error::AtRisk { .. } | Error::Invalid(_))) => {
             // The lock is still held. Dropping the guard would release it.
             drop(guard.into_parts());
             Err(error.into())

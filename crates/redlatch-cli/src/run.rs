@@ -22,7 +22,8 @@ const MAX_RELEASE: Duration = Duration::from_secs(1);
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
-    let mut settings = Settings::load(&args.nodes)?.with(&args.acquire).with_ttl(args.once);
+    let ttl = args.once.into_iter().chain(args.recover_after).min();
+    let mut settings = Settings::load(&args.nodes)?.with(&args.acquire).with_ttl(ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
         // The wait of the configuration file is for locks.
@@ -30,8 +31,11 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
     }
     let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, args.resources, args.program, max_hold, log)?;
+    if let Some(time) = args.recover_after {
+        runner.options = runner.options.recover_after(time);
+    }
     let result = match args.once {
-        Some(_) => runner.run_once(args.exit_if_done, args.exit_if_running).await,
+        Some(keep) => runner.run_once(keep, args.exit_if_done, args.exit_if_running).await,
         None => runner.run(args.limit).await,
     };
     runner.end(result).await
@@ -101,11 +105,13 @@ impl Runner {
     /// Runs the command unless another host has run it or is running it. Returns these codes then.
     async fn run_once(
         &mut self,
+        keep: Duration,
         if_done: Option<u8>,
         if_running: Option<u8>,
     ) -> Result<Exit, Failure> {
         let (begun, log) = (Instant::now(), self.log);
-        let compete = acquire::compete(&self.redlatch, &self.resources, self.options.clone(), log);
+        let options = self.options.clone().ttl(keep);
+        let compete = acquire::compete(&self.redlatch, &self.resources, options, log);
         let skip = |why, code: Option<u8>| {
             log.info(format_args!("not started: another client {why} the command"));
             Ok(code.map_or(Exit::Done, Exit::Command))
@@ -119,7 +125,9 @@ impl Runner {
         };
         let result = match self.run_command(&guard, begun).await {
             Ok(Ended { exit: Exit::Command(0), stopped_by: None }) => {
-                self.redlatch.mark_done(guard).await?;
+                if let Some(diagnostic) = self.redlatch.mark_done(guard, keep).await? {
+                    log.warn(diagnostic);
+                }
                 return Ok(Exit::Command(0));
             }
             // Many programs stop half-way and exit with 0.

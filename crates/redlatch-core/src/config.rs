@@ -31,6 +31,8 @@ pub struct Config {
     renewal: Option<Renewal>,
     node_timeout_nanos: u64,
     min_validity_nanos: u64,
+    /// Extended keys outlive their ttl by this much. The lease does not count it.
+    surplus_ms: u32,
     is_shared: bool,
 }
 
@@ -51,6 +53,7 @@ impl Config {
             renewal: None,
             node_timeout_nanos: (nanos(ttl.as_duration()) / 10).clamp(LEAST, MOST),
             min_validity_nanos: 0,
+            surplus_ms: 0,
             is_shared: false,
         }
         .checked()
@@ -155,6 +158,15 @@ impl Config {
     /// The same with a ttl of at least a second, of which a grant may leave any part.
     pub(crate) const fn with_short_ttl(self, ttl: Ttl) -> Self {
         Self { ttl, min_validity_nanos: 0, ..self }
+    }
+
+    pub(crate) const fn with_surplus(self, surplus_ms: u32) -> Self {
+        Self { surplus_ms, ..self }
+    }
+
+    /// The ttl that nodes get for an extension by `ttl`.
+    pub(crate) fn key_ttl(&self, ttl: Ttl) -> Ttl {
+        Ttl::from_millis(ttl.millis() + u64::from(self.surplus_ms)).unwrap_or(ttl)
     }
 
     /// This long after sending, a grant would leave less than the least validity (R2).

@@ -4,7 +4,7 @@ use crate::attempt::Attempt;
 use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::config::Config;
 use crate::event::{Event, Loss};
-use crate::lease::{Fence, Lease, Promises, Token};
+use crate::lease::{Fence, Lease, Promises, Token, Ttl};
 use crate::quorum::{NodeSet, Tally, Verdict, Vote};
 use crate::renewal;
 use crate::round::Round;
@@ -24,6 +24,17 @@ pub(crate) struct Hold {
     /// When the last key will have expired.
     expires_at: Instant,
     extension: Extension,
+    long: Option<LongExtension>,
+}
+
+/// The latest extension by more than the lock's ttl.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct LongExtension {
+    ttl: Ttl,
+    /// The latest round with this ttl.
+    round: u32,
+    /// Until a majority has accepted it, each new round has this ttl.
+    is_pending: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -81,8 +92,17 @@ impl Hold {
         };
         let extension = Extension::Resting;
         let rejected = NodeSet::EMPTY;
-        let mut hold =
-            Self { token, fence, asked, promises, rejected, hold_until, expires_at, extension };
+        let mut hold = Self {
+            token,
+            fence,
+            asked,
+            promises,
+            rejected,
+            hold_until,
+            expires_at,
+            extension,
+            long: None,
+        };
         hold.schedule_renewal(config, now);
         hold
     }
@@ -132,8 +152,9 @@ impl Hold {
     }
 
     pub(crate) fn poll_command(&mut self, config: &Config) -> Option<Command> {
+        let ttl = config.key_ttl(self.wanted_ttl(config));
         let Extension::Running(round) = &mut self.extension else { return None };
-        let op = Op::Extend { token: self.token, ttl: config.ttl() };
+        let op = Op::Extend { token: self.token, ttl };
         round.poll(self.token, Kind::Extend, op)
     }
 
@@ -157,8 +178,28 @@ impl Hold {
         // Nodes that were never asked for the lock have no key to extend.
         round.tally.unknown = config.quorum().nodes().minus(self.asked);
         self.extension = Extension::Running(round);
-        self.expires_at =
-            self.expires_at.max(now.plus_nanos(config.drift().expiry_nanos(config.ttl())));
+        if let Some(long) = self.long.as_mut().filter(|long| long.is_pending) {
+            long.round = number;
+        }
+        let expiry_nanos = config.drift().expiry_nanos(config.key_ttl(self.wanted_ttl(config)));
+        self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
+    }
+
+    /// Gives `ttl` to the extension that begins now, as round `number`. Returns `false` if its ttl
+    /// is that long anyway.
+    pub(crate) fn lengthen(&mut self, config: &Config, ttl: Ttl, number: u32) -> bool {
+        let is_longer = ttl > self.wanted_ttl(config);
+        if is_longer {
+            self.long = Some(LongExtension { ttl, round: number, is_pending: true });
+            // A running round has asked for less, so its success must not count for this one.
+            self.extension = Extension::Resting;
+        }
+        is_longer
+    }
+
+    /// The ttl of the running extension, or else of the next one.
+    fn wanted_ttl(&self, config: &Config) -> Ttl {
+        self.long.filter(|long| long.is_pending).map_or(config.ttl(), |long| long.ttl)
     }
 
     /// Whether the next extension is due.
@@ -180,7 +221,11 @@ impl Hold {
                 // What was sent before the rejection says nothing of what is there now.
                 if !self.rejected.contains(id.node) || id.sent >= self.promises.of(id.node) {
                     self.rejected.remove(id.node);
-                    self.promises.extend(id.node, id.sent.plus_nanos(config.validity_nanos()));
+                    // It counts with the ttl of its own command, and none has less than the lock.
+                    let long = self.long.filter(|long| long.round == id.round);
+                    let ttl = long.map_or(config.ttl(), |long| long.ttl);
+                    let validity_nanos = config.drift().validity_nanos(ttl);
+                    self.promises.extend(id.node, id.sent.plus_nanos(validity_nanos));
                 }
             }
             // R10: the token is gone there.
@@ -213,6 +258,7 @@ impl Hold {
             Verdict::Pending => None,
             Verdict::Won => {
                 self.extension = Extension::Resting;
+                self.long = self.long.map(|long| LongExtension { is_pending: false, ..long });
                 self.schedule_renewal(config, now);
                 Some(Event::Extended(self.lease(config)))
             }

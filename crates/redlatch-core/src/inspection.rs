@@ -102,13 +102,15 @@ pub struct Replacement {
 
 #[derive(Clone, Copy, Debug)]
 enum Old {
+    /// This token, or its mark.
     Token(Token),
     AnyToken,
     AnyText,
 }
 
 impl Replacement {
-    /// Notes that the holder of this token has finished its job.
+    /// Notes that the holder of this token has finished its job, on a node that lacks
+    /// [`MARK`](wire::MARK).
     #[must_use]
     pub const fn done(token: Token) -> Self {
         Self { token: token.done(), old: Old::Token(token) }
@@ -124,7 +126,7 @@ impl Replacement {
     /// Passes on the command with which a node checks and replaces `key` in one step.
     pub fn encode<T>(&self, key: &[u8], read: impl FnOnce(&[&[u8]]) -> T) -> T {
         let pattern: &[u8] = match self.old {
-            Old::Token(token) => &token.to_hex(),
+            Old::Token(token) => &token.to_hex()[..2 * token.nonce().len()],
             Old::AnyToken => ANY_TOKEN.as_bytes(),
             Old::AnyText => ANY_TEXT.as_bytes(),
         };
@@ -142,7 +144,7 @@ impl Replacement {
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()
             && match self.old {
-                Old::Token(token) => sighting.token == Some(token),
+                Old::Token(token) => sighting.token.is_some_and(|it| it.nonce() == token.nonce()),
                 Old::AnyToken => sighting.token.is_some(),
                 Old::AnyText => true,
             }

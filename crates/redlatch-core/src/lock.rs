@@ -9,7 +9,7 @@ use crate::command::{Command, CommandId, Kind, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, WrongPhase};
 use crate::hold::Hold;
-use crate::lease::{Fence, Lease, Proposal, Token};
+use crate::lease::{Fence, Lease, Proposal, Token, Ttl};
 use crate::queue::{Notifications, QueuePosition};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Tally};
 use crate::time::Instant;
@@ -85,7 +85,7 @@ pub struct Lock {
 }
 
 // Many thousands fit into a cache, and a model checker hashes it whole.
-const _: () = assert!(size_of::<Lock>() <= 552);
+const _: () = assert!(size_of::<Lock>() <= 568);
 
 /// A wait in the queues, after the attempt of `token`.
 #[derive(Clone, Copy, Debug)]
@@ -242,9 +242,26 @@ impl Lock {
     /// # Errors
     /// [`WrongPhase::NotHeld`] if the lock is not held.
     pub fn extend(&mut self, now: Instant) -> Result<(), WrongPhase> {
+        self.extend_for(now, self.config.ttl())
+    }
+
+    /// As [`extend`](Self::extend), but by `ttl` if that is longer than the lock's own. Later
+    /// extensions have the lock's ttl again, and never shorten the lease (R10).
+    ///
+    /// The driver must refuse a `ttl` above the restart guard (R16). It must also refuse a longer
+    /// one if it [compares](crate::wire::Compare) without scripts, because `SET … PX` would let a
+    /// delayed extension cut it short.
+    ///
+    /// # Errors
+    /// [`WrongPhase::NotHeld`] if the lock is not held.
+    pub fn extend_for(&mut self, now: Instant, ttl: Ttl) -> Result<(), WrongPhase> {
         self.advance(now);
         let Phase::Held(hold) = &mut self.phase else { return Err(WrongPhase::NotHeld) };
         self.rounds = self.rounds.wrapping_add(1);
+        if hold.lengthen(&self.config, ttl, self.rounds) {
+            // The application would take the result of a shorter extension for that of this one.
+            self.event.take_if(|event| matches!(event, Event::Extended(_) | Event::AtRisk { .. }));
+        }
         hold.extend(&self.config, self.now, self.rounds);
         Ok(())
     }

@@ -114,6 +114,7 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("DIGEST_DIGITS", Number(8)),
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
         ("RESERVED", Text(RESERVED_MARK.as_bytes())),
+        ("DONE", Text(DONE_MARK.as_bytes())),
         ("READERS_TOKEN", Text(&READERS_TOKEN)),
         ("RESERVATION_MS", Number(RESERVATION_MS)),
         ("PROPOSAL_TOLERANCE_US", Number(PROPOSAL_TOLERANCE_US)),

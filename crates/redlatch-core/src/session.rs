@@ -8,7 +8,7 @@ use crate::caution::Caution;
 use crate::command::{Command, CommandId, Hints, Kind, Question, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, Released, WrongPhase};
-use crate::lease::{Lease, Proposal, Token};
+use crate::lease::{Lease, Proposal, Token, Ttl};
 use crate::lock::Lock;
 use crate::node_list::NodeList;
 use crate::queue::QueuePosition;
@@ -247,10 +247,18 @@ impl<E> Session<E> {
     /// # Errors
     /// [`WrongPhase::NotHeld`] if the lock is not held.
     pub fn extend(&mut self, now: Instant) -> Result<(), WrongPhase> {
+        self.extend_for(now, self.config().ttl())
+    }
+
+    /// As [`Lock::extend_for`].
+    ///
+    /// # Errors
+    /// [`WrongPhase::NotHeld`] if the lock is not held.
+    pub fn extend_for(&mut self, now: Instant, ttl: Ttl) -> Result<(), WrongPhase> {
         if self.stage == Stage::HandedOver {
             return Err(WrongPhase::NotHeld);
         }
-        let extended = self.lock.extend(now);
+        let extended = self.lock.extend_for(now, ttl);
         self.settle(now);
         extended
     }

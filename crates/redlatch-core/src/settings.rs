@@ -47,14 +47,20 @@ pub fn dialect(
     Ok(Dialect::Scripts { restart_guard, fence_retention })
 }
 
-/// Refuses a lock that a restarted node could forget and still vote beside (R16).
+/// A restarted node could forget such a lock, and vote while it is still held (R16).
+pub const ABOVE_GUARD: Refusal = "the ttl is longer than the restart guard";
+
+/// Returns the restart guard of a dialect, if it has one.
+#[must_use]
+pub fn restart_guard(dialect: Dialect) -> Option<Duration> {
+    let Dialect::Scripts { restart_guard, .. } = dialect else { return None };
+    restart_guard.map(Ttl::as_duration)
+}
+
+/// Refuses a lock or an extension that is [too long](ABOVE_GUARD).
 pub fn check_ttl(dialect: Dialect, ttl: Ttl) -> Result<(), Refusal> {
-    match dialect {
-        Dialect::Scripts { restart_guard: Some(max_ttl), .. } if ttl > max_ttl => {
-            Err("the ttl is longer than the restart guard")
-        }
-        Dialect::Scripts { .. } | Dialect::Plain { .. } => Ok(()),
-    }
+    let is_above = restart_guard(dialect).is_some_and(|guard| ttl.as_duration() > guard);
+    if is_above { Err(ABOVE_GUARD) } else { Ok(()) }
 }
 
 /// Renews a lock for up to `max_hold`. People give zero for "no limit", which it is not.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use redlatch_core::names::{ALONE, JOIN, TURN};
-use redlatch_core::wire::{MARKER, REPLACE, batch};
+use redlatch_core::wire::{MARK, MARKER, REPLACE, batch};
 use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry, is_peek};
@@ -88,7 +88,7 @@ impl Node {
     /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is
     /// there, as `PUBLISH` does.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
-        if let Some(answer) = self.replace(now, args) {
+        if let Some(answer) = self.replace(now, args).or_else(|| self.mark(now, args)) {
             return answer;
         }
         if let [b"MGET", names @ ..] = args {
@@ -163,9 +163,9 @@ impl Node {
             _ => return None,
         };
         let token = Token::from_hex(token).ok()?;
-        // The model has only tokens, so a pattern that is not one token matches all of them.
-        let only = pattern.and_then(|pattern| Token::from_hex(pattern).ok());
-        let key = self.read_key(now, name).filter(|key| only.is_none_or(|only| key.token == only));
+        // The model has only tokens, so a pattern with other signs than digits matches them all.
+        let digits = pattern.filter(|it| it.iter().all(u8::is_ascii_hexdigit)).unwrap_or_default();
+        let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
         if let Some(key) = key {
             self.set_key(name, Some(Key { token, ..key }));
         }
@@ -173,6 +173,19 @@ impl Node {
             Some(_) => Value::ints([key.is_some().into()]),
             None => key.map_or(Value::Nil, |_| Value::Status("OK")),
         })
+    }
+
+    /// Runs `mark.lua`. Returns `None` for all other commands.
+    fn mark(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
+        let [b"EVALSHA" | b"EVAL", script, b"1", name, token, ttl] = *args else { return None };
+        [MARK.sha1, MARK.text].into_iter().find(|it| it.as_bytes() == script)?;
+        let token = Token::from_hex(token).ok()?;
+        let ttl: u64 = str::from_utf8(ttl).ok()?.parse().ok()?;
+        let held = self.read_key(now, name).map(|key| key.token);
+        if held == Some(token) {
+            self.set_key(name, Some(Key { token: token.done(), expires_at: now + ttl }));
+        }
+        Some(Value::ints([[Some(token), Some(token.done())].contains(&held).into()]))
     }
 
     fn run_with_hints(

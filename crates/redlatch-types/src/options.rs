@@ -24,19 +24,31 @@ pub struct Options {
     /// As given, so possibly out of range.
     #[doc(hidden)]
     pub ttl: Duration,
-    /// `None` for the default.
+    // `None` stands for the default.
     wait: Option<Duration>,
     first_attempt: FirstAttempt,
     max_attempts: Option<NonZeroU32>,
-    delays: (Duration, Duration),
+    delays: Option<(Duration, Duration)>,
     node_timeout: Option<Duration>,
-    min_validity: Duration,
-    drift: Drift,
+    min_validity: Option<Duration>,
+    drift: Option<Drift>,
     max_hold: Option<Duration>,
-    has_fence: bool,
+    recover_after: Option<Duration>,
+    has_fence: Option<bool>,
     is_shared: bool,
-    /// The lock is taken as a claim to a run.
-    is_claim: bool,
+    purpose: Purpose,
+}
+
+/// The part that a lock has in a recipe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Lock,
+    /// An attempt at a run.
+    Claim,
+    /// The lock of a run whose ttl is its `keep`.
+    Winner,
+    /// The turn of a waiter for a permit.
+    Turn,
 }
 
 /// When the first attempt ends.
@@ -63,14 +75,15 @@ impl Options {
             wait: None,
             first_attempt: FirstAttempt::Complete,
             max_attempts: None,
-            delays: (Retry::MIN_DELAY, Retry::MAX_DELAY),
+            delays: None,
             node_timeout: None,
-            min_validity: Duration::ZERO,
-            drift: Drift::DEFAULT,
+            min_validity: None,
+            drift: None,
             max_hold: None,
-            has_fence: true,
+            recover_after: None,
+            has_fence: None,
             is_shared: false,
-            is_claim: false,
+            purpose: Purpose::Lock,
         }
     }
 
@@ -92,7 +105,7 @@ impl Options {
     /// ask less often.
     #[must_use]
     pub const fn retry_delay(self, min: Duration, max: Duration) -> Self {
-        Self { delays: (min, max), ..self }
+        Self { delays: Some((min, max)), ..self }
     }
 
     /// Sets how long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms.
@@ -106,13 +119,13 @@ impl Options {
     /// Acquires the lock only if it is then valid for longer than `min_validity`. Default: zero.
     #[must_use]
     pub const fn min_validity(self, min_validity: Duration) -> Self {
-        Self { min_validity, ..self }
+        Self { min_validity: Some(min_validity), ..self }
     }
 
     /// Sets the allowance for clocks that run at different rates. Default: 1 % of the ttl.
     #[must_use]
     pub const fn drift(self, drift: Drift) -> Self {
-        Self { drift, ..self }
+        Self { drift: Some(drift), ..self }
     }
 
     /// Renews the lock automatically until it has been held for `max_hold`, counted from when it
@@ -123,10 +136,24 @@ impl Options {
         Self { max_hold: Some(max_hold), ..self }
     }
 
+    /// Lets `Redlatch::once` run a job again this long after its client has died, instead of after
+    /// `keep`. It must be at least 10 s, and at most the restart guard; `keep` may then be longer
+    /// than the guard. Other calls refuse this option.
+    #[must_use]
+    pub const fn recover_after(self, time: Duration) -> Self {
+        Self { recover_after: Some(time), ..self }
+    }
+
+    /// Acquires the lock with a fence, even if the defaults of the client have none.
+    #[must_use]
+    pub const fn with_fence(self) -> Self {
+        Self { has_fence: Some(true), ..self }
+    }
+
     /// Acquires the lock without a fence, which is a little faster.
     #[must_use]
     pub const fn without_fence(self) -> Self {
-        Self { has_fence: false, ..self }
+        Self { has_fence: Some(false), ..self }
     }
 
     /// Shares the lock on one resource with other readers, and keeps out everybody else. To write,
@@ -153,7 +180,40 @@ impl Options {
     /// Whether the lock gets a fence.
     #[doc(hidden)]
     pub const fn has_fence(&self) -> bool {
-        self.has_fence
+        !matches!(self.has_fence, Some(false))
+    }
+
+    /// Whether the application never sees the lock, so that metrics leave it out.
+    #[doc(hidden)]
+    pub fn is_internal(&self) -> bool {
+        self.purpose == Purpose::Turn
+    }
+
+    /// Checks that these options can be the defaults of a client.
+    #[doc(hidden)]
+    pub fn for_defaults(self) -> Result<Self, Error> {
+        if self.is_shared || !self.ttl.is_zero() {
+            return Err(Error::refused(
+                "`shared` and the ttl have no default; set them for a call",
+            ));
+        }
+        Ok(self)
+    }
+
+    /// Takes each option that is not set from the `defaults` of the client.
+    #[doc(hidden)]
+    pub fn or(self, defaults: &Self) -> Self {
+        Self {
+            wait: self.wait.or(defaults.wait),
+            max_attempts: self.max_attempts.or(defaults.max_attempts),
+            delays: self.delays.or(defaults.delays),
+            node_timeout: self.node_timeout.or(defaults.node_timeout),
+            min_validity: self.min_validity.or(defaults.min_validity),
+            drift: self.drift.or(defaults.drift),
+            max_hold: self.max_hold.or(defaults.max_hold),
+            has_fence: self.has_fence.or(defaults.has_fence),
+            ..self
+        }
     }
 
     /// Sets another ttl.
@@ -177,7 +237,7 @@ impl Options {
     /// Whether the application has set the delays between attempts.
     #[doc(hidden)]
     pub fn has_delays(&self) -> bool {
-        self.delays != (Retry::MIN_DELAY, Retry::MAX_DELAY)
+        self.delays.is_some_and(|delays| delays != (Retry::MIN_DELAY, Retry::MAX_DELAY))
     }
 
     /// Makes one attempt.
@@ -210,19 +270,23 @@ impl Options {
         Self { max_hold: self.max_hold.or(Some(max_hold)), ..self }
     }
 
-    /// For a job that one of many clients runs, and that the nodes remember for the ttl.
+    /// For the winner of a run that the nodes remember for the ttl of these options.
     #[doc(hidden)]
-    pub fn for_run(self) -> Result<Self, Error> {
+    pub fn for_run(self, defaults: &Self, dialect: Dialect) -> Result<Self, Error> {
         let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
         once::check_settings(options.ttl, options.max_wait(), options.is_shared)
             .map_err(Error::refused)?;
-        Ok(options)
+        let recover_after = options.recover_after.or(defaults.recover_after);
+        let ttl = once::lock_ttl(options.ttl, recover_after, settings::restart_guard(dialect))
+            .map_err(Error::refused)?;
+        let purpose = if ttl == options.ttl { Purpose::Winner } else { Purpose::Lock };
+        Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
     }
 
     /// For one attempt at such a run.
     #[doc(hidden)]
     pub fn for_claim(&self) -> Self {
-        Self { is_claim: true, ..self.clone().once() }
+        Self { purpose: Purpose::Claim, ..self.clone().once() }
     }
 
     /// For a candidate.
@@ -239,6 +303,7 @@ impl Options {
         Self {
             node_timeout: self.node_timeout,
             max_hold,
+            purpose: Purpose::Turn,
             ..Self::new(ttl).wait(left).without_fence()
         }
     }
@@ -266,9 +331,14 @@ impl Options {
     /// Converts the options for the protocol.
     #[doc(hidden)]
     pub fn config(&self, quorum: Quorum) -> Result<Config, Error> {
+        if self.recover_after.is_some() {
+            return Err(Error::refused(
+                "`recover_after` is an option of `once`; a lock has its ttl",
+            ));
+        }
         let mut config = Config::new(quorum, Ttl::new(self.ttl)?)?
-            .with_drift(self.drift)?
-            .with_min_validity(self.min_validity)?
+            .with_drift(self.drift.unwrap_or(Drift::DEFAULT))?
+            .with_min_validity(self.min_validity.unwrap_or_default())?
             .with_retry(self.retry());
         if let Some(node_timeout) = self.node_timeout {
             config = config.with_node_timeout(node_timeout)?;
@@ -276,9 +346,11 @@ impl Options {
         if let Some(max_hold) = self.max_hold {
             config = config.with_renewal(settings::renewal(max_hold).map_err(Error::refused)?);
         }
-        if self.is_claim {
-            config = once::claim(config);
-        }
+        config = match self.purpose {
+            Purpose::Claim => once::claim(config),
+            Purpose::Winner => once::winner(config),
+            Purpose::Lock | Purpose::Turn => config,
+        };
         Ok(if self.is_shared { config.shared() } else { config })
     }
 
@@ -288,7 +360,7 @@ impl Options {
             (wait, None) => Retry::within(wait),
             (wait, Some(attempts)) => Retry::within(wait).with_max_attempts(attempts),
         };
-        let retry = retry.with_delays(self.delays.0, self.delays.1);
+        let retry = self.delays.map_or(retry, |(min, max)| retry.with_delays(min, max));
         let is_counted = self.max_attempts.is_some_and(|attempts| attempts < NonZeroU32::MAX);
         let is_exact = is_counted && self.has_delays() && self.can_wait();
         let retry = if is_exact { retry.exactly() } else { retry };

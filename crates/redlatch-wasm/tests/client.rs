@@ -312,7 +312,7 @@ fn work_checks_its_lock() {
 }
 
 #[test]
-fn once_costs_12_requests_and_does_not_wait_for_a_hung_node() {
+fn once_costs_9_requests_and_does_not_wait_for_a_hung_node() {
     for fault in [Fault::None, Fault::Silent] {
         let world = World::of(3);
         let redlatch = world.http_client();
@@ -320,7 +320,7 @@ fn once_costs_12_requests_and_does_not_wait_for_a_hung_node() {
         world.run(async {
             let run = redlatch.once("job", 1, DAY, async |_| Ok::<_, Error>(world.now()));
             assert_eq!(run.await, Ok(Some(2 * ROUND_TRIP)));
-            assert!(world.now() == 4 * ROUND_TRIP && world.requests.get() <= 12);
+            assert!(world.now() == 3 * ROUND_TRIP && world.requests.get() <= 9);
             assert_eq!(redlatch.is_done("job", 1).await, Ok(true));
             assert_eq!(world.now(), 5 * ROUND_TRIP);
         });

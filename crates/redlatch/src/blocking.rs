@@ -341,6 +341,14 @@ impl Guard {
         pollster::block_on(self.0.extend())
     }
 
+    /// Extends the lock for `ttl`, like [`crate::Guard::extend_for`].
+    ///
+    /// # Errors
+    /// [`Error::AtRisk`], [`Error::Lost`] and [`Error::Invalid`].
+    pub fn extend_for(&self, ttl: Duration) -> Result<(), Error> {
+        pollster::block_on(self.0.extend_for(ttl))
+    }
+
     /// Releases the lock, like [`crate::Guard::release`].
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::{NodeClock, NodeList, Quorum};
-use redlatch_types::{Error, InvalidInput, settings_key};
+use redlatch_types::{Error, InvalidInput, Options, settings_key};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
@@ -62,6 +62,7 @@ pub struct Builder {
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
+    defaults: Options,
     listener: Option<Listener>,
     connector: Connector,
     runtime: Option<tokio::runtime::Handle>,
@@ -84,6 +85,7 @@ impl Builder {
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
+            defaults: Options::new(Duration::ZERO),
             listener: None,
             connector: Connector::default(),
             runtime: None,
@@ -221,6 +223,13 @@ impl Builder {
         Self { key_prefix: prefix.into(), ..self }
     }
 
+    /// Sets defaults for the options of all locks, as in `.defaults(|it| it.wait(wait))`. An option
+    /// of a call wins. `shared` and the ttl have no default, and `once` and `lead` keep their own
+    /// `wait` and `renew_up_to`.
+    pub fn defaults(self, set: impl FnOnce(Options) -> Options) -> Self {
+        Self { defaults: set(self.defaults), ..self }
+    }
+
     /// Uses `runtime`, with time and I/O enabled, instead of a thread of the client's own. This can
     /// double the number of locks per second that tasks on this runtime take, because nothing
     /// passes from one thread to another.
@@ -308,6 +317,7 @@ impl Builder {
     pub(crate) fn build_inner(self) -> Result<Inner, Error> {
         let quorum = Quorum::of(self.nodes.len())?;
         let dialect = self.dialect()?;
+        let defaults = self.defaults.for_defaults()?;
         let (inbox, messages) = tokio::sync::mpsc::unbounded_channel();
         let shared = Arc::new(node::Client {
             connector: self.connector,
@@ -371,6 +381,8 @@ impl Builder {
             is_closed: AtomicBool::new(false),
             is_cold: AtomicBool::new(!self.accepts_other_nodes),
             metrics,
+            defaults,
+            shared,
             adjust_options: None,
         })
     }

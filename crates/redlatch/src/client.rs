@@ -21,7 +21,7 @@ use crate::health::{self, HealthReport};
 use crate::holder::ClientNames;
 use crate::inspect;
 use crate::lease::LeaseParts;
-use crate::node::{Node, SharedSettings, is_worth_repeating};
+use crate::node::{self, Node, SharedSettings, is_worth_repeating};
 use crate::notify::{Notifications, Waiter, client_of};
 use crate::recorder::{ClientMetrics, End, LockMetrics};
 
@@ -51,6 +51,8 @@ pub(crate) struct Inner {
     pub(crate) is_cold: AtomicBool,
     pub(crate) metrics: Arc<ClientMetrics>,
     pub(crate) notifications: Arc<Notifications>,
+    pub(crate) defaults: Options,
+    pub(crate) shared: Arc<node::Client>,
     /// Changes the options of each acquire, for tests.
     pub(crate) adjust_options: Option<AdjustOptions>,
 }
@@ -81,7 +83,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        let options = options.into();
+        let options = self.options(options);
         let is_ready_to_wait = options.can_wait();
         match self.start(resources.into(), options)?.await {
             Err(error) if is_ready_to_wait => Err(self.with_holder(error).await),
@@ -130,7 +132,7 @@ impl Redlatch {
         if left.is_zero() {
             return Err(Error::DeadlineExceeded { resources, votes: None });
         }
-        let acquire = self.start(resources, options.into().within(left))?;
+        let acquire = self.start(resources, self.options(options).within(left))?;
         acquire.await.map_err(|error| self.with_own_lock(error, usize::MAX))
     }
 
@@ -150,7 +152,7 @@ impl Redlatch {
     where
         W: AsyncFnOnce(LeaseView) -> T,
     {
-        let options = options.into().renewed_up_to(Options::MAX_HOLD);
+        let options = self.options(options).renewed_up_to(Options::MAX_HOLD);
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
@@ -165,7 +167,7 @@ impl Redlatch {
     /// [`Error::Lost`] if the lock has expired: another client may have held it since.
     /// [`Error::Invalid`] if `parts` are not from these nodes, or for invalid options.
     pub fn adopt(&self, parts: &LeaseParts, options: &Options) -> Result<Guard, Error> {
-        let adopted = self.adopted(parts, &options.clone().ttl(parts.ttl))?;
+        let adopted = self.adopted(parts, &self.options(options).ttl(parts.ttl))?;
         if adopted.session.lease().is_none() {
             return Err(Error::Lost { resources: parts.resources.clone(), loss: Loss::Expired });
         }
@@ -180,7 +182,7 @@ impl Redlatch {
     /// [`Error::Unconfirmed`] as for [`Guard::release`]. [`Error::Invalid`] if `parts` are not from
     /// these nodes.
     pub async fn release(&self, parts: &LeaseParts) -> Result<(), Error> {
-        self.drive(self.adopted(parts, &Options::new(parts.ttl))?)?.release().await
+        self.drive(self.adopted(parts, &self.options(parts.ttl))?)?.release().await
     }
 
     /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it
@@ -204,7 +206,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] for invalid options.
     pub async fn check_health(&self, options: impl Into<Options>) -> Result<HealthReport, Error> {
-        let config = options.into().config(self.inner.quorum)?;
+        let config = self.options(options).config(self.inner.quorum)?;
         let name = format!("redlatch-doctor-{:032x}", u128::from_be_bytes(self.nonce()?));
         let context = self.context(Resources::from(name).prefixed(&self.inner.key_prefix));
         self.spawn(health::check(context, self.nonce()?, self.inner.settings.clone(), config)).await
@@ -313,7 +315,7 @@ impl Redlatch {
             fence: None,
             context,
             session,
-            metrics: LockMetrics::acquiring(metrics, now),
+            metrics: LockMetrics::acquiring(metrics, now, options.is_internal()),
             acquirer: Some((Acquire { options, nonce, has_fence, since: now }, caller, waiter)),
         };
         let this = self.clone();
@@ -331,6 +333,11 @@ impl Redlatch {
             this.check_servers(node_timeout).await?;
             Ok(guard.with_fence(lease?.fence))
         })
+    }
+
+    /// Completes the options of a call by the defaults of the client.
+    pub(crate) fn options(&self, options: impl Into<Options>) -> Options {
+        options.into().or(&self.inner.defaults)
     }
 
     pub(crate) fn adjusted(&self, resources: &Resources, options: Options) -> Options {
@@ -358,7 +365,7 @@ impl Redlatch {
             ttl: options.ttl,
             fence: lease.fence,
             session: LockSession::adopt(config, now, &lease),
-            metrics: LockMetrics::adopted(&self.inner.metrics, now),
+            metrics: LockMetrics::adopted(&self.inner.metrics, now, false),
             acquirer: None,
         })
     }
@@ -429,7 +436,7 @@ impl Redlatch {
             fence: lease.fence,
             context,
             session: LockSession::adopt(config, now, &lease),
-            metrics: LockMetrics::adopted(&self.inner.metrics, now),
+            metrics: LockMetrics::adopted(&self.inner.metrics, now, parts.token.is_revoked()),
             acquirer: None,
         })
     }

@@ -4,6 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::recipes::mark::NOT_MARKED;
+use redlatch_types::Resources;
+
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is
 /// wrong, without credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,6 +165,13 @@ pub enum Problem {
     MissingScripts {
         /// Their names, such as `acquire`.
         scripts: Vec<&'static str>,
+    },
+    /// A job of `once` has run, but too few nodes have confirmed its mark within 5 s. The client
+    /// keeps trying until the lock expires.
+    #[non_exhaustive]
+    NotMarked {
+        /// The lock of the run.
+        resources: Resources,
     },
 }
 
@@ -393,6 +403,9 @@ impl Problem {
                     format!("{nodes} nodes tolerate no more failures than {fewer}"),
                     &format!("use {fewer}, or {more} to tolerate one failure more"),
                 )
+            }
+            Self::NotMarked { resources } => {
+                warning("not_marked", format!("job {resources} {NOT_MARKED}"), "check the nodes")
             }
             Self::OneNode => describe(
                 "one_node",

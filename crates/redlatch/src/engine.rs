@@ -26,7 +26,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::Lease;
+use redlatch_core::{Lease, Ttl};
 use redlatch_types::{Error, Resources};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -111,10 +111,14 @@ impl Engine {
         self.runner.change(|locks| locks.add(create))
     }
 
-    /// Extends the lock. The channel closes if the lock is gone.
-    pub(crate) fn extend(&self, id: LockId) -> oneshot::Receiver<Result<(), Error>> {
+    /// Extends the lock by `ttl`, or by its own. The channel closes if the lock is gone.
+    pub(crate) fn extend(
+        &self,
+        id: LockId,
+        ttl: Option<Ttl>,
+    ) -> oneshot::Receiver<Result<(), Error>> {
         let (caller, result) = oneshot::channel();
-        self.change_lock(id, |lock| lock.extend(caller));
+        self.change_lock(id, |lock| lock.extend(caller, ttl));
         result
     }
 

@@ -62,10 +62,11 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use redlatch_core::NodeId;
+use redlatch_core::{NodeId, Token, Ttl};
+use redlatch_node::Key;
 use redlatch_types::{Error, Resources};
 
-use self::node::FakeNode;
+use self::node::{FakeNode, STRANGER};
 use crate::client::{Inner, Redlatch};
 use crate::engine;
 use crate::notify::Notifications;
@@ -100,6 +101,8 @@ impl Redlatch {
         let adjust_options = Box::new(move |resources: &Resources, options: crate::Options| {
             // What the test rejects stays rejected, so there is no use in waiting.
             let is_rejected = lock(&adjusting.behavior).rejects(resources.names());
+            let is_rejected =
+                is_rejected || resources.names().any(|name| adjusting.is_running(name));
             if is_rejected { options.once() } else { options }
         });
         let inner = Inner { adjust_options: Some(adjust_options), ..inner };
@@ -139,6 +142,21 @@ impl Fake {
     /// Undoes [`contend`](Self::contend).
     pub fn free(&self, resource: impl AsRef<[u8]>) {
         lock(&self.cluster.behavior).taken.remove(resource.as_ref());
+    }
+
+    /// Makes it look as if another client were running `job` for this `run`.
+    pub fn start_job(&self, job: &str, run: impl fmt::Display) {
+        self.cluster.set_keys(&Resources::of_run(job, run), Some(STRANGER));
+    }
+
+    /// Makes it look as if another client had finished `job` for this `run`.
+    pub fn finish_job(&self, job: &str, run: impl fmt::Display) {
+        self.cluster.set_keys(&Resources::of_run(job, run), Some(STRANGER.done()));
+    }
+
+    /// Makes the nodes forget this `run` of `job`, so that it can run again.
+    pub fn forget_job(&self, job: &str, run: impl fmt::Display) {
+        self.cluster.set_keys(&Resources::of_run(job, run), None);
     }
 
     /// Makes the holder of the lock on `resource` lose it, as if its machine had been suspended for
@@ -208,13 +226,20 @@ impl Behavior {
 impl Cluster {
     fn lose(&self, resource: &[u8]) -> bool {
         let engine = self.client.get().and_then(|(_, engine)| engine.upgrade());
-        let delete_keys = |resources: &Resources| {
-            for node in &self.nodes {
-                let mut node = lock(node);
-                resources.names().for_each(|name| node.set_key(name, None));
-            }
-        };
+        let delete_keys = |resources: &Resources| self.set_keys(resources, None);
         engine.is_some_and(|engine| engine.lose(resource, delete_keys) > 0)
+    }
+
+    fn set_keys(&self, resources: &Resources, token: Option<Token>) {
+        let key = token.map(|token| Key { token, expires_at: Ttl::LIMIT.millis() });
+        for node in &self.nodes {
+            resources.names().for_each(|name| lock(node).set_key(name, key));
+        }
+    }
+
+    /// Whether the test has started the job with this lock.
+    fn is_running(&self, name: &[u8]) -> bool {
+        self.nodes.iter().any(|node| lock(node).key(0, name).is_some_and(|it| it.token == STRANGER))
     }
 
     /// Notifies a waiter of the client. Returns `false` if it does not wait.

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use redlatch_core::{Fence, Lease, Loss};
+use redlatch_core::wire::Compare;
+use redlatch_core::{Fence, Lease, Loss, Ttl, settings};
 use redlatch_types::{Error, Resources};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::engine::{Engine, LockContext, Status};
+use crate::engine::{ClientDialect, Engine, LockContext, Status};
 use crate::inspect::release_again;
 use crate::lease::LeaseParts;
 use crate::node::inbox::LockId;
@@ -116,12 +117,33 @@ impl Guard {
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
     /// tried again. [`Error::Lost`] if the lock is not held any more.
     pub async fn extend(&self) -> Result<(), Error> {
+        self.request_extension(None).await
+    }
+
+    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. It
+    /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
+    ///
+    /// # Errors
+    /// As [`extend`](Self::extend). [`Error::Invalid`] if `ttl` is longer than the restart guard,
+    /// or, in the plain dialect, longer than the lock's own.
+    pub async fn extend_for(&self, ttl: Duration) -> Result<(), Error> {
+        let dialect = self.context.dialect;
+        if ttl > self.ttl && matches!(dialect, ClientDialect::Plain) {
+            // Without scripts, a delayed renewal would cut the longer ttl short.
+            return Err(Error::refused("the plain dialect extends a lock only by its own ttl"));
+        }
+        let ttl = Ttl::new(ttl)?;
+        settings::check_ttl(dialect.with(Compare::Script), ttl).map_err(Error::refused)?;
+        self.request_extension(Some(ttl)).await
+    }
+
+    async fn request_extension(&self, ttl: Option<Ttl>) -> Result<(), Error> {
         let (begun, lock) = (clock::now(), self.lock.ok_or_else(|| self.lost_error())?);
-        let mut result = self.engine.extend(lock).await;
+        let mut result = self.engine.extend(lock, ttl).await;
         if matches!(result, Ok(Err(Error::AtRisk { .. })))
             && is_worth_repeating(&self.context.nodes, begun).await
         {
-            result = self.engine.extend(lock).await;
+            result = self.engine.extend(lock, ttl).await;
         }
         result.unwrap_or_else(|_| Err(self.lost_error()))
     }

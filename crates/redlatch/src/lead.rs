@@ -85,7 +85,7 @@ impl Redlatch {
         let mut candidacy = Candidacy::default();
         loop {
             self.pause(pause).await?;
-            match self.start(role.clone(), options.clone().for_term())?.await {
+            match self.start(role.clone(), self.options(options.clone().for_term()))?.await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => {
                     let Some(next) = candidacy.handle_failure(error.failure()) else {

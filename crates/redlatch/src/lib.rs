@@ -89,6 +89,7 @@ mod holder;
 mod inspect;
 mod lead;
 mod lease;
+mod mark;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod node;

@@ -1,19 +1,19 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
-use std::future::ready;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::inspection::Sighting;
 use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::wire::Compare;
 use redlatch_core::{NodeId, NodeSet};
-use redlatch_types::{Error, Options, Outcome, Resources, Vote};
+use redlatch_types::{Error, Options, Outcome, Resources};
 
 use crate::client::Redlatch;
 use crate::guard::{Guard, LeaseView};
-use crate::{clock, inspect, revoke};
+use crate::{clock, inspect};
 
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
@@ -21,7 +21,8 @@ impl Redlatch {
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember it: longer than replicas can be late, clocks that differ and
-    /// [`Options::wait`] included, and at most the [restart guard](crate::Builder::restart_guard).
+    /// [`Options::wait`] included. Without [`Options::recover_after`], it is at most the
+    /// [restart guard](crate::Builder::restart_guard).
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -42,8 +43,8 @@ impl Redlatch {
     ///
     /// If `work` returns an error, or its future is dropped, another replica that waits or asks
     /// later runs the job. If the process crashes, or most nodes crash just as `work` starts, no
-    /// replica runs the job until `keep` is over. The lock is renewed while `work` runs. If it is
-    /// lost, the future of `work` is dropped at its next await.
+    /// replica runs the job until [`Options::recover_after`] or `keep` is over. The lock is renewed
+    /// while `work` runs. If it is lost, the future of `work` is dropped at its next await.
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
@@ -78,13 +79,14 @@ impl Redlatch {
         E: From<Error>,
         W: AsyncFnOnce(LeaseView) -> Result<T, E>,
     {
-        let guard = match self.compete(Resources::of_run(job, run), keep.into()).await? {
+        let keep = keep.into();
+        let guard = match self.compete(Resources::of_run(job, run), keep.clone()).await? {
             Outcome::Ran(guard) => guard,
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
         let output = guard.run(work(guard.view())).await??;
-        self.mark_done(guard).await?;
+        self.mark_done(guard, keep.ttl).await?;
         Ok(Outcome::Ran(output))
     }
 
@@ -106,9 +108,10 @@ impl Redlatch {
     /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
     #[doc(hidden)]
     pub async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
-        let options = self.adjusted(&name, keep.for_run()?);
+        let dialect = self.inner.dialect.with(Compare::Script);
+        let options = self.adjusted(&name, keep.clone().for_run(&self.inner.defaults, dialect)?);
         let wait = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
-        let mut contest = Contest::new(clock::now(), self.inner.quorum, options.ttl, wait, false);
+        let mut contest = Contest::new(clock::now(), self.inner.quorum, keep.ttl, wait, false);
         let mut last_error = Error::Closed;
         loop {
             match contest.next(clock::now(), self.nonce()?[15]) {
@@ -131,28 +134,6 @@ impl Redlatch {
                 Step::Fail => return Err(last_error),
             }
         }
-    }
-
-    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done. Fails if the
-    /// lock turns out to be lost.
-    #[doc(hidden)]
-    pub async fn mark_done(&self, guard: Guard) -> Result<(), Error> {
-        // If too few nodes answer, they remember the run for less time.
-        guard.extend().await.or_else(|error| error.loss().map_or(Ok(()), |_| Err(error)))?;
-        let lease = guard.into_parts()?;
-        let (keys, done) = (self.keys(&lease.resources), Replacement::done(lease.token));
-        let (nodes, majority) = (self.inner.nodes.clone(), self.inner.quorum.majority());
-        let mark = async move {
-            let marks: FuturesUnordered<_> =
-                nodes.iter().map(|node| revoke::replace(node, &keys, done)).collect();
-            let mut marked = marks.filter(|vote| ready(*vote == Vote::Accepted));
-            marked.by_ref().take(majority).count().await;
-            // A short process would end before the others have the mark.
-            clock::timeout(once::PAUSE, marked.count()).await
-        };
-        // If this fails, the job looks as if it were still running.
-        drop(self.spawn(mark).await);
-        Ok(())
     }
 
     /// Turns a claim into a lock with these options. If that fails, the claim is released.

@@ -7,6 +7,7 @@ mod on {
     use std::sync::atomic::{AtomicU8, Ordering};
 
     use ::metrics::{Counter, Gauge, Histogram};
+    use redlatch_core::recipes::mark::MarkEnd;
     use redlatch_core::{Cause, Command, CommandId, Event, Instant, Loss, Op, Released, Reply};
 
     use super::End;
@@ -50,6 +51,15 @@ mod on {
                 releases: counters(&table::RELEASES),
             })
         }
+
+        /// Counts the mark of a job as the release of its lock.
+        pub(crate) fn marked(&self, end: MarkEnd) {
+            match end {
+                MarkEnd::Stored => count(&self.releases, 0),
+                MarkEnd::Unconfirmed => count(&self.releases, 1),
+                MarkEnd::Lost => count(&self.lost, 2),
+            }
+        }
     }
 
     /// Returns one counter for each value of the metric's only label.
@@ -84,14 +94,21 @@ mod on {
         acquiring_since: Option<Instant>,
         held_since: Option<Instant>,
         was_held: bool,
+        /// The application never sees the lock, so only its commands are recorded.
+        is_internal: bool,
         is_at_risk: bool,
         /// For each node, the number of commands of each kind without an answer.
         unanswered: [[u16; COMMANDS]; MAX_NODES],
     }
 
     impl LockMetrics {
-        pub(crate) fn acquiring(client: &Arc<ClientMetrics>, now: Instant) -> Self {
+        pub(crate) fn acquiring(
+            client: &Arc<ClientMetrics>,
+            now: Instant,
+            is_internal: bool,
+        ) -> Self {
             Self {
+                is_internal,
                 client: client.clone(),
                 acquiring_since: Some(now),
                 held_since: None,
@@ -101,10 +118,16 @@ mod on {
             }
         }
 
-        pub(crate) fn adopted(client: &Arc<ClientMetrics>, now: Instant) -> Self {
-            let mut this = Self::acquiring(client, now);
+        pub(crate) fn adopted(
+            client: &Arc<ClientMetrics>,
+            now: Instant,
+            is_internal: bool,
+        ) -> Self {
+            let mut this = Self::acquiring(client, now, is_internal);
             this.acquiring_since = None;
-            this.held(now);
+            if !is_internal {
+                this.held(now);
+            }
             this
         }
 
@@ -117,6 +140,7 @@ mod on {
         pub(crate) fn event(&mut self, event: &Event) {
             let client = self.client.clone();
             match event {
+                _ if self.is_internal => {}
                 Event::Granted(_) => {
                     self.acquire_ended(0);
                     self.held(clock::now());
@@ -333,6 +357,7 @@ pub(crate) use on::{ClientMetrics, LockMetrics, NodeMetrics};
 mod off {
     use std::sync::Arc;
 
+    use redlatch_core::recipes::mark::MarkEnd;
     use redlatch_core::{Command, CommandId, Event, Instant, Op, Reply};
 
     use super::End;
@@ -343,16 +368,18 @@ mod off {
         pub(crate) fn new(_: Vec<Arc<NodeMetrics>>) -> Arc<Self> {
             Arc::new(Self)
         }
+
+        pub(crate) fn marked(&self, _: MarkEnd) {}
     }
 
     pub(crate) struct LockMetrics;
 
     impl LockMetrics {
-        pub(crate) fn acquiring(_: &Arc<ClientMetrics>, _: Instant) -> Self {
+        pub(crate) fn acquiring(_: &Arc<ClientMetrics>, _: Instant, _: bool) -> Self {
             Self
         }
 
-        pub(crate) fn adopted(_: &Arc<ClientMetrics>, _: Instant) -> Self {
+        pub(crate) fn adopted(_: &Arc<ClientMetrics>, _: Instant, _: bool) -> Self {
             Self
         }
 

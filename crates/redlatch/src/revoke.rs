@@ -105,11 +105,7 @@ async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Content,
 }
 
 /// Replaces the values of those keys that the `replacement` applies to.
-pub(crate) async fn replace(
-    node: &Arc<Node>,
-    keys: &[Arc<LockContext>],
-    replacement: Replacement,
-) -> Vote {
+async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Replacement) -> Vote {
     let mut vote = Vote::Rejected { remaining: None };
     for key in keys {
         let replace = |connection| replace_key(node, connection, key, replacement);
@@ -122,7 +118,7 @@ pub(crate) async fn replace(
     vote
 }
 
-async fn replace_key(
+pub(crate) async fn replace_key(
     node: &Node,
     connection: Connection,
     key: &LockContext,

@@ -66,7 +66,7 @@ impl Semaphore {
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
     pub async fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        let options = options.into();
+        let options = self.redlatch.options(options);
         let give_up_at = clock::now().saturating_add(options.max_wait());
         match self.try_acquire(&options).await {
             Err(error) if error.failure().is_worth_waiting() && options.can_wait() => {}
@@ -92,7 +92,7 @@ impl Semaphore {
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         self.compare_permits();
-        let options = options.into().exclusive()?;
+        let options = self.redlatch.options(options).exclusive()?;
         let mut contended = None;
         for permit in semaphore::order(self.permits, clock::micros(clock::wall()) as usize) {
             match self.redlatch.start(self.lock(permit).into(), options.clone().once())?.await {
@@ -111,7 +111,8 @@ impl Semaphore {
     where
         W: AsyncFnOnce(LeaseView) -> T,
     {
-        let guard = self.acquire(options.into().renewed_up_to(Options::MAX_HOLD)).await?;
+        let guard =
+            self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
         guard.run_and_release(work).await
     }
 

@@ -269,3 +269,16 @@ async fn a_job_that_another_client_has_is_skipped_without_a_wait() {
     fake.fail(Cause::Contended);
     assert_eq!(once(3).await, Ok(Outcome::RunningElsewhere));
 }
+
+#[tokio::test]
+async fn a_job_can_look_running_or_done() {
+    let (redlatch, fake) = Redlatch::fake().expect("a client");
+    let options = endless().wait(FOREVER / 2);
+    let once = async || redlatch.run_once("job", 1, &options, async |_| Ok::<_, Error>(())).await;
+    fake.start_job("job", 1);
+    assert_eq!(once().await, Ok(Outcome::RunningElsewhere));
+    fake.finish_job("job", 1);
+    assert_eq!(once().await, Ok(Outcome::DoneElsewhere));
+    fake.forget_job("job", 1);
+    assert_eq!(once().await, Ok(Outcome::Ran(())));
+}

@@ -355,3 +355,27 @@ async fn nobody_needs_a_recorder() {
     ends(guard.expect("three nodes").release()).await.expect("three nodes");
     settled(&redlatch).await;
 }
+
+#[tokio::test]
+async fn the_locks_of_recipes_add_up_and_leave_out_internal_ones() {
+    let (_nodes, redlatch, recorder) = measured(1).await;
+    let job = redlatch.once("job", 1, endless().wait(Duration::ZERO), async |_| Ok::<_, Error>(()));
+    ends(job).await.expect("a run");
+    let semaphore = redlatch.semaphore("exports", 1).expect("one permit");
+    let first = ends(semaphore.acquire(endless())).await.expect("a permit");
+    let release = async {
+        eventually("the second call waits", async || {
+            recorder.scrape().value("redlatch_retries_total", &[]) > 0.0
+        })
+        .await;
+        first.release().await
+    };
+    let second = semaphore.using(endless().wait(FOREVER), async |_| ());
+    ends(async { tokio::try_join!(second, release) }).await.expect("both");
+    ends(redlatch.revoke_now("job@1")).await.expect("a mark");
+    settled(&redlatch).await;
+    let seen = recorder.scrape();
+    assert_eq!(seen.value("redlatch_acquires_total", &[("outcome", "granted")]), 3.0);
+    assert_eq!(seen.value("redlatch_releases_total", &[]), 3.0);
+    assert_eq!(seen.value("redlatch_held_locks", &[]), 0.0);
+}

@@ -3,6 +3,7 @@
 //! The loops that carry them out are in the drivers, because each language cancels in its own way.
 
 pub mod lead;
+pub mod mark;
 pub mod once;
 pub mod semaphore;
 
@@ -13,7 +14,8 @@ use crate::wire;
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
 /// Words of the denials that end without a change to the client.
-pub const SUSPENSIONS: [&str; 3] = ["limit exceeded", "quota exceeded", "has no scripts"];
+pub const SUSPENSIONS: [&str; 4] =
+    ["limit exceeded", "quota exceeded", "rate-limited", "has no scripts"];
 
 /// The reason why an acquire has failed, as far as it matters to a recipe.
 #[repr(u32)]

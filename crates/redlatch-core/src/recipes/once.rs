@@ -1,9 +1,9 @@
 //! A replica skips a job only if a majority of the nodes shows that another one has won it.
 //!
 //! An attempt takes the lock of the run with a short ttl, as a [claim]. The winner extends it to
-//! `keep` before it works, and marks the key when it is done. So the keys of an attempt that failed
-//! expire soon, even if its process is frozen before it can release them, and only a key that
-//! outlasts a claim shows a winner.
+//! its [full ttl](lock_ttl) before it works, and [marks](super::mark) the key when it is done. So
+//! the keys of an attempt that failed expire soon, even if its process is frozen before it can
+//! release them, and only a key that outlasts a claim shows a winner.
 
 use core::mem;
 use core::time::Duration;
@@ -30,7 +30,7 @@ pub const PAUSE: Duration = Duration::from_millis(250);
 const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(1);
 /// The last requests of the budget are spread over the rest of the wait.
 const SPREAD_REQUESTS: u32 = 4;
-/// The rounds of a winner: it acquires, extends twice, and marks the job as done.
+/// The rounds of a winner: it acquires, extends and marks, and may have to repeat one of them.
 const WINNER_ROUNDS: u32 = 4;
 
 /// Otherwise a replica could find that the nodes have forgotten the run for which it has waited.
@@ -43,6 +43,37 @@ pub fn check_settings(keep: Duration, wait: Duration, is_shared: bool) -> Result
         (false, false) => Err(WAIT_TOO_LONG),
         (false, true) => Ok(()),
     }
+}
+
+/// Returns the ttl of the winner's lock, which is how long a crashed job looks as if it were
+/// running.
+pub fn lock_ttl(
+    keep: Duration,
+    recover_after: Option<Duration>,
+    restart_guard: Option<Duration>,
+) -> Result<Duration, Refusal> {
+    let ttl = recover_after.map_or(keep, |time| time.min(keep));
+    let is_guarded = restart_guard.is_none_or(|guard| ttl <= guard);
+    match recover_after {
+        None if !is_guarded => Err(
+            "`keep` (`--once`) is longer than the restart guard (`restartGuard`); shorten it, or \
+             set `recoverAfter` (`recover_after`, `--recover-after`)",
+        ),
+        // With less, a key that is about to be renewed would look like a claim.
+        Some(time) if nanos(time) < 2 * nanos(MAX_CLAIM) || !is_guarded => Err(
+            "`recoverAfter` (`recover_after`, `--recover-after`) must be at least 10 s, and at \
+             most the restart guard",
+        ),
+        Some(_) if Ttl::new(keep).is_err() => Err("`keep` must be 1 ms to 100 years, in whole ms"),
+        Some(_) | None => Ok(ttl),
+    }
+}
+
+/// The parameters of a winner whose ttl is `keep`. Its keys outlive that by the time of a claim,
+/// because in their last seconds they look like one, and replicas would wait and run the job again.
+#[must_use]
+pub fn winner(config: Config) -> Config {
+    config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)
 }
 
 /// The parameters of an attempt at a run whose lock has these.
@@ -340,7 +371,10 @@ impl Contest {
         for node in self.known {
             let key = self.keys[node.index()];
             let is_same = |other: &NodeId| {
-                self.keys[other.index()].is_won && self.keys[other.index()].owner == key.owner
+                let other = self.keys[other.index()];
+                // A winner that died while it marked leaves a mark beside those of the next one.
+                let are_done = (other.content, key.content) == (Content::Done, Content::Done);
+                other.is_won && other.owner == key.owner || are_done
             };
             let same: NodeSet = self.known.iter().filter(is_same).collect();
             match key.content {

@@ -39,8 +39,8 @@ pub use call::{ScriptCall, ScriptFailure};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
-    INSPECT_SEVERAL, LISTS, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE, SCRIPTS,
-    SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
+    INSPECT_SEVERAL, LISTS, MARK, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE,
+    SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
 };
 
 use crate::command::{Hints, Op, Reply};
@@ -741,11 +741,13 @@ pub fn node_time(answer: &Value<'_>) -> Option<u64> {
 /// a quota is used up: it stays the same however often the node is asked.
 #[must_use]
 pub fn is_denied(error: &[u8]) -> bool {
-    const WORDS: [&[u8]; 5] = [
-        // Those of Upstash for its daily, monthly and storage limits. Limits per second pass.
+    const WORDS: [&[u8]; 6] = [
+        // Those of Upstash for its daily, monthly, storage and budget limits. Limits per second
+        // pass.
         b"request limit exceeded",
         b"requests limit exceeded",
         b"quota exceeded",
+        b"temporarily rate-limited",
         // A script lacks a right, in Redis up to 7.0 and later.
         b"user executing the script",
         b"ACL failure",

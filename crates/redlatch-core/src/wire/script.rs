@@ -75,6 +75,10 @@ pub const SHARED: Script = script!("shared.lua", "bd59f3b5e9bd01c75c0463a9b20ffd
 #[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
+/// Notes that a job is done, for a given time.
+#[doc(hidden)]
+pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a547de6b");
+
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
 pub const BATCH: Script = script!("batch.lua", "32fd1fe17715f5aebcf83798417613f142813ffb");
@@ -153,6 +157,7 @@ versions! {
         => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
     "peek": PEEK, 1 =>;
     "replace": REPLACE, 1 =>;
+    "mark": MARK, 0 =>;
     "shared": SHARED, 0
         => released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
            released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");

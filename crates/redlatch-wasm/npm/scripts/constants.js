@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs";
 
 const ofModule = ["names", "problem", "settings"].map((name) => `../../src/npm/${name}.rs`);
-const ofCore = ["names", "settings", "load", "inspection", "recipes/mod", "recipes/lead", "recipes/once", "recipes/semaphore", "wire/script", "wire/batch"]
+const ofCore = ["names", "settings", "load", "inspection", "recipes/mod", "recipes/lead", "recipes/mark", "recipes/once", "recipes/semaphore", "wire/script", "wire/batch"]
     .map((name) => `../../../redlatch-core/src/${name}.rs`);
 const text = [...ofModule, ...ofCore].map((path) => readFileSync(new URL(path, import.meta.url), "utf8")).join("\n");
 

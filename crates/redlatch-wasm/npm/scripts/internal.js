@@ -2,14 +2,14 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "agree compare content contest contest_failure contest_sighting contest_step input is_denied judge lead_pause look may_revoke",
+    "agree compare content contest contest_failure contest_sighting contest_step input is_denied job_ttl judge lead_pause look mark_step may_revoke",
     "needs_server_check open permit_pause poll_lists postpone_lists queue reply same_server script_after script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
-    "acquireLock acquireLoop adoptLoop ready work workAndRelease",
+    "acquireLock acquireLoop adoptLoop ready withDefaults work workAndRelease",
     "core firstRound hasTwins id isPlain latestGrants notifications overdue registers retries timeoutHint",
     // `Extras`, `Request` and `LoopOptions`.
-    "cleansUpFirst isAdopted isClaim isRenewed isSingleAttempt label observer otherRequests",
+    "cleansUpFirst isAdopted isClaim isInternal isRenewed isSingleAttempt isWinner label observer otherRequests",
     // `LockLoop`, `Round`, `Lines` and `Notifications`.
     "afterHold answered asked distrust enter hasMore hasQueue isHeld listen notHeld notify onLost onSent recorder remove subscribed",
     // `Sender`, `KeepAlive` and the rest of src/loop.

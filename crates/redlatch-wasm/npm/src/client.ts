@@ -23,14 +23,15 @@ import type { Node, Signal } from "./node.js";
 import { Notifications } from "./notify.js";
 import {
     type ClientOptions,
+    type JobOptions,
     type LockOptions,
     type Request,
     type Settings,
-    checkOptions,
+    defaultsOf,
     settingsOf,
     shown,
 } from "./options.js";
-import { PerInvocation, hasIsolatedRequests } from "./runtime.js";
+import { PerInvocation, type Platform, hasIsolatedRequests, systemPlatform } from "./runtime.js";
 import { peerOf } from "./scripts.js";
 import { Window } from "./window.js";
 import {
@@ -95,6 +96,7 @@ export interface Extras extends Request {
     /** Called with the first attempt, and with the time of outage that has passed before it. */
     readonly onAttempt?: (outage: number) => void;
     readonly outlivesCaller?: boolean;
+    readonly isInternal?: boolean;
 }
 
 type NamedNode = Node & { readonly name: string };
@@ -109,26 +111,27 @@ export class Client {
     readonly #nodes: readonly NamedNode[];
     readonly #isHttp: boolean;
     readonly #options: ClientOptions;
+    readonly #defaults: readonly [name: string, value: unknown][];
     readonly #loadModule: ModuleLoader;
+    readonly #platform: Platform;
     readonly #lines = new Lines();
     #handOvers = 0;
     #context: Context | undefined;
 
     /** @internal */
-    constructor(nodes: Iterable<Node>, options: ClientOptions, loadModule: ModuleLoader) {
-        checkOptions(options, [
-            "plain",
-            "restartGuard",
-            "fenceRetention",
-            "keyPrefix",
-            "acceptOtherNodes",
-            "clock",
-        ]);
+    constructor(
+        nodes: Iterable<Node>,
+        options: ClientOptions,
+        loadModule: ModuleLoader,
+        platform = systemPlatform,
+    ) {
+        this.#defaults = defaultsOf(options);
         const list = listOf(nodes);
         this.#nodes = named(list);
         this.#isHttp = list.some((node) => node.isHttp);
         this.#options = options;
         this.#loadModule = loadModule;
+        this.#platform = platform;
     }
 
     /**
@@ -143,7 +146,7 @@ export class Client {
         ttl: number,
         options: LockOptions = {},
     ): Promise<Lock> {
-        return traced(this.acquireLock(resources, ttl, options, {}));
+        return traced(this.acquireLock(resources, ttl, this.withDefaults(options), {}));
     }
 
     /** Acquires the lock if it is free. Does not wait. */
@@ -152,7 +155,9 @@ export class Client {
         ttl: number,
         options: LockOptions = {},
     ): Promise<Lock> {
-        return traced(this.acquireLock(resources, ttl, options, { isSingleAttempt: true }));
+        return traced(
+            this.acquireLock(resources, ttl, this.withDefaults(options), { isSingleAttempt: true }),
+        );
     }
 
     /**
@@ -168,9 +173,18 @@ export class Client {
         ttl: number,
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
     ): Promise<T> {
-        const [options, work] = workOf<T>("using", rest);
+        const [given, work] = workOf<T>("using", rest);
+        const options = this.withDefaults(given);
         const lock = await traced(this.acquireLock(resources, ttl, options, { isRenewed: true }));
         return this.workAndRelease(lock, options, work);
+    }
+
+    /** Completes the options of a call by the defaults of the client. @internal */
+    withDefaults<Options extends LockOptions>(options: Options): Options {
+        if (this.#defaults.length === 0) return options;
+        const all = { ...options } as Record<string, unknown>;
+        for (const [name, value] of this.#defaults) all[name] ??= value;
+        return all as Options;
     }
 
     /** @internal */
@@ -190,7 +204,7 @@ export class Client {
 
     /** Does `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
     async work<T>(lock: Lock, signal: Signal | undefined, work: Work<T>): Promise<T> {
-        const controller = new AbortController();
+        const controller = this.#platform.newController();
         const own = controller.signal;
         const done = onAbort(signal, () => controller.abort(signal?.reason));
         if (signal?.aborted) controller.abort(signal.reason);
@@ -355,7 +369,7 @@ export class Client {
             } = this.#options;
             const nodes = this.#nodes;
             const core = createCore(clock, nodes.length);
-            const id = crypto.getRandomValues(new Uint8Array(8));
+            const id = this.#platform.random(8);
             const addresses = nodes.flatMap(({ address }) => address || []);
             if (!acceptOtherNodes) {
                 for (const address of addresses) core.name(encode(address));
@@ -370,9 +384,12 @@ export class Client {
                 registers: !(acceptOtherNodes || this.#isHttp || hasIsolatedRequests()),
                 hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
                 restartGuard: restartGuard ?? 0,
+                recoverAfter: this.#options.recoverAfter,
+                idleContests: [],
                 isPlain: plain,
                 latestGrants: new Map(),
                 clock,
+                platform: this.#platform,
                 notifications: new Notifications(nodes),
                 core,
                 nodes: nodes.map((node) => peerOf(core, node)),
@@ -393,12 +410,19 @@ function openLoop(
     names: readonly string[],
     settings: Settings,
     { waitUntil }: LockOptions,
-    { label = names, cleansUpFirst = false, outlivesCaller = false, observer }: Extras,
+    {
+        label = names,
+        cleansUpFirst = false,
+        outlivesCaller = false,
+        isInternal = false,
+        observer,
+    }: Extras,
 ): LockLoop {
     return new LockLoop(context, settings, names, {
         resources: label,
         cleansUpFirst,
         outlivesCaller,
+        isInternal,
         waitUntil,
         observer,
     });
@@ -449,7 +473,7 @@ function sighted(node: string, answer: Sighting | undefined): NodeSighting {
 }
 
 /** Splits the arguments of a function whose options may be left out. @internal */
-export function workOf<T>(what: string, rest: readonly unknown[]): [LockOptions, Work<T>] {
+export function workOf<T>(what: string, rest: readonly unknown[]): [JobOptions, Work<T>] {
     const work = rest.at(-1);
     if (typeof work !== "function")
         throw new InvalidRequestError(`\`${what}\` needs a function as its last argument`);

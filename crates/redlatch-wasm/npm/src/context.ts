@@ -1,7 +1,7 @@
 import type { TimeSource } from "./clock.js";
 import type { Core } from "./core.js";
 import type { Notifications } from "./notify.js";
-import type { PerInvocation } from "./runtime.js";
+import type { PerInvocation, Platform } from "./runtime.js";
 import type { Peer } from "./scripts.js";
 import type { Window } from "./window.js";
 
@@ -16,12 +16,17 @@ export interface Context {
     hasTwins: boolean;
     /** 0 without one. */
     readonly restartGuard: number;
+    /** The default for jobs that run once. */
+    readonly recoverAfter: number | undefined;
+    /** Objects of the module that `once` uses again, because Workers collect them late or never. */
+    readonly idleContests: Core[];
     readonly isPlain: boolean | undefined;
     /** For each resource, the lock that this client has got on it last, until that is over. */
     readonly latestGrants: Map<string, { readonly isHeld: boolean }>;
     /** The name that was announced. */
     name?: string;
     readonly clock: TimeSource;
+    readonly platform: Platform;
     readonly notifications: Notifications;
     readonly nodes: readonly Peer[];
     readonly isHttp: boolean;

@@ -22,7 +22,7 @@ export function warn(text: string): void {
 
 /** What can be listened to, on the channel `redlatch:` and this name. */
 export type EventName =
-    "acquired" | "contended" | "at-risk" | "lost" | "released" | "other-permits";
+    "acquired" | "contended" | "at-risk" | "lost" | "released" | "not-marked" | "other-permits";
 
 const channels: { [event: string]: Channel | undefined } = {};
 

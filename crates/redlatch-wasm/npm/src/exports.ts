@@ -44,6 +44,6 @@ export {
 } from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
 export { type Outcome, isDone, once, runOnce } from "./once.js";
-export type { ClientOptions, LockOptions } from "./options.js";
+export type { ClientOptions, JobOptions, LockOptions } from "./options.js";
 export { revoke } from "./revoke.js";
 export { Semaphore } from "./semaphore.js";

@@ -27,7 +27,7 @@ export interface Lease {
 export function handOver(lock: Lock): Lease {
     const { loop, resources, validUntil } = lock;
     if (!lock.isValid) throw loop.notHeld();
-    loop.detach();
+    loop.handOver();
     const { token, fence, ttl } = loop;
     return {
         version: 1,
@@ -48,8 +48,9 @@ export function handOver(lock: Lock): Lease {
 export async function adopt(
     redlatch: Client,
     lease: Lease | string,
-    options: LockOptions = {},
+    given: LockOptions = {},
 ): Promise<Lock> {
+    const options = redlatch.withDefaults(given);
     const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = read(lease);
     const names = namesOf(resources);
     const context = await redlatch.ready();

@@ -97,13 +97,14 @@ export class Lock {
     }
 
     /**
-     * Extends the lock for its ttl from now.
+     * Extends the lock for its ttl from now, or for `ms` if that is longer. That never shortens
+     * the lock, and later renewals use its ttl again. `ms` must not exceed `restartGuard`.
      *
      * Rejects with `AtRiskError` if too few nodes extended it: the lock is still held, and the
      * client tries again. Rejects with `LostError` if the lock is not held any more.
      */
-    extend(): Promise<void> {
-        return traced(this.#loop.extend());
+    extend(ms?: number): Promise<void> {
+        return traced(this.#loop.extend(ms));
     }
 
     /**

@@ -36,9 +36,9 @@ import {
     warnOfOtherList,
 } from "./loop/votes.js";
 import type { Signal } from "./node.js";
-import type { Settings } from "./options.js";
+import { type Settings, number } from "./options.js";
 import type { Peer } from "./scripts.js";
-import { type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
+import { ABOVE_GUARD, type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
 
 /** What one lock is about. @internal */
 export interface LoopOptions {
@@ -50,6 +50,8 @@ export interface LoopOptions {
     readonly cleansUpFirst: boolean;
     /** Whether it gives its work to `waitUntil` from the start, as a renewed lock does. */
     readonly outlivesCaller: boolean;
+    /** The application never sees the lock, so it publishes no events. */
+    readonly isInternal: boolean;
     readonly waitUntil: ((work: Promise<void>) => void) | undefined;
     readonly observer: VoteObserver | undefined;
 }
@@ -59,6 +61,8 @@ export interface Adopted {
     readonly token: string;
     readonly remaining: number;
     readonly fence?: number;
+    /** Whether another loop of this client has held it until now, and has published its grant. */
+    readonly isContinued?: boolean;
     /** For each node, the answer that the first command waits for. */
     readonly after?: readonly Promise<unknown>[];
 }
@@ -82,6 +86,8 @@ export class LockLoop {
     /** Without a look at the clock. */
     isHeld = false;
     readonly ttl: number;
+    /** That ttl, or the longest duration of an extension. */
+    longestTtl: number;
     readonly #context: Context;
     readonly #options: LoopOptions;
     readonly #isRenewed: boolean;
@@ -120,7 +126,7 @@ export class LockLoop {
     ) {
         this.#context = context;
         this.#options = options;
-        this.ttl = settings[Setting.Ttl] ?? 0;
+        this.ttl = this.longestTtl = settings[Setting.Ttl] ?? 0;
         this.#isRenewed = settings[Setting.MaxHold] !== undefined;
         this.#sender = new Sender(context, options.observer);
         const { waitUntil } = options;
@@ -143,7 +149,7 @@ export class LockLoop {
         signal: Signal | undefined,
         since?: number,
     ): Promise<void> {
-        const { core, id, notifications } = this.#context;
+        const { core, id, notifications, platform } = this.#context;
         this.#attempts = attempts;
         return new Promise((resolve, reject) => {
             let forget = (): void => {};
@@ -159,7 +165,7 @@ export class LockLoop {
             try {
                 // A signal that has aborted already never calls its listeners.
                 if (signal?.aborted) throw signal.reason;
-                const nonce = crypto.getRandomValues(new Uint8Array(16));
+                const nonce = platform.random(16);
                 nonce.set(id);
                 forget = onAbort(signal, () => this.#input(Input.Release));
                 check(core.acquire(this.#sender.lock as number, nonce, fence));
@@ -195,18 +201,22 @@ export class LockLoop {
     }
 
     /** Takes over a lease. */
-    adopt({ token, remaining, fence = 0, after = [] }: Adopted, signal: Signal | undefined): void {
+    adopt(
+        { token, remaining, fence = 0, isContinued, after = [] }: Adopted,
+        signal: Signal | undefined,
+    ): void {
         this.token = token;
         this.fence = fence;
         this.#sender.after = [...after];
         // Before `adopt`, which reports the loss at once if the lease has ended.
         this.#hold();
+        if (!isContinued) this.publish("acquired");
         const found = this.#context.core.adopt(
             this.#sender.lock as number,
             encode(token),
             remaining,
         );
-        if (found !== 0) this.detach();
+        if (found !== 0) this.handOver();
         check(found);
         this.#outliveCaller(signal);
     }
@@ -265,12 +275,17 @@ export class LockLoop {
         });
     }
 
-    extend(): Promise<void> {
+    extend(ms = this.ttl): Promise<void> {
         return new Promise((resolve, reject) => {
+            const { core, restartGuard } = this.#context;
+            const ttl = Math.ceil(number("the duration", ms, 1));
+            if (restartGuard > 0 && ttl > Math.max(restartGuard, this.ttl))
+                throw new InvalidRequestError(ABOVE_GUARD);
             // A lease that has ended must not come back, even if its timer has not fired yet.
             if (this.remaining() === 0) return reject(this.notHeld());
             this.#extensions.push({ resolve, reject });
-            this.#input(Input.Extend);
+            check(core.extend(this.#sender.lock as number, ttl));
+            this.longestTtl = Math.max(this.longestTtl, ttl);
         });
     }
 
@@ -287,9 +302,17 @@ export class LockLoop {
         return this.#release;
     }
 
+    /** Stops, and leaves the keys to another client. */
+    handOver(): void {
+        this.detach();
+        // The module may have found the loss just now.
+        if (!this.#loss) this.publish("released");
+    }
+
     /** Stops, and leaves the keys to the loop that takes the lease over. */
     detach(): void {
         this.isHeld = false;
+        this.#isBackground = true;
         this.#rejectExtensions();
         this.#input(Input.Detach);
     }
@@ -317,6 +340,8 @@ export class LockLoop {
      * because this runs in another request.
      */
     forget(): void {
+        if (this.isHeld || (this.#releasing && !this.#isBackground))
+            this.publish("lost", { loss: "expired" });
         if (this.isHeld) this.#loss = new LostError(this.#names(), [], "expired");
         this.#input(Input.Forget);
         this.isHeld = false;
@@ -354,8 +379,9 @@ export class LockLoop {
         return quoted(this.#options.resources);
     }
 
-    #publish(event: EventName, more: object = {}): void {
-        const { resources } = this.#options;
+    publish(event: EventName, more: object = {}): void {
+        const { resources, isInternal } = this.#options;
+        if (isInternal) return;
         publish(event, () => ({
             resources,
             ...(this.fence > 0 && { fence: this.fence }),
@@ -387,16 +413,17 @@ export class LockLoop {
         else this.#keepAlive?.watch(signal);
     }
 
-    /**
-     * Keeps the process for what is going to happen, if somebody waits for it. That a lease ends is
-     * no reason.
-     */
-    #stay(): void {
-        if (!this.#timer) return;
-        const isAwaited = this.isHeld
+    /** Whether the application waits for an event, other than the end of the lease. */
+    get isAwaited(): boolean {
+        const isBusy = this.isHeld
             ? this.#isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
             : !this.#isBackground;
-        (isAwaited || this.#onSettled.length > 0 ? inForeground : inBackground)(this.#timer);
+        return isBusy || this.#onSettled.length > 0;
+    }
+
+    /** Keeps the process alive while the lock is awaited. */
+    #stay(): void {
+        if (this.#timer) (this.isAwaited ? inForeground : inBackground)(this.#timer);
     }
 
     // What follows is called by the driver.
@@ -428,7 +455,7 @@ export class LockLoop {
         this.#hold();
         this.fence = fence;
         this.token = decode(token);
-        this.#publish("acquired");
+        this.publish("acquired");
         this.#register();
         this.#acquiring?.resolve();
         this.#acquiring = undefined;
@@ -481,7 +508,7 @@ export class LockLoop {
                 return;
             case EventKind.AtRisk:
                 this.#isAtRisk = true;
-                this.#publish("at-risk", { remaining: time });
+                this.publish("at-risk", { remaining: time });
                 if (this.#extensions.length > 0)
                     this.#rejectExtensions(new AtRiskError(names, votes, time));
                 return;
@@ -492,11 +519,11 @@ export class LockLoop {
             case EventKind.LostMaxHold:
                 return this.#lose("maxHold", votes);
             case EventKind.Released:
-                this.#publish("released");
+                this.publish("released");
                 this.#enterBackground();
                 return this.#releasing?.resolve();
             case EventKind.Unconfirmed:
-                this.#publish("released");
+                this.publish("released");
                 this.#enterBackground();
                 return this.#confirmLate(votes, time);
         }
@@ -509,7 +536,9 @@ export class LockLoop {
     wakeAfter(ms: number): void {
         clearTimeout(this.#timer);
         const wake = (): void => this.#input(Input.Wake);
-        this.#timer = wakeAfter(ms, () => (this.#attempts ? this.#attempts.pace(wake) : wake()));
+        this.#timer = this.#context.platform.wakeAfter(ms, () =>
+            this.#attempts ? this.#attempts.pace(wake) : wake(),
+        );
         watchTimer(this, ms);
     }
 
@@ -549,7 +578,7 @@ export class LockLoop {
     }
 
     #noteContention(): void {
-        if (!this.#isContended) this.#publish("contended");
+        if (!this.#isContended) this.publish("contended");
         this.#isContended = true;
     }
 
@@ -587,7 +616,7 @@ export class LockLoop {
         this.#enterBackground();
         // Only an extension that too few nodes accepted explains a loss.
         this.#loss ??= new LostError(this.#names(), this.#isAtRisk ? votes : [], why);
-        this.#publish("lost", { loss: why });
+        this.publish("lost", { loss: why });
         this.#rejectExtensions();
         this.#releasing?.reject(this.#loss);
         for (const listener of this.#onLost.splice(0)) listener(this.#loss);

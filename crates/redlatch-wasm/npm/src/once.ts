@@ -1,26 +1,25 @@
 // Runs a job once, although many replicas of a program start it. `Contest` of the core decides.
 import { type Client, type Work, finish, workOf } from "./client.js";
 import type { Context } from "./context.js";
-import { type Core, createCore } from "./core.js";
+import { type Core, createCore, decode } from "./core.js";
 import {
     AcquireError,
     AtRiskError,
     BlockedError,
     InvalidRequestError,
-    LostError,
     NoQuorumError,
     OverloadedError,
     traced,
 } from "./error.js";
 import { Lock } from "./lock.js";
 import { keyOf, look } from "./look.js";
-import { type LockOptions, shown } from "./options.js";
+import { markDone } from "./mark.js";
+import { type JobOptions, type LockOptions, number, shown } from "./options.js";
 import { ALWAYS, failureOf, keyIn, pause, refuseShared } from "./recipe.js";
-import { replace } from "./revoke.js";
+import { endOfTurn } from "./runtime.js";
 import type { Peer } from "./scripts.js";
 import {
     ASK_TIMEOUT,
-    DONE_MARK,
     LAST_EXTENSION,
     MIN_KEEP,
     OBSTACLES,
@@ -46,7 +45,7 @@ export type Outcome<T> =
  * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or the
  * `signal` aborts before it has ended, another replica that waits or asks later runs the job. If
  * the process crashes, or most nodes crash just as `work` starts, no replica runs the job until
- * `keep` is over.
+ * `recoverAfter` or `keep` is over.
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
  * something is in the way but no majority shows that another client has won the run.
@@ -56,7 +55,7 @@ export async function once<T>(
     job: string,
     run: string | number | Date,
     keep: number,
-    ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
+    ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<T | null> {
     const outcome = await runOnce(redlatch, job, run, keep, ...rest);
     return outcome.state === "ran" ? outcome.output : null;
@@ -68,16 +67,20 @@ export async function runOnce<T>(
     job: string,
     run: string | number | Date,
     keep: number,
-    ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
+    ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    const { wait = 0, renewUpTo = ALWAYS, signal } = given;
-    const options = { ...given, wait, renewUpTo };
+    const context = await redlatch.ready();
+    const { wait = 0, renewUpTo = ALWAYS, recoverAfter = context.recoverAfter, ...others } = given;
+    const options = redlatch.withDefaults({ ...others, wait, renewUpTo });
+    const { signal } = options;
     refuseShared(options);
     if (wait >= keep) throw new InvalidRequestError(WAIT_TOO_LONG);
     const name = nameOf(job, run);
-    const context = await redlatch.ready();
-    const lock = await traced(compete(redlatch, context, name, keep, options));
+    const times = { keep, ttl: ttlOf(context, keep, recoverAfter) };
+    const lock = await traced(
+        withContest(context, (begin) => compete(redlatch, context, begin, name, times, options)),
+    );
     if (typeof lock === "string") return { state: lock };
     let output: T;
     try {
@@ -88,7 +91,7 @@ export async function runOnce<T>(
         await finish(lock.release(), options);
         throw error;
     }
-    const loss = await finish(markDone(context, name, lock), options);
+    const loss = await finish(markDone(redlatch, context, lock, keep, options), options);
     if (loss) throw loss;
     return { state: "ran", output };
 }
@@ -100,19 +103,14 @@ export async function isDone(
     run: string | number | Date,
 ): Promise<boolean> {
     const context = await redlatch.ready();
-    const contest = contestOf(context, ALWAYS, 0);
-    const progress = await lookFor(
-        Progress.NotDone,
-        context,
-        contest,
-        nameOf(job, run),
-        context.nodes,
+    const progress = await withContest(context, (begin) =>
+        lookFor(Progress.NotDone, context, begin(ALWAYS, 0), nameOf(job, run), context.nodes),
     );
     return progress === Progress.Done;
 }
 
-/** The lock of a run, which is the same on all replicas, whatever their time zone. */
-function nameOf(job: string, run: string | number | Date): string {
+/** The lock of a run, which is the same on all replicas, whatever their time zone. @internal */
+export function nameOf(job: string, run: string | number | Date): string {
     const isDate = run instanceof Date && !Number.isNaN(run.getTime());
     if (isDate || typeof run === "string" || Number.isFinite(run))
         return job + RUN_SEPARATOR + (isDate ? run.toISOString() : run);
@@ -121,14 +119,37 @@ function nameOf(job: string, run: string | number | Date): string {
     );
 }
 
+/** How long the nodes remember a run, and the ttl of its lock meanwhile. */
+interface Times {
+    readonly keep: number;
+    readonly ttl: number;
+}
+
+type BeginContest = (keep: number, wait: number) => Core;
+
+function ttlOf(
+    { core, restartGuard }: Context,
+    keep: number,
+    recoverAfter: number | undefined,
+): number {
+    const time = recoverAfter === undefined ? 0 : number("recoverAfter", recoverAfter, 1);
+    let refusal = "";
+    const listener = { arg: (text: Uint8Array) => (refusal = decode(text)) };
+    const ttl = core.job_ttl(listener, number("keep", keep, 1), time, restartGuard);
+    if (refusal) throw new InvalidRequestError(refusal);
+    return ttl;
+}
+
 /** Takes the lock of a run, unless another client has won it. */
 async function compete(
     redlatch: Client,
     context: Context,
+    begin: BeginContest,
     name: string,
-    keep: number,
+    times: Times,
     options: LockOptions & { wait: number },
 ): Promise<Lock | "done" | "running"> {
+    const { keep, ttl } = times;
     const { clock, nodes } = context;
     const { signal, maxAttempts } = options;
     const { fake } = redlatch;
@@ -175,21 +196,34 @@ async function compete(
             maxOutage,
         };
         const claim = await redlatch
-            .acquireLock(name, keep, options, extras)
+            .acquireLock(name, ttl, options, extras)
             .catch((error) => (error instanceof AcquireError ? error : Promise.reject(error)));
         if (claim instanceof Lock)
-            return isClaim ? prolong(redlatch, context, claim, keep, options) : claim;
+            return isClaim ? prolong(redlatch, context, claim, times, options) : claim;
         if (claim instanceof OverloadedError) throw claim;
+        // The look does not join the releases, so a single job never needs `/pipeline`.
+        if (context.isHttp) await endOfTurn();
         lastError = claim;
-        contest ??= contestOf(context, fake ? 0 : keep, giveUpAt - clock.performance());
+        contest ??= begin(fake ? 0 : keep, giveUpAt - clock.performance());
         contest.contest_failure(failureOf(context, claim));
     }
 }
 
-function contestOf({ clock, nodes, isHttp }: Context, keep: number, wait: number): Core {
-    const contest = createCore(clock, nodes.length);
-    contest.contest(keep, wait, isHttp);
-    return contest;
+/** Lends `use` the object of the module for one contest, if it begins one. */
+async function withContest<T>(
+    { clock, nodes, isHttp, idleContests }: Context,
+    use: (begin: BeginContest) => Promise<T>,
+): Promise<T> {
+    let contest: Core | undefined;
+    try {
+        return await use((keep, wait) => {
+            contest = idleContests.pop() ?? createCore(clock, nodes.length);
+            contest.contest(keep, wait, isHttp);
+            return contest;
+        });
+    } finally {
+        if (contest) idleContests.push(contest);
+    }
 }
 
 /** Looks at a run on these nodes, until the contest has got so far or all have had their time. */
@@ -209,21 +243,22 @@ async function lookFor(
     return progress;
 }
 
-/** Turns a claim into a lock for `keep` ms. If that fails, the claim is released. */
+/** Turns a claim into a lock with the full ttl. If that fails, the claim is released. */
 async function prolong(
     redlatch: Client,
     context: Context,
     claim: Lock,
-    keep: number,
+    { keep, ttl }: Times,
     options: LockOptions,
 ): Promise<Lock> {
     const { resources, loop } = claim;
     // An extension that overtook the acquire would leave its node with the claim alone.
     const { token, fence, latest: after } = loop;
-    const lease = { token, fence, remaining: loop.remaining(), after };
+    const lease = { token, fence, remaining: loop.remaining(), isContinued: true, after };
+    if (lease.remaining === 0) throw loop.notHeld();
     const lock = new Lock(
         resources,
-        redlatch.adoptLoop(context, resources, keep, options, lease, {}),
+        redlatch.adoptLoop(context, resources, ttl, options, lease, { isWinner: ttl === keep }),
         options,
     );
     loop.detach();
@@ -241,27 +276,4 @@ async function prolong(
         }
         await pause(PAUSE, undefined);
     }
-}
-
-/**
- * Leaves the lock on the nodes for its full ttl, as a note that its job is done. Rejects if the
- * lock turns out to be lost.
- */
-async function markDone(context: Context, name: string, lock: Lock): Promise<void> {
-    // If too few nodes answer, they remember the run for less time.
-    await lock.extend().catch((error) => error instanceof LostError && Promise.reject(error));
-    // The work may have released it.
-    if (!lock.isValid) return;
-    lock.loop.detach();
-    const { token } = lock.loop;
-    const mark = token.slice(0, -DONE_MARK.length) + DONE_MARK;
-    // If this fails, the job looks as if it were still running.
-    await new Promise((resolve) => {
-        let marked = 0;
-        const marks = context.nodes.map(async (node) => {
-            if ((await replace(context, node, name, mark, token)) && 2 * ++marked > marks.length)
-                resolve(marked);
-        });
-        void Promise.allSettled(marks).then(resolve);
-    });
 }

@@ -4,8 +4,12 @@ import { InvalidRequestError } from "./error.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
 
-/** Options of a client. All clients of the same nodes must have the same. */
-export interface ClientOptions {
+/**
+ * Options of a client. All clients of the same nodes must have the same, except for those of locks,
+ * which are defaults: an option of a call wins, and `once` and `lead` keep their own `wait` and
+ * `renewUpTo`.
+ */
+export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     /**
      * Acquires with `SET NX PX` instead of scripts, for proxies that forbid scripts to some users.
      * There are no fences, no restart guard, and one resource per lock. Extending and releasing
@@ -91,6 +95,15 @@ export interface LockOptions {
     readonly releaseInBackground?: boolean;
 }
 
+/** Options of a job that runs once. */
+export interface JobOptions extends LockOptions {
+    /**
+     * How soon a job whose client has died may run again, in ms. Default: after `keep`. It must be
+     * at least 10 s, and at most `restartGuard`; `keep` may then be longer than the guard.
+     */
+    readonly recoverAfter?: number;
+}
+
 /** Options of a lock that are a number: their place among the settings, and what they may be. */
 const numbers = {
     wait: [Setting.Wait, 0],
@@ -117,6 +130,23 @@ const LOCK_OPTIONS: readonly (keyof LockOptions)[] = [
     "releaseInBackground",
 ];
 
+const CLIENT_OPTIONS: readonly (keyof ClientOptions)[] = [
+    "plain",
+    "restartGuard",
+    "fenceRetention",
+    "keyPrefix",
+    "acceptOtherNodes",
+    "clock",
+    "recoverAfter",
+];
+
+/** Checks the names of a client's options, and returns its defaults for locks. @internal */
+export function defaultsOf(options: ClientOptions): [name: string, value: unknown][] {
+    const ofLocks: string[] = LOCK_OPTIONS.filter((name) => name !== "shared" && name !== "signal");
+    checkOptions(options, [...CLIENT_OPTIONS, ...ofLocks]);
+    return Object.entries(options).filter(([name]) => ofLocks.includes(name));
+}
+
 /** @internal */
 export function checkOptions(options: object, known: readonly string[]): void {
     const odd = Object.keys(options).find((key) => !known.includes(key));
@@ -132,6 +162,8 @@ export interface Request {
     readonly isRenewed?: boolean;
     /** The lock is taken as a claim to a run. */
     readonly isClaim?: boolean;
+    /** It is the lock of a run whose ttl is its `keep`. */
+    readonly isWinner?: boolean;
     /** The lock is held already, and is only extended or released. */
     readonly isAdopted?: boolean;
     /** How many HTTP requests the call makes besides those of the lock. */
@@ -145,7 +177,7 @@ export type Settings = number[];
 export function settingsOf(
     ttl: number,
     isHttp: boolean,
-    { otherRequests = 0, isSingleAttempt, isRenewed, isClaim, isAdopted }: Request,
+    { otherRequests = 0, isSingleAttempt, isRenewed, isClaim, isWinner, isAdopted }: Request,
     client: ClientOptions,
     lock: LockOptions,
 ): Settings {
@@ -172,6 +204,7 @@ export function settingsOf(
     if (isHttp) settings[Setting.IsHttp] = otherRequests;
     if (client.plain) settings[Setting.IsPlain] = 1;
     if (isClaim) settings[Setting.IsClaim] = 1;
+    if (isWinner) settings[Setting.IsWinner] = 1;
     // The guard concerns only acquires.
     if (client.restartGuard !== undefined && !isAdopted)
         settings[Setting.RestartGuard] = number("restartGuard", client.restartGuard);

@@ -347,7 +347,7 @@ export default class Redlock extends EventEmitter {
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
         const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_DURATION_MS);
         const options = lockOptions(settings, false);
-        const lease = { token: lock.value, remaining };
+        const lease = { token: lock.value, remaining, isContinued: known !== undefined };
         const loop = this.#client.adoptLoop(
             context,
             keysOf(lock.resources),

@@ -75,7 +75,14 @@ export async function revoke(
     if (now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.
         const lease = { token, remaining: RELEASE_MS };
-        const loop = redlatch.adoptLoop(context, names, 2 * RELEASE_MS, {}, lease, {});
+        const loop = redlatch.adoptLoop(
+            context,
+            names,
+            2 * RELEASE_MS,
+            redlatch.withDefaults({}),
+            lease,
+            { isInternal: true },
+        );
         // A minority may have had it.
         await loop.release().catch((error) => loop.loss ?? Promise.reject(error));
     }

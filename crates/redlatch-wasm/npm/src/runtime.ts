@@ -1,5 +1,20 @@
 // Runtimes in which the requests to a worker share memory, but nothing else.
+import { type Timer, wakeAfter } from "./clock.js";
 import { MAX_INVOCATIONS } from "./constants.js";
+
+/** The services that a free lock needs, and that a Worker forbids at global scope. @internal */
+export interface Platform {
+    wakeAfter(ms: number, wake: () => void): Timer;
+    random(length: number): Uint8Array;
+    newController(): AbortController;
+}
+
+/** @internal */
+export const systemPlatform: Platform = {
+    wakeAfter,
+    random: (length) => crypto.getRandomValues(new Uint8Array(length)),
+    newController: () => new AbortController(),
+};
 
 /** More than the `await`s between an answer and the commands that follow from it. */
 const TURN_MICROTASKS = 32;

@@ -50,7 +50,8 @@ export class Semaphore {
      * Acquires a permit. If all are taken, or too few nodes answer, waits as {@link Client.acquire}
      * does.
      */
-    async acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+    async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
+        const options = this.#redlatch.withDefaults(given);
         refuseShared(options);
         const context = await this.#redlatch.ready();
         // Clients begin at different permits, so that most find a free one at once.
@@ -72,7 +73,8 @@ export class Semaphore {
         ttl: number,
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
     ): Promise<T> {
-        const [options, work] = workOf<T>("using", rest);
+        const [given, work] = workOf<T>("using", rest);
+        const options = this.#redlatch.withDefaults(given);
         const lock = await this.acquire(ttl, {
             ...options,
             renewUpTo: options.renewUpTo ?? MAX_HOLD,
@@ -196,6 +198,7 @@ class Search {
             {
                 otherRequests: this.#requests + MIN_LOOKS - nodes.length,
                 outlivesCaller: true,
+                isInternal: true,
                 isRetry: true,
             },
         );

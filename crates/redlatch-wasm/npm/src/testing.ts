@@ -5,8 +5,9 @@ import { Redlatch } from "./index.js";
 import { READERS } from "./look.js";
 import type { LockLoop } from "./loop.js";
 import type { Node, Reply } from "./node.js";
+import { nameOf } from "./once.js";
 import type { LockOptions } from "./options.js";
-import { RUN_SEPARATOR, TOKEN_DIGITS } from "./constants.js";
+import { DONE_MARK, RUN_SEPARATOR, TOKEN_DIGITS } from "./constants.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {
@@ -28,12 +29,27 @@ export class FakeRedlatch extends Redlatch {
     /** Another client holds the lock. Your code gets its `ContendedError` without waiting. */
     contend(resource: string): void {
         // The lock of a run that never expired would count as a record.
-        this.#node.set(resource, STRANGER, resource.includes(RUN_SEPARATOR) ? 2 ** 40 : Infinity);
+        this.#node.set(resource, STRANGER, resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity);
     }
 
     /** The other client has released the lock. */
     free(resource: string): void {
         if (this.#node.get(resource) === STRANGER) this.#node.keys.delete(resource);
+    }
+
+    /** Another client is running this job of `once`. */
+    startJob(job: string, run: string | number | Date): void {
+        this.contend(nameOf(job, run));
+    }
+
+    /** Another client has finished this job of `once`. */
+    finishJob(job: string, run: string | number | Date): void {
+        this.#node.set(nameOf(job, run), markOf(STRANGER), JOB_TTL);
+    }
+
+    /** The node has forgotten this job of `once`, so that it can run again. */
+    forgetJob(job: string, run: string | number | Date): void {
+        this.#node.keys.delete(nameOf(job, run));
     }
 
     /** The holder loses the lock, and knows it when this resolves. */
@@ -84,6 +100,13 @@ export class FakeRedlatch extends Redlatch {
 
 /** The token of the other client. */
 const STRANGER = /* @__PURE__ */ "1".repeat(TOKEN_DIGITS);
+
+/** Longer than any test, in ms. */
+const JOB_TTL = 1e12;
+
+function markOf(token: string): string {
+    return token.slice(0, -DONE_MARK.length) + DONE_MARK;
+}
 
 /** Answers as the scripts do, without queues and restart guard. */
 class MemoryNode implements Node {
@@ -138,7 +161,10 @@ class MemoryNode implements Node {
         const isAcquire = proposal !== undefined;
         if (isAcquire && taken !== undefined) return [0, pttl, this.#fence, Date.now()];
         if (!isAcquire && own.length < names.length) return [0];
-        for (const name of names) this.set(name, token, Number(ttl));
+        for (const name of names) {
+            if (script.includes(DONE_MARK)) this.set(name, markOf(token), Number(ttl));
+            else this.set(name, token, Math.max(Number(ttl), this.#left(name)));
+        }
         return isAcquire ? [1, (this.#fence = Math.max(this.#fence + 1, Number(proposal)))] : [1];
     }
 
@@ -148,7 +174,7 @@ class MemoryNode implements Node {
         const readers = (held && this.#readers.get(name)) || new Map<string, number>();
         if (op !== "acquire" && (readers.get(token) ?? 0) < now) return [0];
         if (op === "release") readers.delete(token);
-        else readers.set(token, now + Number(ttl));
+        else readers.set(token, Math.max(now + Number(ttl), readers.get(token) ?? 0));
         this.#readers.set(name, readers);
         this.set(name, READERS, Math.max(0, ...readers.values()) - now);
         return op === "acquire" ? [1, (this.#fence ||= 1)] : [1];

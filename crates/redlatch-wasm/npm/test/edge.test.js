@@ -422,3 +422,17 @@ describe("one database", () => {
         assert.equal(await theirs.release(), true);
     });
 });
+
+test("a database that is rate-limited ends the wait, also in a pipeline", async () => {
+    link([0, 1, 2], () => [200, "Your database has been temporarily rate-limited, please contact support."]);
+    const redlatch = client();
+    const refused = (name) => assert.rejects(redlatch.acquire(name, DAY, { ...patience, wait: DAY }), /rate-limited/);
+    await refused("alone");
+    await Promise.all(["one", "other"].map(refused));
+});
+
+test("the flag for key locking can be turned off", async () => {
+    const echo = async (_, { body }) => Response.json({ result: JSON.parse(body)[1] });
+    const node = upstash({ url: "https://a.upstash.io", token: "secret", fetch: echo, keyLocking: false });
+    assert.deepEqual([await node.send(["EVAL", "return 1", "0"], {}), node.scriptHeader], ["return 1", undefined]);
+});

@@ -133,10 +133,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 56_000],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 15_300],
-    ["all that there is", 'export * from "redlatch"', {}, 65_000],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 58_100],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 60_000],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 17_000],
+    ["all that there is", 'export * from "redlatch"', {}, 70_000],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 62_500],
 ];
 
 for (const [what, code, options, max] of bundles) {
@@ -149,7 +149,7 @@ for (const [what, code, options, max] of bundles) {
 
 test("the README tells the size", () => {
     const [[, , , max]] = bundles;
-    assert.ok(readFileSync(join(root, "README.md"), "utf8").includes(`less than ${Math.ceil(max / 1024)} KB with gzip`));
+    assert.ok(readFileSync(join(root, "README.md"), "utf8").includes(`less than ${max / 1000} kB with gzip`));
 });
 
 test("what is not used is not in a bundle", async () => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::vec::Vec;
 
 use redlatch_core::{NodeList, Quorum, settings};
-use redlatch_types::{Error, InvalidInput};
+use redlatch_types::{Error, InvalidInput, Options};
 
 use super::javascript::JavaScript;
 use super::peer::Peer;
@@ -41,6 +41,7 @@ impl Redlatch {
             restart_guard: None,
             fence_retention: None,
             key_prefix: Vec::new(),
+            defaults: Options::new(Duration::ZERO),
             runtime: Rc::new(JavaScript),
             wait_until: None,
         }
@@ -61,6 +62,7 @@ pub struct Builder {
     restart_guard: Option<Duration>,
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
+    defaults: Options,
     runtime: Rc<dyn Runtime>,
     wait_until: Option<Box<dyn Fn(Task)>>,
 }
@@ -99,6 +101,13 @@ impl Builder {
     /// to use the same names.
     pub fn key_prefix(self, prefix: impl Into<Vec<u8>>) -> Self {
         Self { key_prefix: prefix.into(), ..self }
+    }
+
+    /// Sets defaults for the options of all locks, as in `.defaults(|it| it.wait(wait))`. An option
+    /// of a call wins. `shared` and the ttl have no default, and `once` and `lead` keep their own
+    /// `wait` and `renew_up_to`.
+    pub fn defaults(self, set: impl FnOnce(Options) -> Options) -> Self {
+        Self { defaults: set(self.defaults), ..self }
     }
 
     /// Sets a function that receives a task for each lock, which ends when nothing of the lock is
@@ -168,6 +177,7 @@ impl Builder {
                 quorum,
                 dialect,
                 key_prefix: self.key_prefix,
+                defaults: self.defaults.for_defaults()?,
                 runtime: self.runtime,
                 wait_until: self.wait_until,
                 releases_in_background: self.releases_in_background,

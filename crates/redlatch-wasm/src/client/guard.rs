@@ -8,8 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use redlatch_core::inspection::Replacement;
-use redlatch_core::{Config, Loss, Session};
+use redlatch_core::{Config, Lease, Loss, Session, Ttl, settings};
 use redlatch_types::{Error, Resources};
 
 use super::host::Host;
@@ -34,6 +33,10 @@ impl Guard {
         driver.host.keep_alive();
         driver.run();
         Self { view: LeaseView { driver } }
+    }
+
+    pub(super) fn node_timeout(&self) -> Duration {
+        self.view.driver.session().config().node_timeout()
     }
 
     /// How many commands the lock has sent.
@@ -104,9 +107,20 @@ impl Guard {
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
     /// tried again. [`Error::Lost`] if the lock is not held any more.
     pub async fn extend(&self) -> Result<(), Error> {
-        let driver = &self.view.driver;
+        let ttl = self.view.driver.session().config().ttl();
+        self.extend_for(ttl.as_duration()).await
+    }
+
+    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. It
+    /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
+    ///
+    /// # Errors
+    /// As [`extend`](Self::extend). [`Error::Invalid`] if `ttl` is longer than the restart guard.
+    pub async fn extend_for(&self, ttl: Duration) -> Result<(), Error> {
+        let (driver, ttl) = (&self.view.driver, Ttl::new(ttl)?);
+        settings::check_ttl(driver.target.dialect, ttl).map_err(Error::refused)?;
         let now = driver.host.client().now();
-        let is_held = driver.session().extend(now).is_ok();
+        let is_held = driver.session().extend_for(now, ttl).is_ok();
         let extended = is_held.then(|| driver.host.extended());
         driver.run();
         match extended {
@@ -176,9 +190,7 @@ impl Guard {
         let driver = &self.view.driver;
         let (client, resources) = (driver.host.client(), self.resources());
         let (target, now) = (client.target(resources)?, client.now());
-        let lease = driver.session().hand_over(now);
-        driver.run();
-        let lease = lease.ok_or_else(|| self.view.lost_error())?;
+        let lease = self.take_lease()?;
         let host = Host::adopting(client.clone(), resources.clone(), &lease);
         host.follow(&driver.host);
         let driver = Driver::new(host, target, Session::adopt(config, now, &lease));
@@ -186,19 +198,12 @@ impl Guard {
         Ok(Self::new(driver))
     }
 
-    /// Leaves the lock on the nodes for its full ttl, as a note that its job is done. Fails if the
-    /// lock turns out to be lost.
-    pub(super) async fn mark_done(self) -> Result<(), Error> {
-        // If too few nodes answer, they remember the run for less time.
-        self.extend().await.or_else(|error| error.loss().map_or(Ok(()), |_| Err(error)))?;
+    /// Takes the lease out. The guard then neither renews nor releases it.
+    pub(super) fn take_lease(&self) -> Result<Lease, Error> {
         let driver = &self.view.driver;
-        let client = driver.host.client();
-        let lease = driver.session().hand_over(client.now());
+        let lease = driver.session().hand_over(driver.host.client().now());
         driver.run();
-        let done = Replacement::done(lease.ok_or_else(|| self.view.lost_error())?.token);
-        // If this fails, the job looks as if it were still running.
-        client.replace_on_majority(self.resources(), done).await;
-        Ok(())
+        lease.ok_or_else(|| self.view.lost_error())
     }
 
     /// Releases the lock, or gives up to acquire it.

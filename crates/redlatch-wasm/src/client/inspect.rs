@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::string::{String, ToString as _};
 use std::sync::Arc;
+use std::time::Duration;
 use std::vec::Vec;
 
 use futures_util::StreamExt as _;
@@ -91,13 +92,22 @@ impl Inner {
 
     /// Asks one node something that no lock depends on.
     pub(super) async fn ask(&self, node: usize, command: Vec<Vec<u8>>) -> Result<Value, NodeError> {
+        self.ask_within(ASK_TIMEOUT, node, command).await
+    }
+
+    pub(super) async fn ask_within(
+        &self,
+        timeout: Duration,
+        node: usize,
+        command: Vec<Vec<u8>>,
+    ) -> Result<Value, NodeError> {
         let Some(node) = self.nodes.get(node) else {
             return Err(NodeError::new("there is no such node"));
         };
-        let answer = std::pin::pin!(node.send(command, ASK_TIMEOUT));
-        match select(answer, self.runtime.sleep(ASK_TIMEOUT)).await {
+        let answer = std::pin::pin!(node.send(command, timeout));
+        match select(answer, self.runtime.sleep(timeout)).await {
             Either::Left((answer, _)) => answer,
-            Either::Right(_) => Err(NodeError::new("no answer within 1 s")),
+            Either::Right(_) => Err(NodeError::new(redlatch_types::Vote::TIMED_OUT)),
         }
     }
 

@@ -55,6 +55,7 @@ struct Inner {
     quorum: Quorum,
     dialect: Dialect,
     key_prefix: Vec<u8>,
+    defaults: Options,
     runtime: Rc<dyn Runtime>,
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
@@ -80,7 +81,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(&self.inner.first_window, resources.into(), &options.into(), 0).await
+        self.start(&self.inner.first_window, resources.into(), &self.options(options), 0).await
     }
 
     /// Acquires the lock on `resources` if it is free.
@@ -92,7 +93,8 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        self.start(&self.inner.first_window, resources.into(), &options.into().once(), 0).await
+        self.start(&self.inner.first_window, resources.into(), &self.options(options).once(), 0)
+            .await
     }
 
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
@@ -108,8 +110,13 @@ impl Redlatch {
         options: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        let options = options.into().renewed_up_to(Options::MAX_HOLD);
+        let options = self.options(options).renewed_up_to(Options::MAX_HOLD);
         self.acquire(resources, options).await?.run_and_release(work).await
+    }
+
+    /// Completes the options of a call by the defaults of the client.
+    fn options(&self, options: impl Into<Options>) -> Options {
+        options.into().or(&self.inner.defaults)
     }
 
     /// Acquires a lock. The call makes so many `other_requests` meanwhile.
@@ -258,14 +265,20 @@ impl Inner {
 
     /// Waits for the last step of a call, unless the application has asked not to.
     async fn finish<T>(&self, step: impl Future<Output = T> + 'static) -> Option<T> {
-        let Some(wait_until) = self.wait_until.as_ref().filter(|_| self.releases_in_background)
-        else {
+        if !self.releases_in_background {
             return Some(step.await);
-        };
-        let (done, end) = oneshot::channel::<()>();
-        self.runtime.spawn(Box::pin(async move { drop((step.await, done)) }));
-        wait_until(Box::pin(async { end.await.unwrap_or_default() }));
+        }
+        self.in_background(step);
         None
+    }
+
+    /// Runs a task that outlives the response, if the client has `wait_until`.
+    fn in_background<T>(&self, task: impl Future<Output = T> + 'static) {
+        let (done, end) = oneshot::channel::<()>();
+        self.runtime.spawn(Box::pin(async move { drop((task.await, done)) }));
+        if let Some(wait_until) = &self.wait_until {
+            wait_until(Box::pin(async { end.await.unwrap_or_default() }));
+        }
     }
 
     /// The resources with the client's key prefix.

@@ -103,6 +103,13 @@ impl Upstash {
         Self { is_batched: false, ..self }
     }
 
+    /// Leaves out the flag `allow-key-locking`, so that Upstash locks the whole database while a
+    /// script runs. Use this if it refuses a command of the scripts under that flag.
+    #[must_use]
+    pub fn without_key_locking(self) -> Self {
+        Self { locks_keys_only: false, ..self }
+    }
+
     async fn post_alone(&self, command: &Array, timeout: Duration) -> Result<Value, NodeError> {
         let page = self.proxy.post("", &stringify(command)?, timeout).await?;
         result(&page.json(error)?)
@@ -132,7 +139,11 @@ impl Upstash {
         }
         match page.json(error)?.dyn_into::<Array>() {
             Ok(answers) if answers.length() as usize == commands.len() => Ok(Some(answers)),
-            Ok(_) | Err(_) => Err(NodeError::new("the answer to a pipeline has another length")),
+            Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
+            // A database that is rate-limited refuses the whole request, with the status 200.
+            Err(json) => {
+                Err(NodeError::new(error(&json).as_deref().unwrap_or("unexpected answer")))
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use redlatch_core::recipes::once;
 use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,
-    NodeSet, OtherList, Proposal, Quorum, Released, Response, Session, Token,
+    NodeSet, OtherList, Proposal, Quorum, Released, Response, Session, Token, Ttl,
 };
 use wasm_bindgen::prelude::*;
 
@@ -211,14 +211,12 @@ impl Core {
         // JavaScript knows the phase, so it needs no word of a wrong one.
         match input {
             _ if input == Input::Listen as u32 => {
-                let nodes = self.0.quorum.nodes().iter().filter(|node| number & bit(*node) != 0);
-                session.handle_listening(now, nodes.collect());
+                session.handle_listening(now, self.0.nodes(number))
             }
             _ if input == Input::Notify as u32 => {
                 let Some(node) = NodeId::new(number as usize) else { return };
                 session.handle_notification(now, node);
             }
-            _ if input == Input::Extend as u32 => _ = session.extend(now),
             _ if input == Input::Release as u32 => _ = session.release(now),
             _ if input == Input::Lose as u32 => session.lose(now, Loss::Rejected),
             _ if input == Input::Detach as u32 => _ = session.hand_over(now),
@@ -226,6 +224,18 @@ impl Core {
         }
         drop(session);
         driver.run();
+    }
+
+    /// As [`Session::extend_for`]. Returns a [`Problem`].
+    pub fn extend(&self, lock: usize, ttl: f64) -> u32 {
+        let Ok(ttl) = Ttl::new(duration(ttl)) else { return Problem::Ttl as u32 };
+        if let Some(driver) = self.0.lock(lock) {
+            let now = self.0.now();
+            // A loss is reported as an event.
+            let _not_held = driver.session().extend_for(now, ttl);
+            driver.run();
+        }
+        Problem::None as u32
     }
 
     /// Takes over the lease of a token, which has this much time left. Returns a [`Problem`].
@@ -395,6 +405,10 @@ fn pass(this: &Loop, args: &[&[u8]]) {
 impl Client {
     fn now(&self) -> Instant {
         self.clock.read(self.wall(), duration(self.source.performance()))
+    }
+
+    fn nodes(&self, bits: u32) -> NodeSet {
+        self.quorum.nodes().iter().filter(|node| bits & bit(*node) != 0).collect()
     }
 
     fn wall(&self) -> Duration {

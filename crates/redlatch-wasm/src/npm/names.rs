@@ -13,8 +13,6 @@ pub(super) enum Input {
     Listen,
     /// The node with this number keeps the key for the lock.
     Notify,
-    /// The application extends it.
-    Extend,
     /// The application gives it up, or gives up to acquire it.
     Release,
     /// Most nodes do not have it any more.

@@ -7,7 +7,8 @@ use core::time::Duration;
 
 use redlatch_core::inspection::Sighting;
 use redlatch_core::recipes::lead::Candidacy;
-use redlatch_core::recipes::once::{Contest, Step};
+use redlatch_core::recipes::mark::Marking;
+use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::recipes::{Failure, semaphore};
 use redlatch_core::wire::KeyState;
 use redlatch_core::{NodeId, Token};
@@ -16,6 +17,14 @@ use wasm_bindgen::prelude::*;
 use super::millis::{duration, millis};
 use super::names::{Progress, StepKind};
 use super::{Client, Core, Loop, bit, or_negative};
+
+#[wasm_bindgen]
+extern "C" {
+    /// Receives the next round of a mark.
+    pub type MarkListener;
+    #[wasm_bindgen(method)]
+    fn round(this: &MarkListener, after: f64, ttl: f64);
+}
 
 #[wasm_bindgen]
 impl Core {
@@ -37,6 +46,43 @@ impl Core {
     /// As [`semaphore::pause`].
     pub fn permit_pause(&self, looks: u32, had_turn: f64, left: f64) -> f64 {
         millis(semaphore::pause(looks, duration(had_turn), duration(left)))
+    }
+
+    /// As [`once::lock_ttl`], with 0 for a time that is not set. Passes a refusal on as an argument.
+    pub fn job_ttl(&self, this: &Loop, keep: f64, recover_after: f64, restart_guard: f64) -> f64 {
+        let optional = |ms: f64| (ms > 0.0).then(|| duration(ms));
+        let ttl = once::lock_ttl(duration(keep), optional(recover_after), optional(restart_guard));
+        or_negative(ttl.map_err(|reason| this.arg(reason.as_bytes(), true)).ok())
+    }
+
+    /// As [`Marking::next`]. Returns a `MarkEnd`, or passes the next round on and returns -1.
+    /// JavaScript keeps the state, so that nothing stays here when its request is cancelled.
+    #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
+    pub fn mark_step(
+        &self,
+        this: &MarkListener,
+        keep: f64,
+        validity: f64,
+        is_http: bool,
+        rounds: u32,
+        stored: u32,
+        rejected: u32,
+        elapsed: f64,
+        is_awaited: bool,
+    ) -> i32 {
+        let mut marking = Marking {
+            rounds,
+            stored: self.0.nodes(stored),
+            rejected: self.0.nodes(rejected),
+            ..Marking::new(self.0.quorum, duration(keep), duration(validity), is_http)
+        };
+        match marking.next(duration(elapsed), is_awaited) {
+            Ok(round) => {
+                this.round(millis(round.after), round.ttl_ms as f64);
+                -1
+            }
+            Err(end) => end as i32,
+        }
     }
 
     /// Begins the one [`Contest`] of this object.

@@ -3,6 +3,7 @@
 use core::num::NonZeroU32;
 use core::time::Duration;
 
+use redlatch_core::recipes::once;
 use redlatch_core::settings::{self, Refusal, WAIT};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
@@ -49,6 +50,8 @@ pub(super) enum Setting {
     IsShared,
     /// 1 for an attempt at a run.
     IsClaim,
+    /// 1 for the lock of a run whose ttl is its `keep`.
+    IsWinner,
 }
 
 /// The options of a lock.
@@ -76,6 +79,9 @@ impl Settings<'_> {
         }
         if self.value(Setting::IsShared).is_some() {
             config = config.shared();
+        }
+        if self.value(Setting::IsWinner).is_some() {
+            config = once::winner(config);
         }
         Ok((config, max_commands))
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redlatch_core::{
     Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Op, Proposal, Released, Reply, Response,
-    Session, Tally,
+    Session, Tally, Ttl,
 };
 use redlatch_types::{Error, Options, Resources, Votes};
 use tokio::sync::watch;
@@ -93,7 +93,8 @@ pub(crate) struct ManagedLock {
 /// that waiting on our side does not use up their time.
 pub(crate) enum Call {
     Acquire(Acquire),
-    Extend,
+    /// By this ttl, or by the lock's own.
+    Extend(Option<Ttl>),
     Release,
 }
 
@@ -189,9 +190,11 @@ impl ManagedLock {
 
     // Calls of the owner.
 
-    pub(crate) fn extend(&mut self, caller: Caller<()>) {
+    pub(crate) fn extend(&mut self, caller: Caller<()>, ttl: Option<Ttl>) {
         self.extenders.push(caller);
-        self.call.get_or_insert(Call::Extend);
+        if let Call::Extend(longest) = self.call.get_or_insert(Call::Extend(ttl)) {
+            *longest = ttl.max(*longest);
+        }
     }
 
     /// Releases the lock, or gives up to acquire it. There is no caller if its guard, or the future
@@ -207,10 +210,10 @@ impl ManagedLock {
                 self.fail_acquire(Error::Closed);
                 true
             }
-            Some(Call::Extend) | None if self.session.lease().is_some() => true,
+            Some(Call::Extend(_)) | None if self.session.lease().is_some() => true,
             // An acquire is cancelled at once. If this call waited in the backlog, the session
             // could meanwhile get a lock that its caller has given up.
-            Some(Call::Extend) | None => {
+            Some(Call::Extend(_)) | None => {
                 let was_acquiring = self.is_acquiring();
                 self.start(clock::now());
                 was_acquiring
@@ -228,7 +231,8 @@ impl ManagedLock {
                 }
                 false
             }
-            Some(Call::Extend) => self.session.extend(now).is_err(),
+            Some(Call::Extend(None)) => self.session.extend(now).is_err(),
+            Some(Call::Extend(Some(ttl))) => self.session.extend_for(now, ttl).is_err(),
             Some(Call::Release) => !self.start_release(now),
         };
         if is_refused {
@@ -439,6 +443,8 @@ impl ManagedLock {
             Event::Failed { cause, .. } => {
                 self.fail_acquire(Error::of(cause, self.resource_names(), self.votes()));
             }
+            // A renewal is no answer to a longer extension that still waits for its turn.
+            Event::Extended(_) if matches!(self.call, Some(Call::Extend(Some(_)))) => {}
             Event::Extended(_) => {
                 for caller in self.extenders.drain(..) {
                     respond(caller, Ok(()));

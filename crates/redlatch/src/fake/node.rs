@@ -5,6 +5,7 @@ use std::sync::Arc;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult};
 use redlatch_core::names::RUN_SEPARATOR;
+use redlatch_core::wire::MARK;
 use redlatch_core::{Fence, NodeId, Op, Reply, Token, Ttl};
 use redlatch_node::{Command, Key, Node, Notified, Value, WallMillis, reservation};
 
@@ -16,7 +17,7 @@ use crate::sync::lock;
 const QUARANTINE_MS: i64 = 60_000;
 
 /// The token of the other client to which the test gives a lock.
-const STRANGER: Token = Token::new([1; 16], 1);
+pub(super) const STRANGER: Token = Token::new([1; 16], 1);
 
 /// A connection to one node.
 #[derive(Clone)]
@@ -56,7 +57,12 @@ impl FakeNode {
         let mut node = lock(node);
         convert(match Command::parse(&args) {
             Ok(command) => self.run(&mut node, now, &command)?,
-            Err(_) => node.execute(now, &args, &mut redlatch_node::no_listener),
+            Err(_) => {
+                let answer = node.execute(now, &args, &mut redlatch_node::no_listener);
+                let is_mark = args.get(1) == Some(&MARK.sha1.as_bytes());
+                let is_bypassed = is_mark && lock(&self.cluster.behavior).mode == Mode::Bypass;
+                if is_bypassed { Value::ints([1]) } else { answer }
+            }
         })
     }
 

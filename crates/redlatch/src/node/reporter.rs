@@ -22,10 +22,12 @@ impl Reporter {
     }
 
     pub(crate) fn report(&self, node: &Arc<str>, problem: Problem) {
-        if !lock(&self.reported).insert((node.clone(), problem.kind())) {
-            return;
+        if lock(&self.reported).insert((node.clone(), problem.kind())) {
+            self.report_always(Diagnostic { node: Some(node.clone()), problem });
         }
-        let diagnostic = Diagnostic { node: Some(node.clone()), problem };
+    }
+
+    pub(crate) fn report_always(&self, diagnostic: Diagnostic) {
         trace::diagnostic(&diagnostic);
         if let Some(listener) = self.listener.clone() {
             // The listener belongs to the application: if it blocks or panics, no lock may suffer.

@@ -6,9 +6,12 @@
 
 mod world;
 
-use world::{Bug, End, Fault, Outcome, Scenario};
+use std::time::Duration;
+
+use world::{Bug, End, Fault, KEEP, Outcome, Scenario};
 
 const SEEDS: u64 = 200;
+const RECOVERY: Option<Duration> = Some(Duration::from_secs(10));
 
 /// Cron on eight hosts.
 const RACE: Scenario = Scenario {
@@ -17,6 +20,8 @@ const RACE: Scenario = Scenario {
     spread_ms: 2,
     wait_ms: 0,
     round_trip_ms: 80,
+    recover_after: None,
+    late_ms: 0,
     fault: None,
     bug: None,
 };
@@ -29,13 +34,14 @@ fn is_safe(outcome: &Outcome) -> bool {
     outcome.baseless_skips == 0 && count(outcome, End::Ran) <= 1
 }
 
-/// The scenario with each number of nodes, distance, spread and wait.
+/// The scenario with each number of nodes, distance, spread, wait and time of recovery.
 fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
     (0..SEEDS).map(move |seed| {
         let pick = |step: u64, values: [u64; 2]| values[(seed >> step & 1) as usize];
         let (nodes, round_trip_ms) = (pick(0, [3, 5]) as usize, pick(1, [1, 80]));
         let (spread_ms, wait_ms) = (pick(2, [2, 3_000]), pick(3, [0, 10_000]));
-        (Scenario { nodes, round_trip_ms, spread_ms, wait_ms, ..scenario }, seed)
+        let recover_after = RECOVERY.filter(|_| pick(4, [0, 1]) == 1);
+        (Scenario { nodes, recover_after, round_trip_ms, spread_ms, wait_ms, ..scenario }, seed)
     })
 }
 
@@ -93,5 +99,40 @@ fn each_planted_bug_breaks_an_invariant() {
     ] {
         let mut runs = variants(Scenario { fault, bug: Some(bug), ..RACE });
         assert!(runs.any(|(scenario, seed)| !is_safe(&scenario.run(seed))), "{bug:?} is not found");
+    }
+}
+
+#[test]
+fn a_finished_job_is_marked_on_a_majority_for_keep_and_no_longer() {
+    let is_marked = |(scenario, seed): (Scenario, u64)| {
+        let outcome = scenario.run(seed);
+        let [before, after] = outcome.marks;
+        count(&outcome, End::Ran) == 0 || 2 * before > scenario.nodes && after == 0
+    };
+    for fault in [None, Some(Fault::Hang), Some(Fault::Loss), Some(Fault::OutageAtEnd)] {
+        for run in variants(Scenario { fault, ..RACE }) {
+            assert!(is_marked(run), "{run:?}");
+        }
+    }
+    let canary = Scenario { fault: Some(Fault::OutageAtEnd), bug: Some(Bug::MarksOnce), ..RACE };
+    assert!(!variants(canary).all(is_marked));
+}
+
+#[test]
+fn a_crashed_job_is_skipped_for_its_time_and_then_runs_again() {
+    let keep_ms = KEEP.as_millis() as u64;
+    for (recover_after, late_ms, bug, runs) in [
+        (RECOVERY, 3_000, None, 0),
+        (RECOVERY, 10_000, None, 1),
+        (None, keep_ms - 1_000, None, 0),
+        (None, keep_ms + 1_000, None, 1),
+        (None, keep_ms - 1_000, Some(Bug::NoSurplus), 1),
+    ] {
+        let scenario = Scenario { recover_after, late_ms, bug, fault: Some(Fault::Crash), ..RACE };
+        for seed in 0..SEEDS {
+            let outcome = scenario.run(seed);
+            let counts = (count(&outcome, End::Ran), count(&outcome, End::Error));
+            assert_eq!(counts, (runs, 0), "{scenario:?}, seed {seed}");
+        }
     }
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use redlatch_core::inspection::{Replacement, Sighting};
 use redlatch_core::recipes::Failure;
+use redlatch_core::recipes::mark::Marking;
 use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::settings::MAX_REQUESTS;
-use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
+use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, MARK, Wire};
 use redlatch_core::{
     Cause, Command, Config, Event, Instant, NodeId, Quorum, Renewal, Reply, Session, Token, Ttl,
 };
@@ -15,7 +16,7 @@ use redlatch_simulator::sim::{Schedule, dice::Dice};
 
 pub(crate) const MS: u64 = 1_000_000;
 const EPOCH_MS: u64 = 1_790_000_000_000;
-const KEEP: Duration = Duration::from_secs(3_600);
+pub(crate) const KEEP: Duration = Duration::from_secs(3_600);
 const NAME: &[u8] = b"job@1";
 /// A run that needs more events spins.
 const MAX_EVENTS: usize = 1_000_000;
@@ -29,6 +30,9 @@ pub(crate) struct Scenario {
     pub(crate) wait_ms: u64,
     /// Each message takes half of it, give or take 30 %.
     pub(crate) round_trip_ms: u64,
+    pub(crate) recover_after: Option<Duration>,
+    /// All replicas but the first begin this much later.
+    pub(crate) late_ms: u64,
     pub(crate) fault: Option<Fault>,
     pub(crate) bug: Option<Bug>,
 }
@@ -45,6 +49,10 @@ pub(crate) enum Fault {
     Frozen,
     /// The job fails the first time.
     JobFails,
+    /// The first winner dies as its job begins.
+    Crash,
+    /// All nodes are down for a second from the end of the job.
+    OutageAtEnd,
     /// A tenth of the messages is lost.
     Loss,
 }
@@ -59,6 +67,10 @@ pub(crate) enum Bug {
     OneNodeIsEvidence,
     /// The winner releases its lock when it is done.
     ForgetsRun,
+    /// The winner sends its mark only once.
+    MarksOnce,
+    /// The keys of a winner expire with `keep`.
+    NoSurplus,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -78,6 +90,8 @@ pub(crate) struct Outcome {
     /// it, or as done although none had finished it.
     pub(crate) baseless_skips: usize,
     pub(crate) max_requests: u64,
+    /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
+    pub(crate) marks: [usize; 2],
 }
 
 impl Scenario {
@@ -92,21 +106,32 @@ impl Scenario {
             sessions: Vec::new(),
             outcome: Outcome::default(),
             runs: 0,
-            is_finished: false,
+            finished_at: None,
         };
         if self.fault == Some(Fault::Leftover) {
             let key = Key { token: Token::new([7; 16], 1), expires_at: EPOCH_MS + 3_000_000 };
             world.nodes[1].set_key(NAME, Some(key));
         }
         for replica in 0..self.replicas {
-            let at = if replica == 0 { 0 } else { world.dice.between(0, self.spread_ms * MS) };
+            let at = if replica == 0 {
+                0
+            } else {
+                self.late_ms * MS + world.dice.between(0, self.spread_ms * MS)
+            };
             let (now, wait) = (Instant::from_nanos(at), Duration::from_millis(self.wait_ms));
             let contest = Contest::new(now, world.quorum, KEEP, wait, true);
-            world.replicas.push(Replica { contest, began: at, look: 0, requests: 0, won: None });
+            world.replicas.push(Replica {
+                contest,
+                began: at,
+                look: 0,
+                requests: 0,
+                won: None,
+                mark: None,
+            });
             world.schedule.add(at, (replica, Due::Step(0)));
         }
         for _ in 0..MAX_EVENTS {
-            let Some((replica, due)) = world.schedule.advance() else { return world.outcome };
+            let Some((replica, due)) = world.schedule.advance() else { return world.end() };
             world.handle(replica, due);
         }
         panic!("seed {seed}: a replica spins");
@@ -121,6 +146,13 @@ struct Replica {
     requests: u64,
     /// From the grant of its claim until it has released the lock, or for good.
     won: Option<(u64, u64)>,
+    mark: Option<(Marking, Token)>,
+}
+
+impl Replica {
+    fn mark(&mut self) -> &mut (Marking, Token) {
+        self.mark.as_mut().expect("the job has ended")
+    }
 }
 
 /// One lock of a replica.
@@ -135,7 +167,6 @@ enum Stage {
     Claiming,
     Prolonging,
     Working,
-    Finishing,
     Over,
 }
 
@@ -151,7 +182,11 @@ enum Due {
     Timer(usize),
     Extend(usize),
     Worked(usize),
-    Mark(NodeId, Token),
+    /// The latest round of the mark has had its time.
+    MarkRound,
+    SendMark(NodeId, u64),
+    Mark(NodeId, u64),
+    Marked(NodeId, bool),
 }
 
 struct World {
@@ -165,7 +200,7 @@ struct World {
     sessions: Vec<Hold>,
     outcome: Outcome,
     runs: usize,
-    is_finished: bool,
+    finished_at: Option<u64>,
 }
 
 impl World {
@@ -216,11 +251,33 @@ impl World {
             Due::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
                 self.finish(replica, hold)
             }
-            Due::Mark(node, token) => {
-                drop(Replacement::done(token).encode(NAME, |args| self.execute(node, args)))
+            Due::MarkRound => self.mark(replica),
+            Due::SendMark(node, ttl_ms) => self.send(replica, node, Due::Mark(node, ttl_ms)),
+            Due::Mark(node, ttl_ms) => {
+                let (token, ttl) = (self.replicas[replica].mark().1.to_hex(), ttl_ms.to_string());
+                let args = [b"EVALSHA", MARK.sha1.as_bytes(), b"1", NAME, &token, ttl.as_bytes()];
+                if let Some(value) = self.execute(node, &args) {
+                    self.send(
+                        replica,
+                        node,
+                        Due::Marked(node, lend(&value, Replacement::is_accepted)),
+                    );
+                }
+            }
+            Due::Marked(node, is_stored) => {
+                self.replicas[replica].mark().0.handle_answer(node, is_stored);
             }
             Due::Step(_) | Due::Sighting(..) | Due::Timer(_) | Due::Worked(_) => {}
         }
+    }
+
+    fn end(mut self) -> Outcome {
+        let kept_until = EPOCH_MS + (self.finished_at.unwrap_or(0) + nanos(KEEP)) / MS;
+        self.outcome.marks = [kept_until - 100, kept_until + 100].map(|wall| {
+            let keys = self.nodes.iter().filter_map(|node| node.key(wall, NAME));
+            keys.filter(|key| key.token.is_done()).count()
+        });
+        self.outcome
     }
 
     // The loop of a driver.
@@ -307,6 +364,12 @@ impl World {
                 self.replicas[replica].contest.handle_failure(now, failure);
                 self.step(replica);
             }
+            (Stage::Prolonging, Event::Extended(_))
+                if self.runs == 0 && self.scenario.fault == Some(Fault::Crash) =>
+            {
+                self.runs += 1;
+                session.hand_over(now);
+            }
             (Stage::Prolonging, Event::Extended(_)) => {
                 *stage = Stage::Working;
                 let work = self.dice.between(0, 2_000 * MS);
@@ -319,17 +382,8 @@ impl World {
                     .add(now.as_nanos() + nanos(once::PAUSE), (replica, Due::Extend(hold)));
             }
             (Stage::Prolonging, Event::AtRisk { .. })
-            | (Stage::Prolonging | Stage::Working | Stage::Finishing, Event::Lost { .. }) => {
+            | (Stage::Prolonging | Stage::Working, Event::Lost { .. }) => {
                 self.release(replica, hold, End::Error);
-            }
-            (Stage::Finishing, Event::Extended(lease) | Event::AtRisk { lease, .. }) => {
-                *stage = Stage::Over;
-                session.hand_over(now);
-                self.outcome.ends.push(End::Ran);
-                for node in self.quorum.nodes() {
-                    self.count(replica);
-                    self.send(replica, node, Due::Mark(node, lease.token));
-                }
             }
             (_, _) => {}
         }
@@ -342,10 +396,30 @@ impl World {
         } else if self.scenario.bug == Some(Bug::ForgetsRun) {
             self.release(replica, hold, End::Ran);
         } else {
-            (self.is_finished, self.sessions[hold].stage) = (true, Stage::Finishing);
-            self.schedule.add(self.schedule.now(), (replica, Due::Extend(hold)));
+            let now = Instant::from_nanos(self.schedule.now());
+            let lease = self.sessions[hold].session.hand_over(now).expect("it was not lost");
+            let validity = lease.valid_until.saturating_duration_since(now);
+            self.replicas[replica].mark =
+                Some((Marking::new(self.quorum, KEEP, validity, true), lease.token));
+            self.finished_at = Some(now.as_nanos());
+            self.outcome.ends.push(End::Ran);
+            self.mark(replica);
         }
         self.drive(replica, hold);
+    }
+
+    fn mark(&mut self, replica: usize) {
+        let now = self.schedule.now();
+        let elapsed = Duration::from_nanos(now - self.finished_at.unwrap_or(now));
+        let Ok(round) = self.replicas[replica].mark().0.next(elapsed, false) else { return };
+        let at = now + nanos(round.after);
+        for node in round.nodes {
+            self.count(replica);
+            self.schedule.add(at, (replica, Due::SendMark(node, round.ttl_ms)));
+        }
+        if self.scenario.bug != Some(Bug::MarksOnce) {
+            self.schedule.add(at + 1_000 * MS, (replica, Due::MarkRound));
+        }
     }
 
     fn release(&mut self, replica: usize, hold: usize, end: End) {
@@ -362,15 +436,21 @@ impl World {
     fn skip(&mut self, replica: usize, end: End) {
         let began = self.replicas[replica].began;
         let has_won = |other: &Replica| other.won.is_some_and(|(_, until)| until >= began);
-        let has_basis =
-            if end == End::Done { self.is_finished } else { self.replicas.iter().any(has_won) };
+        let has_basis = if end == End::Done {
+            self.finished_at.is_some()
+        } else {
+            self.replicas.iter().any(has_won)
+        };
         self.outcome.baseless_skips += usize::from(!has_basis);
         self.outcome.ends.push(end);
     }
 
     fn config(&self) -> Config {
-        let config = Config::new(self.quorum, Ttl::new(KEEP).expect("a ttl")).expect("a long ttl");
-        config.with_renewal(Renewal::up_to(Duration::MAX))
+        let ttl = once::lock_ttl(KEEP, self.scenario.recover_after, None).expect("legal times");
+        let config = Config::new(self.quorum, Ttl::new(ttl).expect("a ttl")).expect("a long ttl");
+        let config = config.with_renewal(Renewal::up_to(Duration::MAX));
+        let has_surplus = ttl == KEEP && self.scenario.bug != Some(Bug::NoSurplus);
+        if has_surplus { once::winner(config) } else { config }
     }
 
     // The network and the nodes.
@@ -405,7 +485,9 @@ impl World {
     fn execute(&mut self, node: NodeId, args: &[&[u8]]) -> Option<Value> {
         let is_down = matches!(self.scenario.fault, Some(Fault::Down | Fault::Leftover));
         let wall = EPOCH_MS + self.schedule.now() / MS;
-        (node.index() > 0 || !is_down)
+        let is_out = self.scenario.fault == Some(Fault::OutageAtEnd)
+            && self.finished_at.is_some_and(|at| self.schedule.now() < at + 1_000 * MS);
+        (!is_out && (node.index() > 0 || !is_down))
             .then(|| self.nodes[node.index()].execute(wall, args, &mut no_listener))
     }
 }

@@ -25,6 +25,12 @@ impl Arguments {
         if let Some(retention) = self.time("fenceRetention") {
             builder = builder.fence_retention(retention);
         }
+        if let Some(wait) = self.time("defaultWait") {
+            builder = builder.defaults(|options| options.wait(wait));
+        }
+        if let Some(max_hold) = self.time("defaultHold") {
+            builder = builder.defaults(|options| options.renew_up_to(max_hold));
+        }
         builder
     }
 
@@ -38,6 +44,9 @@ impl Arguments {
         }
         if let Some(max_hold) = self.time("renewUpTo") {
             options = options.renew_up_to(max_hold);
+        }
+        if let Some(time) = self.time("recoverAfter") {
+            options = options.recover_after(time);
         }
         if self.all("fence").any(|value| value == "false") {
             options = options.without_fence();
@@ -80,6 +89,12 @@ async fn operate(
     let work = async || if work().await { "ran" } else { "failed" };
     Ok(match arguments.all("op").next().unwrap_or_default() {
         "lock" => client.using(names, options, async |_| work().await).await?,
+        "extend" => {
+            let guard = client.acquire(names, options).await?;
+            guard.extend_for(arguments.time("duration").unwrap_or_default()).await?;
+            guard.extend().await?;
+            work().await
+        }
         "nested" => {
             let outer = Options::new(options.ttl).node_timeout(options.ttl);
             let outer = if arguments.has("outerShared") { outer.shared() } else { outer };

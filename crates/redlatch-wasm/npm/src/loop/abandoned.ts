@@ -4,12 +4,15 @@ import { hasIsolatedRequests } from "../runtime.js";
 
 export interface Forgettable {
     readonly isHeld: boolean;
-    readonly ttl: number;
+    readonly isAwaited: boolean;
+    readonly longestTtl: number;
     forget(): void;
 }
 
 /** A timer that is overdue by this much has ended with its request. */
 const OVERDUE_MS = 60_000;
+/** The same for a lock that is not awaited. A mistake then costs only a repeated release. */
+const BRIEFLY_OVERDUE_MS = 1000;
 /** How many timers each new lock looks at, in turn. */
 const MAX_CHECKS = 8;
 
@@ -29,8 +32,9 @@ export function forgetAbandoned(): void {
     for (const [lock, due] of timers) {
         if (checks-- === 0) break;
         timers.delete(lock);
+        const overdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;
         // A later request may still extend or release a lock that is held.
-        if (Date.now() - due < OVERDUE_MS + (lock.isHeld ? lock.ttl : 0)) timers.set(lock, due);
+        if (Date.now() - due < overdue + (lock.isHeld ? lock.longestTtl : 0)) timers.set(lock, due);
         else lock.forget();
     }
 }

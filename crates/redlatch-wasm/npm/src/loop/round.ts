@@ -1,7 +1,8 @@
 // The deadline and the votes of commands that a lock sends together.
-import { type Timer, inBackground, inForeground, wakeAfter } from "../clock.js";
+import { type Timer, inBackground, inForeground } from "../clock.js";
 import { type NodeError, overdue } from "../error.js";
 import type { Signal } from "../node.js";
+import type { Platform } from "../runtime.js";
 import type { Peer } from "../scripts.js";
 import type { Backlog } from "./backlog.js";
 import { type Vote as Answer, Op } from "../constants.js";
@@ -61,6 +62,7 @@ export class Round {
     /** How many nodes have answered a release by deleting the key. */
     hadKey = 0;
     readonly timeout: number;
+    readonly #platform: Platform;
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
@@ -70,7 +72,8 @@ export class Round {
     /** Set while the application waits for the verdict. */
     #onChange: (() => void) | undefined;
 
-    constructor(op: Op, timeout: number, recorder: VoteRecorder | undefined) {
+    constructor(platform: Platform, op: Op, timeout: number, recorder: VoteRecorder | undefined) {
+        this.#platform = platform;
         this.op = op;
         this.timeout = timeout;
         this.recorder = recorder;
@@ -79,7 +82,7 @@ export class Round {
     }
 
     get signal(): Signal {
-        this.#controller ??= new AbortController();
+        this.#controller ??= this.#platform.newController();
         this.#start();
         return this.#controller.signal as Signal;
     }
@@ -118,7 +121,7 @@ export class Round {
 
     #wait(steps: number, ms: number): void {
         const before = this.#backlogs.map((backlog) => backlog?.answers);
-        this.#timer = wakeAfter(ms, () => {
+        this.#timer = this.#platform.wakeAfter(ms, () => {
             // A node that answers the commands before this one is not late: the client has sent
             // more than it can read in time.
             const isMoving = this.#backlogs.some(
@@ -131,6 +134,6 @@ export class Round {
             this.recorder?.end();
             this.#onChange?.();
         });
-        if (!this.#onChange) inBackground(this.#timer);
+        if (this.#timer && !this.#onChange) inBackground(this.#timer);
     }
 }

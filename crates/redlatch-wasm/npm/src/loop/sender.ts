@@ -50,7 +50,8 @@ export class Sender {
 
     send(id: number, node: number, op: Op, timeout: number): void {
         // After a late timer, the releases of one attempt and the next attempt come together.
-        if (this.round?.op !== op) this.round = new Round(op, timeout, this.#observer?.onSent(op));
+        if (this.round?.op !== op)
+            this.round = new Round(this.#context.platform, op, timeout, this.#observer?.onSent(op));
         const { round } = this;
         const peer = this.#context.nodes[node] as Peer;
         round.asked(node, peer);

@@ -165,8 +165,12 @@ function address({ url, insecure }: HttpOptions, hasCredentials: boolean): URL {
 }
 
 /** @internal */
+export const IN_HANDLER =
+    "Create the client in the handler, because builds import modules without secrets";
+
+/** @internal */
 export function missing(option: string): InvalidRequestError {
     return new InvalidRequestError(
-        `the \`${option}\` of a node is missing; is its environment variable set?`,
+        `the \`${option}\` of a node is missing; is its environment variable set? ${IN_HANDLER}`,
     );
 }

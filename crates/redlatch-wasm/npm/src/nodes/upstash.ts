@@ -9,7 +9,7 @@ import {
 import { InvalidRequestError, NodeError, answeredError } from "../error.js";
 import type { Node, Reply, Signal } from "../node.js";
 import { PerInvocation } from "../runtime.js";
-import { type HttpOptions, type HttpProxy, httpProxy, missing } from "./http.js";
+import { type HttpOptions, type HttpProxy, IN_HANDLER, httpProxy, missing } from "./http.js";
 import { Pipeline, type Post } from "./pipeline.js";
 
 /** An Upstash database, or a proxy that speaks as one does. */
@@ -21,6 +21,12 @@ export interface UpstashOptions extends HttpOptions {
      * `false`, each command is a request, which is sent at once.
      */
     readonly batch?: boolean;
+    /**
+     * Whether scripts for Upstash have the flag `allow-key-locking`. Default: true. Without it,
+     * Upstash locks the whole database while a script runs. Turn it off if Upstash refuses a
+     * command of the scripts under that flag.
+     */
+    readonly keyLocking?: boolean;
 }
 
 /**
@@ -49,17 +55,19 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     const sendAlone: Send = async (args, signal) =>
         result(await proxy.post("", JSON.stringify(args), signal), secrets);
     const send = sharesRequests ? withPipelines(sendAlone, proxy, secrets) : sendAlone;
-    const isUpstash = new URL(options.url as string).hostname.endsWith(".upstash.io");
+    const hasFlag =
+        options.keyLocking !== false &&
+        new URL(options.url as string).hostname.endsWith(".upstash.io");
     return {
         name: proxy.name,
         address: proxy.address,
         isHttp: true,
         sharesRequests,
         prefersHashes: true,
-        scriptHeader: isUpstash ? LOCK_KEYS_ONLY : undefined,
+        scriptHeader: hasFlag ? LOCK_KEYS_ONLY : undefined,
         async send(given, { signal, timeout }: { signal: Signal; timeout?: number }) {
             const args =
-                isUpstash && given[0] === "EVAL"
+                hasFlag && given[0] === "EVAL"
                     ? ["EVAL", LOCK_KEYS_ONLY + given[1], ...given.slice(2)]
                     : given;
             // An application in JavaScript may send its own commands without a signal.
@@ -81,7 +89,8 @@ export function upstashFromEnv(env: object, options?: Partial<UpstashOptions>): 
     }
     throw new InvalidRequestError(
         "the environment names no database: set UPSTASH_REDIS_REST_URL and " +
-            "UPSTASH_REDIS_REST_TOKEN, or KV_REST_API_URL and KV_REST_API_TOKEN",
+            "UPSTASH_REDIS_REST_TOKEN, or KV_REST_API_URL and KV_REST_API_TOKEN. " +
+            IN_HANDLER,
     );
 }
 
@@ -125,6 +134,9 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
             for (const { args, signal, resolve } of commands) resolve(sendAlone(args, signal));
             return;
         }
+        // A database that is rate-limited refuses the whole request, with the status 200.
+        const refusal = errorOf(answers);
+        if (refusal !== undefined) throw answeredError(refusal, secrets);
         if (!Array.isArray(answers) || answers.length !== commands.length)
             throw new NodeError("the answer to a pipeline has another length");
         for (const [index, { resolve, reject }] of commands.entries()) {

@@ -48,7 +48,7 @@ const config :Workerd.Config = (
     const process_ = start(binary, ["serve", join(out, "config.capnp")]);
     const url = `http://127.0.0.1:${httpPort}`;
     await until(`workerd answers (${process_.log})`, () => ask(url, { method: "POST", body: "" }).then(() => true));
-    return { url, log: () => process_.log, close: () => stop(process_) };
+    return { url, pid: process_.pid, log: () => process_.log, close: () => stop(process_) };
 }
 
 /** By miniflare, as `wrangler dev` does, with more of its `options`. */

@@ -31,7 +31,7 @@ impl Redlatch {
         stop: impl Future<Output = ()>,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
-        let (role, options) = (role.into(), options.into().for_term());
+        let (role, options) = (role.into(), self.options(options.into().for_term()));
         let (mut stop, mut pause) = (pin!(stop), Duration::ZERO);
         loop {
             let guard = match select(stop.as_mut(), pin!(self.elect(&role, &options, pause))).await

@@ -1,6 +1,7 @@
 //! Recipes on top of locks.
 
 mod lead;
+mod mark;
 mod names;
 mod once;
 mod revoke;

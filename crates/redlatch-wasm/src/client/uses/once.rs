@@ -10,6 +10,7 @@ use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
 
+use super::mark::mark_done;
 use crate::client::{Guard, LeaseView, Redlatch};
 
 impl Redlatch {
@@ -21,7 +22,8 @@ impl Redlatch {
     /// [`Options::wait`] included.
     ///
     /// If `work` returns an error, or its future is dropped, another replica that waits or asks
-    /// later runs the job. If the program crashes, no replica runs the job until `keep` is over.
+    /// later runs the job. If the program crashes, no replica runs the job until
+    /// [`Options::recover_after`] or `keep` is over.
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
@@ -48,14 +50,18 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
-        let guard = match self.compete(Resources::of_run(job, run), keep.into()).await? {
+        let keep = keep.into();
+        let guard = match self.compete(Resources::of_run(job, run), &keep).await? {
             Outcome::Ran(guard) => guard,
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
         match guard.run(work(guard.view())).await? {
             Ok(output) => {
-                self.inner.finish(guard.mark_done()).await.transpose()?;
+                self.inner
+                    .finish(mark_done(self.inner.clone(), guard, keep.ttl))
+                    .await
+                    .transpose()?;
                 Ok(Outcome::Ran(output))
             }
             Err(error) => {
@@ -81,14 +87,15 @@ impl Redlatch {
     }
 
     /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
-    async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
-        let (inner, options) = (&self.inner, keep.for_run()?);
+    async fn compete(&self, name: Resources, keep: &Options) -> Result<Outcome<Guard>, Error> {
+        let inner = &self.inner;
+        let options = keep.clone().for_run(&inner.defaults, inner.dialect)?;
         let wait = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
-        let mut contest = Contest::new(inner.now(), inner.quorum, options.ttl, wait, inner.is_http);
+        let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http);
         // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of the
         // time beyond the wait is left for replicas that are late themselves.
         let begun_at = inner.runtime.steady();
-        let begin_by = begun_at.saturating_add(options.ttl / 2 + wait / 2);
+        let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait / 2);
         let mut window = &inner.first_window;
         let mut last_error = Error::Closed;
         loop {

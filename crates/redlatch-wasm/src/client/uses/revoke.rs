@@ -1,12 +1,8 @@
 //! Takes locks away from their holders, for operators.
 
-use std::boxed::Box;
-use std::rc::Rc;
 use std::string::ToString as _;
 use std::time::Duration;
 
-use futures_channel::mpsc;
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use redlatch_core::inspection::{Content, Replacement};
 use redlatch_core::{Lease, Response, Session};
@@ -105,26 +101,6 @@ impl Redlatch {
 }
 
 impl Inner {
-    /// Replaces the keys on all nodes, and waits until a majority has done so or the time is over.
-    pub(in crate::client) async fn replace_on_majority(
-        self: &Rc<Self>,
-        resources: &Resources,
-        replacement: Replacement,
-    ) {
-        let (sender, answers) = mpsc::unbounded();
-        for node in 0..self.nodes.len() {
-            let (this, resources, sender) = (self.clone(), resources.clone(), sender.clone());
-            self.runtime.spawn(Box::pin(async move {
-                if this.replace(node, &resources, replacement).await == Ok(true) {
-                    // The majority may have answered already.
-                    let _gone = sender.unbounded_send(());
-                }
-            }));
-        }
-        drop(sender);
-        answers.take(self.quorum.majority()).count().await;
-    }
-
     /// What a node has at these names: the worst, if it has several things.
     async fn look_at(&self, node: usize, resources: &Resources) -> Result<Content, NodeError> {
         let mut worst = Content::Free;
@@ -136,7 +112,7 @@ impl Inner {
 
     /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if it
     /// applies to no key.
-    async fn replace(
+    pub(super) async fn replace(
         &self,
         node: usize,
         resources: &Resources,

@@ -68,7 +68,7 @@ impl Semaphore {
         let search = Search {
             semaphore: self,
             inner,
-            options: options.into().exclusive()?,
+            options: self.redlatch.options(options).exclusive()?,
             permits: order.map(|permit| self.lock(permit)).collect(),
             give_up_at: Instant::ZERO,
             // Two rounds each are for the first attempt and for the last, and one compares the
@@ -98,7 +98,8 @@ impl Semaphore {
         options: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        let guard = self.acquire(options.into().renewed_up_to(Options::MAX_HOLD)).await?;
+        let guard =
+            self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
         guard.run_and_release(work).await
     }
 

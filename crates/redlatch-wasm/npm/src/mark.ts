@@ -1,0 +1,150 @@
+// Notes on the nodes that a job is done. `Marking` of the core decides.
+import { ignore } from "./abort.js";
+import type { Client } from "./client.js";
+import { inBackground, wakeAfter } from "./clock.js";
+import type { Context } from "./context.js";
+import { LostError, nodeError, quoted } from "./error.js";
+import { warn } from "./events.js";
+import type { Lock } from "./lock.js";
+import { ask } from "./look.js";
+import { isDenied } from "./loop/votes.js";
+import type { Reply } from "./node.js";
+import type { LockOptions } from "./options.js";
+import { replace } from "./revoke.js";
+import type { Peer } from "./scripts.js";
+import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "./constants.js";
+
+/**
+ * Replaces the lock by the note that its job is done, for `keep` ms. Rejects if the lock turns out
+ * to be lost. @internal
+ */
+export async function markDone(
+    { fake }: Client,
+    context: Context,
+    lock: Lock,
+    keep: number,
+    options: LockOptions,
+): Promise<void> {
+    const { loop, resources } = lock;
+    const remaining = lock.remaining();
+    if (remaining > 0) loop.detach();
+    if (lock.loss) throw lock.loss;
+    // The work has released it.
+    if (remaining === 0) return;
+    // The timers of the test double may stand still, so it repeats nothing.
+    const mark = new Mark(context, lock, keep, fake ? 0 : remaining, options.nodeTimeout);
+    const awaited = mark.run(true);
+    const rest = awaited.then(() => mark.run(false)).then(() => mark.settled());
+    options.waitUntil?.(rest);
+    const end = await awaited;
+    if (end === MarkEnd.Lost) {
+        loop.publish("lost", { loss: "gone" });
+        throw new LostError(quoted(resources), [], "gone");
+    }
+    loop.publish("released");
+    if (end === MarkEnd.Unconfirmed) {
+        loop.publish("not-marked");
+        warn(`redlatch: job ${quoted(resources)} ${NOT_MARKED}`);
+    }
+}
+
+interface MarkRound {
+    readonly after: number;
+    readonly ttl: number;
+}
+
+class Mark {
+    readonly #context: Context;
+    readonly #lock: Lock;
+    readonly #keep: number;
+    readonly #validity: number;
+    readonly #timeout: number;
+    readonly #since: number;
+    #rounds = 0;
+    /** The nodes that have stored the mark, and those that have rejected it, as bits. */
+    #stored = 0;
+    #rejected = 0;
+    /** The commands of the latest round. */
+    #answers: Promise<void>[] = [];
+
+    constructor(context: Context, lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
+        this.#context = context;
+        this.#lock = lock;
+        this.#keep = keep;
+        this.#validity = validity;
+        this.#timeout = Math.max(nodeTimeout, ASK_TIMEOUT);
+        this.#since = context.clock.performance();
+    }
+
+    async run(isAwaited: boolean): Promise<MarkEnd> {
+        for (;;) {
+            const round = this.#next(this.#context.clock.performance() - this.#since, isAwaited);
+            if (typeof round === "number") return round;
+            if (round.after > 0)
+                await new Promise<void>((wake) => {
+                    const timer = wakeAfter(round.after, wake);
+                    if (!isAwaited) inBackground(timer);
+                });
+            await this.#send(round.ttl);
+        }
+    }
+
+    /** Resolves when the slowest node has had its time, too. */
+    async settled(): Promise<void> {
+        await Promise.allSettled(this.#answers);
+    }
+
+    #next(elapsed: number, isAwaited: boolean): MarkRound | MarkEnd {
+        const { core, isHttp } = this.#context;
+        let next: MarkRound | undefined;
+        const listener = { round: (after: number, ttl: number) => (next = { after, ttl }) };
+        const end = core.mark_step(
+            listener,
+            this.#keep,
+            this.#validity,
+            isHttp,
+            this.#rounds,
+            this.#stored,
+            this.#rejected,
+            elapsed,
+            isAwaited,
+        );
+        return next ?? end;
+    }
+
+    /** Resolves when the answers have decided the end, or all nodes have had their time. */
+    #send(ttl: number): Promise<void> {
+        this.#rounds += 1;
+        return new Promise((resolve) => {
+            this.#answers = this.#context.nodes.map(async (node, index) => {
+                const bit = 1 << index;
+                if ((this.#stored | this.#rejected) & bit) return;
+                if (await this.#store(node, `${ttl}`)) this.#stored |= bit;
+                else this.#rejected |= bit;
+                if (typeof this.#next(0, false) === "number") resolve();
+            });
+            void this.settled().then(resolve);
+        });
+    }
+
+    /** Resolves to `false` if the node has neither the token nor its mark. */
+    async #store(node: Peer, ttl: string): Promise<boolean> {
+        const context = this.#context;
+        const [name, token] = [this.#lock.resources[0] as string, this.#lock.loop.token];
+        const key = context.keyPrefix + name;
+        const run = (script: string): Promise<Reply> =>
+            ask(node, ["EVALSHA", script, "1", key, token, ttl], this.#timeout);
+        try {
+            return `${await run(MARK)}` === "1";
+        } catch (error) {
+            // The user may not send it, and the node has only the scripts of an earlier release.
+            if (!isDenied(context.core, nodeError(error))) throw error;
+        }
+        await run(EXTEND);
+        const nonce = token.slice(0, -DONE_MARK.length);
+        const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);
+        // The winner's key may outlive `keep`, and an extension does not shorten it.
+        if (isStored) await ask(node, ["PEXPIRE", key, ttl]).catch(ignore);
+        return isStored;
+    }
+}

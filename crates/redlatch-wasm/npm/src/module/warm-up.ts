@@ -1,0 +1,38 @@
+// Engines compile a function when it is first called, which would cost a Worker's first request
+// most of its CPU limit. The global scope has its own limit, so one lock runs there, in memory.
+import { ignore } from "../abort.js";
+import { Client } from "../client.js";
+import type { Timer } from "../clock.js";
+import { ACQUIRE, MAX_HOLD } from "../constants.js";
+import type { FetchLike } from "../nodes/http.js";
+import { upstash } from "../nodes/upstash.js";
+import type { Platform } from "../runtime.js";
+
+/** Any time from which a fence can be proposed. */
+const NOW = 1_800_000_000_000;
+
+/** Takes and releases a lock without I/O, timers or randomness. Returns the `module`. */
+export function warmUp(module: WebAssembly.Module): WebAssembly.Module {
+    const inert: Platform = {
+        wakeAfter: () => undefined as unknown as Timer,
+        random: (length) => new Uint8Array(length),
+        newController: () => ({ signal: {} }) as AbortController,
+    };
+    const fetch: FetchLike = async (_, { body }) => {
+        const result = body.includes(ACQUIRE) ? [1, 1000 * NOW, 0, 0] : [1];
+        return { status: 200, text: async () => JSON.stringify({ result }) };
+    };
+    const node = upstash({ url: "https://node.invalid", token: "none", batch: false, fetch });
+    const clock = { date: () => NOW, performance: () => 0 };
+    const client = new Client([node], { clock }, () => module, inert);
+    client
+        .acquireLock(
+            "warm-up",
+            MAX_HOLD,
+            { waitUntil: ignore },
+            { isRenewed: true, isInternal: true },
+        )
+        .then((lock) => client.workAndRelease(lock, {}, ignore))
+        .catch(ignore);
+    return module;
+}

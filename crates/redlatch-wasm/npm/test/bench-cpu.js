@@ -1,0 +1,38 @@
+// The CPU time of workerd for the locks of a new isolate, beside @upstash/lock. Linux only.
+//
+// It does not use miniflare, which starts further isolates afterwards. Each start makes V8 discard
+// the compiled wasm code of all others.
+import { readFileSync, writeFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { startFleet } from "./lib/fleet.js";
+import { ask, startWorkerd } from "./lib/worker.js";
+
+const ISOLATES = 15;
+const fleet = await startFleet(["stub"]);
+const [{ url, token }] = fleet.config.nodes;
+const programs = {
+    Redlatch: ['import { Redlatch, upstash } from "redlatch"',
+        "await new Redlatch([upstash({ url, token, insecure: true })], { waitUntil: (work) => ctx.waitUntil(work) }).using(id, 30_000, () => {})"],
+    "@upstash/lock": ['import { Lock } from "@upstash/lock"; import { Redis } from "@upstash/redis/cloudflare"',
+        "const lock = new Lock({ id, redis: new Redis({ url, token, enableTelemetry: false }) }); await lock.acquire(); await lock.release()"],
+};
+
+async function measure([imports, body]) {
+    writeFileSync("bench-worker.js", `${imports}; const [url, token] = ${JSON.stringify([url, token])};
+        export default { async fetch(request, env, ctx) { const id = new URL(request.url).search; if (id) { ${body} } return new Response(); } };`);
+    const worker = await startWorkerd("bench-worker.js");
+    const cpu = () => sleep(30).then(() => readFileSync(`/proc/${worker.pid}/schedstat`, "utf8").split(" ")[0] / 1e6);
+    const lock = async () => ((await ask(`${worker.url}?${Math.random()}`)).ok ? cpu() : Promise.reject(new Error(worker.log())));
+    const [start, first, second] = [await cpu(), await lock(), await lock()];
+    await worker.close();
+    return { "start of workerd": start, "first lock": first - start, "second lock": second - first };
+}
+
+const rows = {};
+for (let round = 0; round < ISOLATES; round += 1)
+    for (const [name, program] of Object.entries(programs)) (rows[name] ??= []).push(await measure(program));
+const median = (numbers) => Number(numbers.toSorted((a, b) => a - b)[numbers.length >> 1].toFixed(1));
+const medians = (all) => Object.fromEntries(Object.keys(all[0]).map((key) => [key, median(all.map((row) => row[key]))]));
+console.log(`CPU time in ms, one node. Medians of ${ISOLATES} isolates.`);
+console.table(Object.fromEntries(Object.entries(rows).map(([name, all]) => [name, medians(all)])));
+process.exit(0);

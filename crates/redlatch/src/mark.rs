@@ -1,0 +1,162 @@
+//! Notes on the nodes that a job is done.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use redlatch_core::inspection::Replacement;
+use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
+use redlatch_core::recipes::once;
+use redlatch_core::wire::{EXTEND, MARK, Script};
+use redlatch_core::{Instant, Loss, NodeId, Token};
+use redlatch_types::Error;
+
+use crate::client::{Inner, Redlatch};
+use crate::diagnostic::{Diagnostic, Problem};
+use crate::engine::LockContext;
+use crate::guard::Guard;
+use crate::inspect::ask;
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
+use crate::recorder::End;
+use crate::{clock, revoke};
+
+impl Redlatch {
+    /// Replaces the lock by the note that its job is done, for `keep`. Returns a diagnostic if too
+    /// few nodes confirm that. Fails if the lock turns out to be lost.
+    #[doc(hidden)]
+    pub async fn mark_done(
+        &self,
+        guard: Guard,
+        keep: Duration,
+    ) -> Result<Option<Diagnostic>, Error> {
+        let resources = guard.resources().clone();
+        let lease = guard.into_lease(End::Released)?;
+        let mut mark = Mark {
+            client: Arc::downgrade(&self.inner),
+            keys: self.keys(&resources),
+            token: lease.token,
+            since: clock::now(),
+            marking: Marking::new(self.inner.quorum, keep, clock::until(lease.valid_until), false),
+        };
+        let (metrics, shared) = (self.inner.metrics.clone(), self.inner.shared.clone());
+        let task = async move {
+            let end = mark.run(true).await;
+            metrics.marked(end);
+            match end {
+                MarkEnd::Stored => Ok(None),
+                MarkEnd::Lost => Err(Error::Lost { resources, loss: Loss::Rejected }),
+                MarkEnd::Unconfirmed => {
+                    tokio::spawn(async move { mark.run(false).await });
+                    let diagnostic =
+                        Diagnostic { node: None, problem: Problem::NotMarked { resources } };
+                    shared.reporter.report_always(diagnostic.clone());
+                    Ok(Some(diagnostic))
+                }
+            }
+        };
+        self.spawn(task).await?
+    }
+}
+
+struct Mark {
+    /// The rounds in the background end with the client.
+    client: Weak<Inner>,
+    keys: Vec<Arc<LockContext>>,
+    token: Token,
+    since: Instant,
+    marking: Marking,
+}
+
+impl Mark {
+    async fn run(&mut self, is_awaited: bool) -> MarkEnd {
+        loop {
+            let elapsed = clock::now().saturating_duration_since(self.since);
+            let round = match self.marking.next(elapsed, is_awaited) {
+                Ok(round) => round,
+                Err(end) => return end,
+            };
+            if !round.after.is_zero() {
+                clock::sleep(round.after).await;
+            }
+            let is_closed = |client: Arc<Inner>| client.is_closed.load(Ordering::Relaxed);
+            if !is_awaited && self.client.upgrade().is_none_or(is_closed) {
+                return MarkEnd::Unconfirmed;
+            }
+            self.send(round).await;
+        }
+    }
+
+    async fn send(&mut self, round: MarkRound) {
+        let (keys, token) = (&self.keys, self.token);
+        let store_all = |node: NodeId| async move {
+            let mut is_stored = true;
+            for key in keys {
+                is_stored &= store(&key.nodes[node.index()], key, token, round.ttl_ms).await?;
+            }
+            Ok::<_, NodeError>((node, is_stored))
+        };
+        let mut answers: FuturesUnordered<_> = round.nodes.iter().map(store_all).collect();
+        while let Some(answer) = answers.next().await {
+            if answer.is_ok_and(|(node, is_stored)| self.marking.handle_answer(node, is_stored)) {
+                break;
+            }
+        }
+        // A short process would end before the others have the mark.
+        let _late = clock::timeout(once::PAUSE, answers.count()).await;
+    }
+}
+
+/// Stores the mark on one node. Returns `false` if the node has neither the token nor its mark.
+async fn store(
+    node: &Arc<Node>,
+    key: &LockContext,
+    token: Token,
+    ttl_ms: u64,
+) -> Result<bool, NodeError> {
+    let name = key.resources.names().next().unwrap_or_default();
+    let run = |script: Script| {
+        ask(node, move |connection: Connection| async move {
+            if !key.dialect.has_scripts(connection.compare) {
+                return store_plain(node, &connection, name, token, ttl_ms).await;
+            }
+            let mut command = redis::cmd("EVALSHA");
+            command.arg(script.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
+            let answer = run_script(node, &connection, command).await?;
+            Ok(value::with_value(&answer, Replacement::is_accepted))
+        })
+    };
+    match run(MARK).await {
+        // The user may not send it, and the node has only the scripts of an earlier release.
+        Err(error) if error.kind == NodeErrorKind::Forbidden => run(EXTEND).await?,
+        result => return result,
+    };
+    let done = Replacement::done(token);
+    let is_stored =
+        ask(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
+    if is_stored {
+        // The winner's key may outlive `keep`, and an extension does not shorten it.
+        let expire = &redis::cmd("PEXPIRE").arg(name).arg(ttl_ms).clone();
+        drop(ask(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
+    }
+    Ok(is_stored)
+}
+
+async fn store_plain(
+    node: &Node,
+    connection: &Connection,
+    name: &[u8],
+    token: Token,
+    ttl_ms: u64,
+) -> Result<bool, NodeError> {
+    let mark = token.done().to_hex();
+    for old in [token.to_hex(), mark] {
+        let mut command = redis::cmd("SET");
+        command.arg(name).arg(&mark[..]).arg("IFEQ").arg(&old[..]).arg("PX").arg(ttl_ms);
+        if node.send(connection, command).await? != redis::Value::Nil {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,100 @@
+//! Extensions of different lengths beside renewals, on a network that delays, reorders and loses.
+
+use std::time::Duration;
+
+use redlatch_core::{
+    Command, CommandId, Config, Event, Instant, Lock, Op, Quorum, Renewal, Reply, Ttl,
+};
+use redlatch_simulator::sim::{Schedule, dice::Dice};
+
+const MS: u64 = 1_000_000;
+const SEEDS: u64 = 2_000;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Bug {
+    /// The driver drops the duration.
+    IgnoresDuration,
+    /// It takes each answer for that to the node's latest command, whose ttl may be longer.
+    CreditsLatest,
+    /// A short extension cuts a long one, as `SET … PX` would.
+    Shortens,
+}
+
+enum Due {
+    Extend(Ttl),
+    Command(Command),
+    Reply(CommandId, Reply),
+    Timer,
+}
+
+#[test]
+fn a_lease_lasts_as_long_as_was_asked_and_no_longer_than_its_keys() {
+    for seed in 0..SEEDS {
+        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
+    }
+    for bug in [Bug::IgnoresDuration, Bug::CreditsLatest, Bug::Shortens] {
+        assert!((0..SEEDS).any(|seed| run(seed, Some(bug)).is_err()));
+    }
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
+    let (mut dice, mut schedule) = (Dice::new(seed), Schedule::default());
+    let ttl = |ms| Ttl::from_millis(ms).expect("a ttl");
+    let config = Config::new(Quorum::of(3).expect("three"), ttl(1_000)).expect("a long ttl");
+    let mut lock = Lock::new(config.with_renewal(Renewal::up_to(Duration::MAX)));
+    lock.acquire(Instant::ZERO, [7; 16], None).expect("a new lock is idle");
+    for _ in 0..4 {
+        schedule.add(dice.between(100 * MS, 1_500 * MS), Due::Extend(ttl(dice.between(1, 5_000))));
+    }
+    (0..300).for_each(|tick| schedule.add(tick * 20 * MS, Due::Timer));
+    let (mut expiries, mut latest, mut wanted) = ([0; 3], [None; 3], 0);
+    while let Some(due) = schedule.advance().filter(|_| schedule.now() < 6_000 * MS) {
+        let (at, now) = (schedule.now(), Instant::from_nanos(schedule.now()));
+        match due {
+            Due::Extend(ttl) => {
+                let given = if bug == Some(Bug::IgnoresDuration) { config.ttl() } else { ttl };
+                if lock.extend_for(now, given).is_ok() {
+                    // It may join an extension that began a node timeout earlier.
+                    let least = config.drift().validity(ttl).saturating_sub(config.node_timeout());
+                    wanted = wanted.max(now.saturating_add(least).as_nanos());
+                }
+            }
+            Due::Command(Command { id, op, .. }) => {
+                let reply = execute(&mut expiries[id.node().index()], at, op, bug);
+                schedule.add(at + dice.between(0, 60 * MS), Due::Reply(id, reply));
+            }
+            Due::Reply(id, reply) => {
+                let wrong = latest[id.node().index()].filter(|_| bug == Some(Bug::CreditsLatest));
+                lock.handle_reply(now, wrong.unwrap_or(id), reply);
+            }
+            Due::Timer => lock.handle_timeout(now),
+        }
+        while let Some(command) = lock.poll_command() {
+            latest[command.id.node().index()] = Some(command.id);
+            if !dice.chance(100) {
+                schedule.add(at + dice.between(0, 60 * MS), Due::Command(command));
+            }
+        }
+        let is_extended = matches!(lock.poll_event(), Some(Event::Extended(_)));
+        let Some(until) = lock.lease().map(|lease| lease.valid_until.as_nanos()) else { continue };
+        if expiries.iter().filter(|expiry| **expiry >= until).count() < 2 {
+            return Err("the lease outlasts its keys");
+        }
+        if is_extended && until < wanted {
+            return Err("the lease is shorter than the extension");
+        }
+    }
+    Ok(())
+}
+
+/// Runs a command on a node whose key has this `expiry`.
+fn execute(expiry: &mut u64, now: u64, op: Op, bug: Option<Bug>) -> Reply {
+    *expiry = match op {
+        Op::Acquire { ttl, .. } => now + ttl.millis() * MS,
+        _ if *expiry < now => return Reply::Rejected { remaining: None, fence: None },
+        Op::Extend { ttl, .. } if bug == Some(Bug::Shortens) => now + ttl.millis() * MS,
+        Op::Extend { ttl, .. } => (now + ttl.millis() * MS).max(*expiry),
+        Op::Seal { .. } | Op::Release { .. } => 0,
+    };
+    Reply::Accepted { fence: None }
+}
