@@ -16,4 +16,5 @@ scripts/oldest-server.sh || say "compat: without Redis 6.2, whose package cannot
 debian backports 7.0 8.0 "bookworm bookworm-backports" || say "compat: without the servers of bookworm"
 debian trixie 8.0 8.1 trixie || say "compat: without the servers of trixie"
 scripts/newer-servers.sh redis valkey || say "compat: without the newest servers"
+scripts/kvrocks.sh || say "compat: without Kvrocks, which needs micromamba"
 cargo test --locked --quiet -p redlatch-tests --test compat -- --nocapture

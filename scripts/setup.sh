@@ -95,6 +95,7 @@ setup_packages() {
     if wants_all; then
         has_chromium || packages="$packages chromium"
         has chromedriver || packages="$packages chromium-driver"
+        has lua5.4 || packages="$packages lua5.4"
         has prometheus || packages="$packages prometheus"
         has_postgres || packages="$packages postgresql"
         has musl-gcc || packages="$packages musl-tools" # only for `just release-test`
@@ -120,6 +121,8 @@ setup_packages() {
         "$(hint chromium-driver chromedriver '--cask chromedriver')"
     has prometheus || miss prometheus "the tests ask it what the dashboard asks; no service is needed" \
         "$(hint prometheus golang-github-prometheus prometheus)"
+    has lua5.4 || miss "Lua 5.4, as lua5.4" "the scripts must also run in the Lua of Dragonfly" \
+        "$(hint lua5.4 lua lua@5.4)"
     has_postgres || miss PostgreSQL "the example service stores its orders there; no service is needed" \
         "$(hint postgresql postgresql-server postgresql)"
 }

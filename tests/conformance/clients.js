@@ -38,7 +38,7 @@ export const clients = {
             const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix, wait: defaultWait, renewUpTo: defaultHold });
             return { outcome: await inJavaScript(redlatch, call, async () => ((await work()) ? "ran" : "failed")) };
         } catch (error) {
-            return { outcome: errors[error.name] ?? error.name, message: error.message };
+            return { outcome: error.isDenied ? "denied" : (errors[error.name] ?? error.name), message: error.message };
         }
     },
 
@@ -68,7 +68,7 @@ const errors = {
     WorkError: "failed",
 };
 
-const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
+const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 12: "denied", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
 
 async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, ...options }, work) {
     switch (op) {
@@ -103,7 +103,7 @@ async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now
 function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard, keyPrefix, permits, outerShared, ...flags }) {
     const times = (values) => Object.entries(values).flatMap(([flag, ms]) => (ms === undefined ? [] : [`--${flag}=${ms}ms`]));
     const set = (...names) => names.filter((flag) => flags[flag]).map((flag) => `--${flag}`);
-    const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard }), ...set("plain")];
+    const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard }), ...set("plain"), "--exit-if-denied=12"];
     if (keyPrefix) common.push(`--key-prefix=${keyPrefix}`);
     const work = [...set("shared"), "--", "sh", "-c", 'echo working; read code; exit "$code"'];
     const run = ["run", ...common, ...times({ wait, "max-hold": renewUpTo }), ...(flags.fence === false ? ["--no-fence"] : [])];

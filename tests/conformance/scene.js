@@ -28,11 +28,18 @@ const commands = {
     replace: /[0-9a-f]{32}ffffffff/,
 };
 
+/** Replaces the scripts of commands by one that returns the error. */
+function failing(bytes, error) {
+    const script = `return {err=[[${error}]]}`;
+    return bytes.toString().replace(/\$7\r\nEVALSHA\r\n\$40\r\n\w+/gi, () => `$4\r\nEVAL\r\n$${script.length}\r\n${script}`);
+}
+
 export class Scene {
     #servers;
     #name;
     #client;
     #cut = [];
+    #error;
     #user;
     #password = PASSWORD;
     /** For each node, functions that get each command before the node does. */
@@ -111,6 +118,11 @@ export class Scene {
     /** These nodes close each connection. */
     cut(nodes) {
         this.#cut = nodes;
+    }
+
+    /** All nodes answer each script with this error. */
+    answer(error) {
+        this.#error = error;
     }
 
     /** These nodes answer with errors for two permits, until a client has taken the turn. */
@@ -192,7 +204,7 @@ export class Scene {
             try {
                 for await (const bytes of client) {
                     for (const hook of this.#hooks[node]) await hook(bytes.toString());
-                    upstream.write(bytes);
+                    upstream.write(this.#error ? failing(bytes, this.#error) : bytes);
                 }
             } catch {
                 // The client has gone.

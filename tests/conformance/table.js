@@ -54,7 +54,7 @@ export const table = {
         "a waiter gets a lock that expires": { given: [key("lock", undefined, 500)], call: { ...lock, wait: 20_000 }, outcome: "ran" },
         "one node may be down": { given: [down(0)], call: lock, outcome: "ran" },
         "two may not": { given: [down(0, 1)], call: lock, outcome: "outage", leaves: all("free") },
-        "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "outage" },
+        "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "denied" },
         "a lock that the nodes have lost is reported": { call: lock, work: [key("free")], outcome: "lost" },
         "the plain dialect locks": { call: { ...lock, plain: true }, work: [meanwhile(lock, "contended")], outcome: "ran", leaves: all("free") },
         "a finished job says so": {
@@ -64,6 +64,31 @@ export const table = {
             message: "a job that is finished",
             except: { edge: "it spends no request on an error", npm: "it spends no request on an error" },
         },
+    },
+
+    "errors of servers": {
+        ...Object.fromEntries(
+            [
+                ["MOVED 3999 127.0.0.1:1", "outage", "the whole Redis Cluster as one node"],
+                ["ASK 3999 127.0.0.1:1", "outage", "the whole Redis Cluster as one node"],
+                ["NOAUTH Authentication required.", "denied", "correct the user and the password"],
+                ["OOM command not allowed when used memory > 'maxmemory'.", "outage", "raise `maxmemory`"],
+                ["READONLY You can't write against a read only replica.", "outage", "connect to a primary"],
+                ["LOADING Redis is loading the dataset in memory", "outage", "wait until it has loaded"],
+                ["BUSY Redis is busy running a script.", "outage", "SCRIPT KILL"],
+                ["MISCONF Errors writing to the AOF file", "outage", "write to its disk"],
+                ["NOREPLICAS Not enough good replicas to write.", "outage", "min-replicas-to-write"],
+                ["ERR max number of clients reached", "outage", "raise `maxclients`"],
+                ["ERR max daily request limit exceeded", "outage", "raise the limit of the database"],
+                ["ERR the moon is full", "outage", /^(?!.*(reachable|; \D)).*127\.0\.0\.1:\d+.*ERR the moon is full/],
+            ].map(([error, outcome, message]) => [error, { given: [(scene) => scene.answer(error)], call: lock, outcome, message, except: { fred: "it words and retries these itself" } }]),
+        ),
+        "a wrong password": { given: [wrongPassword], call: lock, outcome: "denied", message: "correct the user and the password" },
+        "a missing right": { given: [user("+@all ~other:*")], call: lock, outcome: "denied", message: "give the user the rights" },
+        "scripts may not call TIME": { given: [user("+@all ~* &* -time")], call: lock, outcome: "denied", message: /may not call TIME.*plain dialect/ },
+        "the plain dialect works then": { given: [user("+@all ~* &* -time")], call: { ...lock, plain: true }, outcome: "ran", leaves: all("free") },
+        "scripts may not call INFO": { given: [user("+@all ~* &* -info")], call: { ...lock, restartGuard: HOUR }, outcome: "denied", message: /may not call INFO.*restart guard/ },
+        "or another command": { given: [user("+@all ~* &* -get")], call: lock, outcome: "denied", message: "ACL LOG" },
     },
 
     extensions: {
@@ -147,9 +172,9 @@ export const table = {
         "also a failure": { call: lead, work: [fail], outcome: "failed" },
         "a candidate waits for the leader": { given: [key("lock", undefined, 500)], call: lead, outcome: "ran" },
         "a ttl above the restart guard ends it at once": { call: { ...lead, restartGuard: 1000 }, outcome: "invalid", message: "longer than the restart guard" },
-        "a password that stays wrong ends it": { given: [wrongPassword], call: lead, outcome: "outage" },
-        "so does a right that the user lacks": { given: [user("+@all ~other:*")], call: lead, outcome: "outage", message: "NOPERM" },
-        "also one that only a script needs": { given: [user("+@all ~* &* -time")], call: lead, outcome: "outage" },
+        "a password that stays wrong ends it": { given: [wrongPassword], call: lead, outcome: "denied" },
+        "so does a right that the user lacks": { given: [user("+@all ~other:*")], call: lead, outcome: "denied", message: "NOPERM" },
+        "also one that only a script needs": { given: [user("+@all ~* &* -time")], call: lead, outcome: "denied" },
         "it survives a right that comes late": {
             given: [user("+@all ~other:*"), (scene) => scene.onDenial(() => scene.allow("~* &*"))],
             call: lead,
@@ -159,7 +184,7 @@ export const table = {
 
     semaphores: {
         "a free permit is found": { given: [permits(1)], call: permit, work: [meanwhile(permit, "contended")], outcome: "ran" },
-        "a full semaphore refuses": { given: [permits(1, 2)], call: permit, outcome: "contended" },
+        "a full semaphore refuses": { given: [permits(1, 2)], call: permit, outcome: "contended", message: /semaphore \S+@1`? has no free permit/ },
         "a waiter gets a permit that becomes free": {
             given: [permits(1), (scene) => scene.set("lock", undefined, 1000, "#2")],
             call: { ...permit, wait: 20_000 },
@@ -167,7 +192,7 @@ export const table = {
         },
         "its wait covers nodes that fail": { given: [(scene) => scene.failPermits(MAJORITY)], call: { ...permit, wait: HOUR }, outcome: "ran" },
         "without a wait, that is an error": { given: [down(0, 1)], call: permit, outcome: "outage" },
-        "a wrong password ends the wait": { given: [wrongPassword], call: { ...permit, wait: HOUR }, outcome: "outage" },
+        "a wrong password ends the wait": { given: [wrongPassword], call: { ...permit, wait: HOUR }, outcome: "denied" },
         "waiters get a permit in the order of their arrival": {
             given: [
                 permits(1),

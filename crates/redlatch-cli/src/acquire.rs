@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redlatch::{
     Error, Guard, Inspection, InvalidInput, LockState, Options, Outcome, Redlatch, Resources, Vote,
+    Votes,
 };
 use tokio::time::sleep;
 
@@ -147,11 +148,16 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
         let message = format!("lock {lock} is held by another client");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
     }
+    // A look only reads, so it would miss many of these errors.
+    if error.votes().is_some_and(Votes::has_answered_error) {
+        return error.into();
+    }
     match redlatch.inspect(resources.to_vec()).await {
         Ok(inspection) if !has_quorum(&inspection) => no_quorum(&inspection),
-        Ok(inspection) if is_late => {
-            Failure::new(Exit::Contended, format!("lock {lock} {}", still_locked(&inspection)))
-        }
+        Ok(inspection) if is_late => match still_locked(&inspection) {
+            Some(state) => Failure::new(Exit::Contended, format!("lock {lock} {state}")),
+            None => error.into(),
+        },
         Ok(_) | Err(_) => error.into(),
     }
 }
@@ -170,25 +176,16 @@ pub(crate) fn has_quorum(inspection: &Inspection) -> bool {
 
 /// Says how many nodes answered, and why the others did not.
 pub(crate) fn no_quorum(inspection: &Inspection) -> Failure {
-    let all = inspection.nodes.len();
-    let errors =
-        inspection.nodes.iter().filter_map(|node| Some((&node.node, node.state.as_ref().err()?)));
-    let errors: Vec<_> = errors.collect();
-    let (reachable, needed) = (all - errors.len(), all / 2 + 1);
-    let are = if reachable == 1 { "is" } else { "are" };
-    let reason = match errors.as_slice() {
-        [(_, first), others @ ..] if others.iter().all(|(_, error)| error == first) => {
-            format!(": {first}")
-        }
-        _ => "; -v shows why".to_owned(),
-    };
-    let message =
-        format!("only {reachable} of {all} nodes {are} reachable ({needed} needed){reason}");
-    Failure::new(Exit::NoQuorum, message).with_nodes(errors)
+    let votes = inspection.nodes.iter().map(|it| {
+        (it.node.clone(), it.state.clone().map_or_else(Vote::Failed, |_| Vote::Accepted))
+    });
+    let votes = Votes::new(votes.collect());
+    let errors = votes.iter().filter(|(_, vote)| **vote != Vote::Accepted);
+    Failure::new(Exit::NoQuorum, votes.summary()).with_nodes(errors)
 }
 
-fn still_locked(inspection: &Inspection) -> String {
-    match inspection.state {
+fn still_locked(inspection: &Inspection) -> Option<String> {
+    Some(match inspection.state {
         LockState::Held { remaining: Some(remaining) } => {
             let left = human(remaining);
             format!("is held by another client, and expires in {left} unless it is renewed")
@@ -198,8 +195,6 @@ fn still_locked(inspection: &Inspection) -> String {
         LockState::Held { remaining: None } => {
             "is held, and its keys never expire; check which program has set them".to_owned()
         }
-        LockState::Free | LockState::Undecided | _ => {
-            "was held by another client, and may be free now; try again".to_owned()
-        }
-    }
+        LockState::Free | LockState::Undecided | _ => return None,
+    })
 }

@@ -57,6 +57,10 @@ same nodes, key prefix and restart guard.";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Exit with this code instead of 69 if a lock fails because the nodes refuse the login or a
+    /// right
+    #[arg(long, value_name = "CODE", global = true)]
+    pub(crate) exit_if_denied: Option<u8>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -261,7 +265,7 @@ pub(crate) struct AcquireArgs {
 pub(crate) struct ExtendArgs {
     #[command(flatten)]
     pub(crate) source: LeaseFlags,
-    /// Extend the lock for this long, if that is longer than its ttl
+    /// Extend the lock for this long, if that is longer than its ttl. The new lease has that ttl
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) duration: Option<Duration>,
     /// Print the lease as JSON; otherwise it is printed as it was read

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use redlatch::{Error, Obstacle, Vote};
+use redlatch::{Error, Obstacle};
 
 /// How the process ends. The numbers are stable. Where `sysexits.h` has one, it is used, because
 /// few programs return those.
@@ -43,7 +43,7 @@ Exit codes:
       1  `status`: the lock is free; `doctor`: there are problems
      64  bad usage: an argument, a setting, or the configuration file
      65  the input is not a lease; `revoke`, `run --once`: there is something that is no lock
-     69  too few nodes are reachable, or vote after a restart
+     69  too many nodes are out of reach, answer with an error, or have just restarted
      70  the system denied redlatch a thread, a signal, or random bytes
      74  a file or stream could not be read or written
      75  another client holds the lock: try again later, or wait longer
@@ -79,6 +79,8 @@ impl From<Exit> for ExitCode {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
+    /// Whether most nodes refuse the login or a right.
+    pub(crate) is_denied: bool,
     message: String,
     /// What each node answered.
     pub(crate) nodes: Vec<String>,
@@ -86,7 +88,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), nodes: Vec::new() }
+        Self { exit, is_denied: false, message: message.into(), nodes: Vec::new() }
     }
 
     /// Adds what each node answered. Only --verbose shows it.
@@ -126,16 +128,10 @@ impl From<Error> for Failure {
             Error::System(_) | Error::Closed | _ => Exit::Internal,
         };
         let Some(votes) = error.votes() else { return Self::new(exit, error.to_string()) };
-        let message = if let Error::NoQuorum { resources, .. } = &error {
-            let reason = votes.iter().find_map(|(node, vote)| {
-                let Vote::Failed(reason) = vote else { return None };
-                Some(format!("too few nodes accepted; {node}: {reason}"))
-            });
-            let reason = reason.unwrap_or_else(|| "too few nodes answered in time".to_owned());
-            format!("cannot lock {resources}: {reason}")
-        } else {
-            error.to_string().replace(&format!(" ({votes})"), "")
+        let message = match votes.has_answered_error() && exit == Exit::NoQuorum {
+            true => error.to_string(),
+            false => error.to_string().replace(&format!(" ({votes})"), ""),
         };
-        Self::new(exit, message).with_nodes(votes.iter())
+        Self { is_denied: error.is_denied(), ..Self::new(exit, message).with_nodes(votes.iter()) }
     }
 }

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     let log = Log::new(arguments.command.verbosity());
     let exit = execute(arguments.command).unwrap_or_else(|failure| {
         log.fail(&failure);
-        failure.exit
+        arguments.exit_if_denied.filter(|_| failure.is_denied).map_or(failure.exit, Exit::Command)
     });
     output::flush();
     if let Exit::Signal(number) = exit {

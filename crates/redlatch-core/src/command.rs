@@ -76,6 +76,13 @@ pub struct Question {
     round: u32,
 }
 
+impl Question {
+    /// Whether both are attempts of one acquire, or extensions or releases of one lease.
+    pub(crate) fn is_same_call(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.token.nonce() == other.token.nonce()
+    }
+}
+
 /// The kind of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {

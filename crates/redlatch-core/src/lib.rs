@@ -178,6 +178,7 @@ mod quorum;
 #[doc(hidden)]
 pub mod recipes;
 mod renewal;
+mod responses;
 mod round;
 mod session;
 #[doc(hidden)]
@@ -199,5 +200,6 @@ pub use queue::{QueuePosition, Standing, Waiting};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use recipes::once::Obstacle;
 pub use renewal::Renewal;
-pub use session::{Response, Session};
+pub use responses::Response;
+pub use session::Session;
 pub use time::Instant;

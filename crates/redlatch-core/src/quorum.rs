@@ -143,8 +143,14 @@ impl FromIterator<NodeId> for NodeSet {
 #[derive(Clone, Debug)]
 pub struct Nodes(NodeSet);
 
+impl ExactSizeIterator for Nodes {}
+
 impl Iterator for Nodes {
     type Item = NodeId;
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.0.len(), Some(self.0.len()))
+    }
 
     fn next(&mut self) -> Option<NodeId> {
         self.0.pop()

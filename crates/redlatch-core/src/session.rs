@@ -5,14 +5,15 @@ use core::time::Duration;
 use crate::attempt::Grant;
 use crate::budget::Budget;
 use crate::caution::Caution;
-use crate::command::{Command, CommandId, Hints, Kind, Question, Reply};
+use crate::command::{Command, CommandId, Hints, Kind, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, Released, WrongPhase};
 use crate::lease::{Lease, Proposal, Token, Ttl};
 use crate::lock::Lock;
 use crate::node_list::NodeList;
 use crate::queue::QueuePosition;
-use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::quorum::{NodeId, NodeSet, Nodes, Quorum};
+use crate::responses::{Response, Responses};
 use crate::time::{Instant, nanos};
 use crate::waiter::Waiter;
 
@@ -58,7 +59,7 @@ pub struct Session<E = ()> {
     found: Option<(Lease, Loss)>,
     /// Why the attempt before this one failed.
     last_cause: Cause,
-    poll: Poll<E>,
+    responses: Responses<E>,
     deletions: Deletions,
     /// Nodes that denied access with their latest answer.
     denied: NodeSet,
@@ -91,43 +92,6 @@ enum Stage {
     HandedOver,
 }
 
-/// A node's answer to the latest question of a [`Session`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Response<E = ()> {
-    /// It did what it was asked. If that was a release, there may have been nothing to delete.
-    Accepted,
-    /// It did not, because its key has another token, or none.
-    Rejected {
-        /// How long the key still lives, if the node says so.
-        remaining: Option<Duration>,
-    },
-    /// It does not vote yet, because it may have forgotten locks (R16).
-    Quarantined {
-        /// When it votes again.
-        remaining: Duration,
-    },
-    /// It could not be asked, or its answer was not understood.
-    Failed(E),
-    /// It has not answered in time.
-    Overdue,
-    /// It had not answered yet when the result was clear. This says nothing about its health.
-    Pending,
-}
-
-impl<E> Response<E> {
-    /// The response that a reply to this command is.
-    #[must_use]
-    pub const fn of(id: &CommandId, reply: &Reply) -> Self {
-        match *reply {
-            Reply::Accepted { .. } => Self::Accepted,
-            Reply::Rejected { .. } if matches!(id.kind, Kind::Release) => Self::Accepted,
-            Reply::Rejected { remaining, .. } => Self::Rejected { remaining },
-            Reply::Quarantined { remaining } => Self::Quarantined { remaining },
-            Reply::Unknown => Self::Overdue,
-        }
-    }
-}
-
 impl<E> Session<E> {
     /// Creates a session in which nothing was asked for yet.
     #[must_use]
@@ -151,7 +115,7 @@ impl<E> Session<E> {
             is_at_risk: false,
             found: None,
             last_cause: Cause::Cancelled,
-            poll: Poll::NEW,
+            responses: Responses::NEW,
             deletions: Deletions::before(Instant::ZERO),
             denied: NodeSet::EMPTY,
             budget: Budget::UNLIMITED,
@@ -456,7 +420,7 @@ impl<E> Session<E> {
         };
         if is_of_interest {
             let due = command.id.sent.saturating_add(self.lock.config().node_timeout());
-            self.poll.ask(command.id.question(), due);
+            self.responses.ask(command.id.question(), due);
         }
         Some(command)
     }
@@ -472,7 +436,7 @@ impl<E> Session<E> {
         }
         let Some(mut event) = self.lock.poll_event() else {
             // No event is left that the responses to the previous question have to explain.
-            self.poll.begin();
+            self.responses.begin(self.now);
             return self.end_release();
         };
         if let Event::Retrying { cause, .. } = event
@@ -521,7 +485,7 @@ impl<E> Session<E> {
         } else {
             self.lock.poll_timeout()
         };
-        let due = if self.stage == Stage::Confirmed { self.poll.due } else { self.due };
+        let due = if self.stage == Stage::Confirmed { self.responses.due } else { self.due };
         let answers = [Some(due), self.linger_until].into_iter().flatten();
         // A deadline that has passed would wake the driver again and again.
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
@@ -574,16 +538,17 @@ impl<E> Session<E> {
     /// The responses of all nodes, in order, to the latest acquire, extension, or release of a
     /// lease. An error that explains an [event](Self::poll_event) lists them.
     pub fn responses(&self) -> impl ExactSizeIterator<Item = Response<&E>> {
-        let nodes = self.lock.config().quorum().nodes().len();
-        let is_over = self.now >= self.poll.due;
-        self.poll.responses[..nodes].iter().map(move |response| match response {
-            Response::Accepted => Response::Accepted,
-            Response::Rejected { remaining } => Response::Rejected { remaining: *remaining },
-            Response::Quarantined { remaining } => Response::Quarantined { remaining: *remaining },
-            Response::Failed(error) => Response::Failed(error),
-            Response::Pending if !is_over => Response::Pending,
-            Response::Pending | Response::Overdue => Response::Overdue,
-        })
+        self.nodes().map(|node| self.responses.latest(node, self.now))
+    }
+
+    /// As [`responses`](Self::responses), but for the error of an acquire or a loss. If the latest
+    /// attempt or extension was decided without a node, this has its answer to an earlier one.
+    pub fn explanation(&self) -> impl ExactSizeIterator<Item = Response<&E>> {
+        self.nodes().map(|node| self.responses.most_telling(node, self.now))
+    }
+
+    fn nodes(&self) -> Nodes {
+        self.lock.config().quorum().nodes().iter()
     }
 
     /// As [`Lock::is_idle`]: whether a new [`acquire`](Self::acquire) is possible.
@@ -628,9 +593,11 @@ impl<E> Session<E> {
         } else {
             self.lock.handle_reply(now, id, reply);
             // Before `note`, which would drop the first response to a new question.
-            self.poll.begin();
-            self.poll.note(&id, response);
-            if id.kind == Kind::Release && self.poll.question == Some(id.question()) {
+            self.responses.begin(self.now);
+            // A transport gives up when the wait cuts an attempt short, which says nothing new.
+            let is_cut_short = id.kind == Kind::Acquire && now >= self.lock.give_up_at();
+            self.responses.note(&id, response, is_cut_short);
+            if id.kind == Kind::Release && self.responses.question == Some(id.question()) {
                 self.deletions.note(now, id.node, &reply);
             }
             if matches!(reply, Reply::Accepted { .. }) {
@@ -645,7 +612,7 @@ impl<E> Session<E> {
         if self.stage != Stage::Confirmed {
             return None;
         }
-        let may_answer = self.now < self.poll.due && self.unanswered > 0 && !self.is_idle();
+        let may_answer = self.now < self.responses.due && self.unanswered > 0 && !self.is_idle();
         if may_answer && self.deletions.are_undecided(self.lock.config().quorum()) {
             return None;
         }
@@ -677,7 +644,7 @@ impl<E> Session<E> {
         }
         // For drivers that poll events before commands. Otherwise an attempt that got no answer
         // would be explained by the responses to the one before.
-        self.poll.begin();
+        self.responses.begin(self.now);
         // Once the budget is used up, releases are not repeated, so there is no use in waiting for
         // the lock to become idle.
         let is_clean = self.lock.is_idle() || self.is_quiet() && self.budget.is_used_up();
@@ -686,47 +653,6 @@ impl<E> Session<E> {
         } else if self.linger_until.is_none() {
             let ttl = self.lock.config().ttl().as_duration();
             self.linger_until = Some(self.now.saturating_add(ttl));
-        }
-    }
-}
-
-/// The responses to one question.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Poll<E> {
-    question: Option<Question>,
-    /// When each node should have answered.
-    due: Instant,
-    responses: [Response<E>; MAX_NODES],
-    /// What was asked since, and when it is due. It waits until the event that ended the question
-    /// before it was reported: a late timer can end an extension when the next one begins.
-    next: Option<(Question, Instant)>,
-}
-
-impl<E> Poll<E> {
-    const NEW: Self = Self {
-        question: None,
-        due: Instant::ZERO,
-        responses: [const { Response::Pending }; MAX_NODES],
-        next: None,
-    };
-
-    const fn ask(&mut self, question: Question, due: Instant) {
-        self.next = Some((question, due));
-    }
-
-    /// Earlier responses do not count if something new was asked.
-    fn begin(&mut self) {
-        let Some((question, due)) = self.next.take() else { return };
-        self.due = due;
-        if self.question != Some(question) {
-            self.question = Some(question);
-            self.responses = [const { Response::Pending }; MAX_NODES];
-        }
-    }
-
-    fn note(&mut self, id: &CommandId, response: Response<E>) {
-        if self.question == Some(id.question()) {
-            self.responses[id.node.index()] = response;
         }
     }
 }

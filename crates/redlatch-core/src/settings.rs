@@ -19,6 +19,9 @@ pub const MAX_REQUESTS: u32 = 40;
 /// A long wait is worth more requests: a lock that was released should not stay free for minutes.
 pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
+/// How often a client that calls the scripts of an earlier release looks for the current ones.
+pub const SCRIPT_RECHECK: Duration = Duration::from_secs(30);
+
 const MIN_FENCE_RETENTION_SECS: u64 = 60;
 
 /// The reason why a setting cannot do what it says.

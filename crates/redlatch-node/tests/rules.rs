@@ -1,4 +1,4 @@
-//! What a node does by the rules of the protocol. `tests/tests/node.rs` shows that real servers do
+//! What a node does by the rules of the protocol. `tests/tests/node` shows that real servers do
 //! the same.
 
 use std::time::Duration;

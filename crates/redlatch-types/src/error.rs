@@ -1,4 +1,4 @@
-//! The error type, and the votes of the nodes that explain it.
+//! The error type.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,14 +8,12 @@ use redlatch_core::inspection::{Content, FOREIGN_TEXT, RECORD_TEXT};
 use redlatch_core::load::OVERLOADED;
 use redlatch_core::recipes::{Failure, is_suspension};
 use redlatch_core::wire::{KeysError, WireError};
-use redlatch_core::{
-    Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, Response, Session, TtlError,
-};
+use redlatch_core::{Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, TtlError};
 
 use crate::holder::Holder;
 use crate::human::Human;
-use crate::redact::redact;
 use crate::resources::Resources;
+use crate::votes::{Vote, Votes};
 
 /// The error of every operation on a lock.
 ///
@@ -47,7 +45,7 @@ pub enum Error {
         /// The answers to the last attempt.
         votes: Votes,
     },
-    /// Too few nodes answered.
+    /// Too many nodes did not answer, or answered with an error.
     NoQuorum {
         /// The resources that were to be locked.
         resources: Resources,
@@ -261,6 +259,13 @@ impl Error {
         }
     }
 
+    /// Whether so many nodes refuse the client's login, or a right that it needs, that the others
+    /// are no majority. Unlike an outage, that lasts until a setting is changed.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        self.failure() == Failure::Denied
+    }
+
     /// The meaning of this error of an acquire for a recipe.
     #[doc(hidden)]
     #[must_use]
@@ -323,9 +328,12 @@ impl Error {
         Self::Invalid(InvalidInput::Options(reason))
     }
 
-    /// The same error, about other resources.
+    /// Makes the error of a semaphore with this name out of that of one of its locks.
     #[doc(hidden)]
-    pub fn about(mut self, others: &Resources) -> Self {
+    pub fn of_semaphore(mut self, name: &str) -> Self {
+        if let Self::Contended { holder, votes, .. } = &mut self {
+            (*holder, votes.are_on_permit) = (None, true);
+        }
         match &mut self {
             Self::Contended { resources, .. }
             | Self::NoQuorum { resources, .. }
@@ -337,7 +345,7 @@ impl Error {
             | Self::Unconfirmed { resources, .. }
             | Self::Blocked { resources, .. }
             | Self::Overloaded { resources }
-            | Self::NotALock { resources, .. } => *resources = others.clone(),
+            | Self::NotALock { resources, .. } => *resources = name.into(),
             Self::OtherNodes { .. } | Self::Closed | Self::Invalid(_) | Self::System(_) => {}
         }
         self
@@ -354,6 +362,9 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Contended { resources, votes, .. } if votes.are_on_permit => {
+                write!(f, "semaphore {resources} has no free permit")
+            }
             Self::Contended { resources, retry_after, holder, votes } => {
                 write!(f, "lock {resources} is held by ")?;
                 match holder {
@@ -369,8 +380,7 @@ impl fmt::Display for Error {
                 if votes.nodes.is_empty() { Ok(()) } else { write!(f, " ({votes})") }
             }
             Self::NoQuorum { resources, votes } => {
-                write!(f, "cannot lock {resources}: ")?;
-                votes.write_unreachable(f)
+                write!(f, "cannot lock {resources}: {}", votes.summary())
             }
             Self::TooLate { resources, votes } => write!(
                 f,
@@ -386,7 +396,8 @@ impl fmt::Display for Error {
             }
             Self::DeadlineExceeded { resources, votes: Some(votes) } => write!(
                 f,
-                "cannot lock {resources}: the deadline passed before enough nodes answered ({votes})"
+                "cannot lock {resources}: the deadline passed before enough nodes accepted ({votes}){}",
+                votes.advice()
             ),
             Self::DeadlineExceeded { resources, votes: None } => {
                 write!(f, "cannot lock {resources}: the deadline had already passed")
@@ -493,93 +504,7 @@ impl From<ProposalError> for Error {
     }
 }
 
-/// The answer of one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Vote {
-    /// It did what it was asked.
-    Accepted,
-    /// It did not, because its key has another token, or none.
-    Rejected {
-        /// How long the key still lives, if the node says so.
-        remaining: Option<Duration>,
-    },
-    /// It does not vote yet, because it may have forgotten locks.
-    Quarantined {
-        /// When it votes again.
-        remaining: Duration,
-    },
-    /// It could not be asked, or answered with an error. This is the reason, without credentials or
-    /// tokens.
-    Failed(String),
-    /// It had not answered when the vote was decided.
-    NoAnswer,
-}
-
-impl Vote {
-    /// The failure of a node whose timeout has passed.
-    #[doc(hidden)]
-    pub const TIMED_OUT: &str = "no answer in time";
-
-    /// The vote of a node that gave this response. The text of a failure is [redacted](redact).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of<E: fmt::Display>(response: Response<E>) -> Self {
-        match response {
-            Response::Accepted => Self::Accepted,
-            Response::Rejected { remaining } => Self::Rejected { remaining },
-            Response::Quarantined { remaining } => Self::Quarantined { remaining },
-            Response::Failed(error) => Self::Failed(redact(&error.to_string())),
-            Response::Overdue | Response::Pending => Self::NoAnswer,
-        }
-    }
-}
-
-impl Vote {
-    /// Whether the node answered with an error. Those begin with a code, such as `OOM`.
-    fn is_error_of_server(&self) -> bool {
-        let Self::Failed(error) = self else { return false };
-        let code = error.split(' ').next().unwrap_or_default();
-        !matches!(code, "" | "HTTP" | "TLS") && code.bytes().all(|byte| byte.is_ascii_uppercase())
-    }
-}
-
-impl fmt::Display for Vote {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Accepted => f.write_str("yes"),
-            Self::Rejected { remaining: Some(remaining) } => {
-                write!(f, "no, for {} more", Human(*remaining))
-            }
-            Self::Rejected { remaining: None } => f.write_str("no"),
-            Self::Quarantined { remaining } => {
-                write!(f, "restarted, votes in {}", Human(*remaining))
-            }
-            Self::Failed(error) => f.write_str(error),
-            Self::NoAnswer => f.write_str("no answer yet"),
-        }
-    }
-}
-
-/// The answers of all nodes, in the order in which the nodes were listed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Votes {
-    nodes: Vec<(Arc<str>, Vote)>,
-    /// So many nodes deny access that the others are no majority.
-    is_denied: bool,
-}
-
 impl Votes {
-    /// The latest responses to a session, from the nodes with these names.
-    #[doc(hidden)]
-    pub fn of<E: fmt::Display>(
-        names: impl Iterator<Item = Arc<str>>,
-        session: &Session<E>,
-    ) -> Self {
-        let nodes = names.zip(session.responses().map(Vote::of)).collect();
-        Self { nodes, is_denied: session.is_denied() }
-    }
-
     /// Whether a lock was taken away from its holder, by the answers of all nodes.
     #[doc(hidden)]
     pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
@@ -589,67 +514,5 @@ impl Votes {
             return Err(Error::NoQuorum { resources: resources.clone(), votes: self });
         }
         Ok(self.iter().any(|(_, vote)| *vote == Vote::Accepted))
-    }
-
-    /// The name and the vote of each node.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
-        Self { nodes, is_denied: false }
-    }
-
-    /// The name and the vote of each node.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
-        self.nodes.iter().map(|(name, vote)| (&**name, vote))
-    }
-
-    /// Says how many nodes are reachable, and why the others are not.
-    fn write_unreachable(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (all, needed) = (self.nodes.len(), self.nodes.len() / 2 + 1);
-        let failed = self.nodes.iter().filter(|(_, vote)| matches!(vote, Vote::Failed(_))).count();
-        let silent = self.nodes.iter().filter(|(_, vote)| *vote == Vote::NoAnswer).count();
-        // An attempt ends when a majority is out of reach. Healthy nodes may not have answered by
-        // then.
-        let is_cut_short = all - failed < needed && silent > 0;
-        let reachable = if is_cut_short { all - failed } else { all - failed - silent };
-        if reachable >= needed {
-            return write!(f, "too few nodes agreed in time ({self})");
-        }
-        let at_most = if is_cut_short { "at most" } else { "only" };
-        let are = if reachable == 1 { "is" } else { "are" };
-        if self.nodes.iter().any(|(_, vote)| vote.is_error_of_server()) {
-            write!(f, "too few nodes accepted ({needed} of {all} needed)")?;
-        } else {
-            write!(f, "{at_most} {reachable} of {all} nodes {are} reachable ({needed} needed)")?;
-        }
-        let mut separator = ": ";
-        for (name, vote) in &self.nodes {
-            match vote {
-                Vote::Failed(error) => write!(f, "{separator}{name}: {error}")?,
-                Vote::NoAnswer if !is_cut_short => {
-                    write!(f, "{separator}{name}: {}", Vote::TIMED_OUT)?;
-                }
-                Vote::NoAnswer
-                | Vote::Accepted
-                | Vote::Rejected { .. }
-                | Vote::Quarantined { .. } => continue,
-            }
-            separator = "; ";
-        }
-        let is_late = |vote: &Vote| matches!(vote, Vote::Failed(error) if error == Vote::TIMED_OUT);
-        if silent > 0 && !is_cut_short || self.nodes.iter().any(|(_, vote)| is_late(vote)) {
-            f.write_str("; distant nodes need a longer `node_timeout` (`--node-timeout`)")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Votes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (name, vote)) in self.nodes.iter().enumerate() {
-            let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{name}: {vote}")?;
-        }
-        Ok(())
     }
 }

@@ -15,8 +15,9 @@ mod options;
 mod recipes;
 mod redact;
 mod resources;
+mod votes;
 
-pub use error::{Error, Found, InvalidInput, Vote, Votes};
+pub use error::{Error, Found, InvalidInput};
 pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};
 pub use keys::{client_key, settings_key};
@@ -24,3 +25,4 @@ pub use options::Options;
 pub use recipes::{Outcome, semaphore_key};
 pub use redact::redact;
 pub use resources::Resources;
+pub use votes::{Vote, Votes};

@@ -205,7 +205,10 @@ impl Options {
     pub fn or(self, defaults: &Self) -> Self {
         Self {
             wait: self.wait.or(defaults.wait),
-            max_attempts: self.max_attempts.or(defaults.max_attempts),
+            // A default number of attempts would cut short the wait that a call asks for.
+            max_attempts: self
+                .max_attempts
+                .or(defaults.max_attempts.filter(|_| self.wait.is_none())),
             delays: self.delays.or(defaults.delays),
             node_timeout: self.node_timeout.or(defaults.node_timeout),
             min_validity: self.min_validity.or(defaults.min_validity),

@@ -35,7 +35,7 @@ fn a_failed_session_explains_itself_without_secrets() {
     assert_eq!(
         error.to_string(),
         "cannot lock job: only 1 of 3 nodes is reachable (2 needed): \
-         b: no route to redis://***@b; c: no route to redis://***@b"
+         b, c: no route to redis://***@b"
     );
 }
 

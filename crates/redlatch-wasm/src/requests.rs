@@ -56,11 +56,3 @@ pub(crate) fn node_timeout(ttl: Duration) -> Duration {
 fn millis(time: Duration) -> u64 {
     time.as_secs().saturating_mul(1_000).saturating_add(time.subsec_millis().into())
 }
-
-/// Whether an error, which begins with its code, denies access for good: one of a node, or of its
-/// proxy.
-#[cfg(feature = "npm")]
-pub(crate) fn is_denied(error: &[u8]) -> bool {
-    matches!(error.first_chunk(), Some(b"HTTP_401" | b"HTTP_403"))
-        || redlatch_core::wire::is_denied(error)
-}

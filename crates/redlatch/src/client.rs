@@ -182,7 +182,8 @@ impl Redlatch {
     /// [`Error::Unconfirmed`] as for [`Guard::release`]. [`Error::Invalid`] if `parts` are not from
     /// these nodes.
     pub async fn release(&self, parts: &LeaseParts) -> Result<(), Error> {
-        self.drive(self.adopted(parts, &self.options(parts.ttl))?)?.release().await
+        let options = self.options(parts.ttl).min_validity(Duration::ZERO);
+        self.drive(self.adopted(parts, &options)?)?.release().await
     }
 
     /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it

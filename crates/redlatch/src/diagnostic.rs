@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::recipes::mark::NOT_MARKED;
-use redlatch_types::Resources;
+use redlatch_core::wire::diagnosis::Diagnosis;
+use redlatch_types::{Resources, Vote};
 
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is
 /// wrong, without credentials.
@@ -32,7 +33,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The node cannot be reached, or does not answer in time.
+    /// The client gets no usable connection to the node, or no answer in time.
     Unreachable {
         /// The reason.
         error: String,
@@ -173,6 +174,8 @@ pub enum Problem {
         /// The lock of the run.
         resources: Resources,
     },
+    /// The node is one of several primaries of a Redis Cluster, but is listed as a single server.
+    PartOfCluster,
 }
 
 /// A property of a node that can be [unverified](Problem::Unverified).
@@ -246,13 +249,16 @@ impl Problem {
         let warning =
             |kind, message: String, hint| describe(kind, Severity::Warning, message, hint);
         match self {
-            Self::Unreachable { error } => warning(
+            Self::Unreachable { error } if Vote::is_unreachable(error) => warning(
                 "unreachable",
                 format!("cannot be reached: {error}"),
-                match error.contains("max number of clients") {
-                    true => "raise `maxclients`, or close connections that are not used",
-                    false => "start the server, or correct its address",
-                },
+                "check that the server runs, and its address",
+            ),
+            Self::Unreachable { error } => warning("unreachable", format!("cannot be used: {error}"), advice(error)),
+            Self::PartOfCluster => warning(
+                "part_of_cluster",
+                "is one of several primaries of a Redis Cluster, so it can lock only some names".into(),
+                Diagnosis::Cluster.advice(),
             ),
             Self::Denied { error } => warning(
                 "denied",
@@ -311,7 +317,7 @@ impl Problem {
                 "set `no-appendfsync-on-rewrite no`, or give all clients the same restart guard",
             ),
             Self::RejectsLocks { error } => {
-                warning("rejects_locks", format!("rejects locks: {error}"), remedy(error))
+                warning("rejects_locks", format!("rejects locks: {error}"), advice(error))
             }
             Self::NotTried { resource } => describe(
                 "not_tried",
@@ -330,6 +336,11 @@ impl Problem {
                 format!("runs Redis {version}, which is too old"),
                 "use Redis 6.2 or later, or Valkey",
             ),
+            Self::ScriptsForbidden { error } if error.contains("unknown command") => warning(
+                "scripts_forbidden",
+                format!("runs no scripts: {error}"),
+                "switch scripts on at the server, or use the plain dialect",
+            ),
             Self::ScriptsForbidden { error } => warning(
                 "scripts_forbidden",
                 format!("runs no scripts for this user: {error}"),
@@ -341,7 +352,7 @@ impl Problem {
                 Severity::Advice,
                 format!(
                     "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
-                     still exclude each other. But clients do not notice holders with another list of nodes, pollers \
+                     still exclude each other. But with those of 0.1.0, clients do not notice holders with another list of nodes, pollers \
                      have no place in the queues, and a reader's fence may equal the last writer's",
                     scripts.join(", ")
                 ),
@@ -420,7 +431,10 @@ impl Problem {
                 let (message, hint) = match error {
                     Some(error) => (
                         format!("rejects {command} ({error}), so it is not known {properties}"),
-                        format!("give the user +{right}, or check it yourself"),
+                        match Diagnosis::of(error.as_bytes()) {
+                            Some(Diagnosis::Rights) => format!("give the user +{right}, or check it yourself"),
+                            Some(_) | None => "check it yourself".to_owned(),
+                        },
                     ),
                     None => (
                         format!("does not say in {command} {properties}"),
@@ -433,18 +447,9 @@ impl Problem {
     }
 }
 
-/// The remedy for a write that a server rejects. Redis 6.2 has the code in the middle of the error.
-fn remedy(error: &str) -> &'static str {
-    let remedies = [
-        ("OOM ", "free memory, or raise `maxmemory`"),
-        ("MISCONF ", "let the server write to its disk again: its log says why it cannot"),
-        ("NOREPLICAS ", "set `min-replicas-to-write 0`"),
-        ("READONLY ", "list a primary instead"),
-        ("LOADING ", "wait until it has loaded its data"),
-        ("BUSY ", "end the script that blocks it (`SCRIPT KILL`)"),
-    ];
-    let remedy = remedies.into_iter().find(|(code, _)| error.contains(code));
-    remedy.map_or("give the user the rights that docs/permissions.md lists", |(_, remedy)| remedy)
+fn advice(error: &str) -> &'static str {
+    Diagnosis::of(error.as_bytes())
+        .map_or("no further advice is known for this error", Diagnosis::advice)
 }
 
 impl fmt::Display for Problem {

@@ -122,6 +122,8 @@ impl Guard {
 
     /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. It
     /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
+    /// The limit of `renew_up_to` stays in force. If the lock is [handed over](Self::into_parts)
+    /// with more time left than its ttl, that time becomes its ttl.
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`Error::Invalid`] if `ttl` is longer than the restart guard,
@@ -176,7 +178,10 @@ impl Guard {
     pub fn into_parts(self) -> Result<LeaseParts, Error> {
         let (resources, ttl) = (self.resources.clone(), self.ttl);
         let Lease { token, fence, valid_until } = self.into_lease(End::HandedOver)?;
-        let valid_until = clock::system_time() + clock::until(valid_until);
+        let left = clock::until(valid_until);
+        // The next owner trusts a lease for at most its ttl, which `extend_for` may have exceeded.
+        let ttl = ttl.max(Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000));
+        let valid_until = clock::system_time() + left;
         Ok(LeaseParts { resources, token, fence: fence.map(Fence::get), ttl, valid_until })
     }
 

@@ -11,7 +11,7 @@ use redlatch_types::redact;
 
 use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
-use crate::engine::{LockContext, unexpected};
+use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, ServerInfo, SharedSettings};
 
@@ -63,7 +63,9 @@ struct Answers {
     info: ServerInfo,
     latency: Duration,
     clock: Result<ClockReading, NodeError>,
-    /// Those that were found by trying.
+    /// Whether the scripts have taken, extended and released a lock.
+    runs_scripts: bool,
+    /// The problems that were found by trying.
     problems: Vec<Problem>,
 }
 
@@ -152,6 +154,8 @@ impl Answers {
     fn problems(&self, has_restart_guard: bool, node_timeout: Duration) -> Vec<Problem> {
         let latency = self.latency;
         let mut problems = self.info.problems(has_restart_guard);
+        // The trial says more than a version does.
+        problems.retain(|it| !(self.runs_scripts && matches!(it, Problem::OldServer { .. })));
         // A replica rejects locks, which would say the same twice.
         let is_replica = problems.contains(&Problem::IsReplica);
         let is_new = |it: &&Problem| !(is_replica && matches!(it, Problem::RejectsLocks { .. }));
@@ -188,12 +192,29 @@ impl Prober<'_> {
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(self.node.ask_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
-        let mut problems = Vec::from_iter(self.lock_problem(trial).await);
+        // Whether a part of a cluster grants the trial's lock depends on its random name.
+        let obstacle = match self.is_part_of_cluster(&info).await? {
+            true => Some(Problem::PartOfCluster),
+            false => self.lock_problem(trial).await,
+        };
+        let runs_scripts =
+            obstacle.is_none() && matches!(trial.context.dialect, ClientDialect::Scripts(_));
+        let mut problems = Vec::from_iter(obstacle);
         problems.extend(self.scripts_problem(trial).await);
         if !trial.has_restart_guard && info.has_append_only_file() == Some(true) {
             problems.extend(self.sync_problem().await?);
         }
-        Ok(Answers { info, latency, clock, problems })
+        Ok(Answers { info, latency, clock, runs_scripts, problems })
+    }
+
+    async fn is_part_of_cluster(&self, info: &ServerInfo) -> Result<bool, NodeError> {
+        // A connection of the application may follow redirections.
+        if !info.is_cluster() || self.connection.socket().is_none() {
+            return Ok(false);
+        }
+        let answer = self.send(redis::cmd("CLUSTER").arg("INFO").clone()).await?;
+        let text = answer.ok().and_then(|value| redis::from_redis_value::<String>(value).ok());
+        Ok(text.is_some_and(|text| !text.lines().any(|line| line == "cluster_size:1")))
     }
 
     /// Sends one command, with a time limit. An error that the node answers with is an answer too.

@@ -82,7 +82,9 @@ pub(crate) struct Node {
     replaced_at: AtomicU64,
     in_flight: Arc<AtomicUsize>,
     /// The [`ScriptCall`] that has worked last.
-    script_call: AtomicU16,
+    script_call: Arc<AtomicU16>,
+    /// When to ask whether the node has got the current scripts, if it lacks them.
+    recheck_scripts_at: AtomicU64,
     pub(crate) metrics: Arc<NodeMetrics>,
 }
 
@@ -169,7 +171,8 @@ impl Node {
             silent_at: AtomicU64::new(0),
             replaced_at: AtomicU64::new(0),
             in_flight: Arc::default(),
-            script_call: ScriptCall::HASH.to_bits().into(),
+            script_call: Arc::new(ScriptCall::HASH.to_bits().into()),
+            recheck_scripts_at: AtomicU64::new(0),
         }
     }
 

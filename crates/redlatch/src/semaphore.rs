@@ -7,7 +7,7 @@ use futures_util::future::select_ok;
 use redlatch_core::names::{NEXT_PERMIT, PERMIT_COUNT};
 use redlatch_core::recipes::semaphore;
 use redlatch_core::wire::Compare;
-use redlatch_types::{Error, Options, Resources, semaphore_key};
+use redlatch_types::{Error, Options, semaphore_key};
 
 use crate::client::Redlatch;
 use crate::clock;
@@ -122,7 +122,7 @@ impl Semaphore {
 
     /// Names the semaphore instead of one permit.
     fn explain(&self, error: Error) -> Error {
-        error.about(&Resources::from(&*self.name))
+        error.of_semaphore(&self.name)
     }
 
     /// Compares the number of permits with that of other clients, once and in the background.

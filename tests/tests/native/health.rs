@@ -352,7 +352,7 @@ fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_too_old_is_found() {
+async fn a_server_is_too_old_only_if_it_cannot_lock() {
     let cluster = safe_cluster(3);
     fn old(name: &str, value: Value) -> Value {
         let is_info = name == "INFO";
@@ -371,7 +371,14 @@ async fn a_server_that_is_too_old_is_found() {
         }
     }
     let redlatch = client_of(&cluster, &[old, new, undisguised]).await;
-    let report = check(&redlatch).await;
+    assert_eq!(check(&redlatch).await.diagnostics, []);
+    for server in &cluster {
+        let mut connection = connect(server.url()).await.expect("a connection");
+        let forbid = ["SETUSER", "default", "-set"];
+        redis::cmd("ACL").arg(&forbid).exec_async(&mut connection).await.expect("a rule");
+    }
+    let mut report = check(&redlatch).await;
+    report.diagnostics.retain(|it| matches!(it.problem, Problem::OldServer { .. }));
     let expected = Problem::OldServer { version: "6.0.16".to_owned() };
     let diagnostic = Diagnostic { node: Some("node 0".into()), problem: expected };
     assert_eq!(report.diagnostics, [diagnostic]);

@@ -317,7 +317,7 @@ fn assert_no_quorum(error: &Error, cluster: &Cluster) {
     let failed = cluster.iter().filter(|node| {
         let url = node.tls_url();
         let addr = url.rsplit('@').next().expect("an address");
-        text.contains(&format!("{addr}: "))
+        [": ", ", "].iter().any(|next| text.contains(&format!("{addr}{next}")))
     });
     assert!(failed.count() >= 2, "{text}");
     assert!(!text.contains(PASSWORD), "{text}");
@@ -383,7 +383,7 @@ async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
         let error = tokio::time::timeout(2 * PATIENCE, acquire).await.expect("an end");
         let error = error.expect_err("no common language");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
-        assert!(error.to_string().contains(" 0 of 1 nodes are reachable (1 needed): "), "{error}");
+        assert!(error.to_string().starts_with("cannot lock job: "), "{error}");
     }
 }
 

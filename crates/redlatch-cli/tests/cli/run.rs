@@ -164,7 +164,11 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
         let args = ["run", "--wait", wait, &resource, "--", "echo", "ran"];
         let ended = run(&cluster.urls(), args).with_code(69);
         assert_eq!(ended.stdout, "");
-        let summary = "redlatch: only 2 of 5 nodes are reachable (3 needed): Connection refused";
+        let down: Vec<_> = cluster.iter().take(3).map(|node| node.addr().to_string()).collect();
+        let summary = &format!(
+            "redlatch: only 2 of 5 nodes are reachable (3 needed): {}: Connection refused",
+            down.join(", ")
+        );
         assert!(ended.stderr.starts_with(summary), "{ended:?}");
         assert_eq!(ended.stderr.lines().count(), 1, "{ended:?}");
         let ended = run(&cluster.urls(), ["run", "-v"].iter().chain(&args[1..])).with_code(69);

@@ -66,7 +66,7 @@ fn so_many_commands_run_at_the_same_time_and_no_more() {
     running.iter_mut().for_each(|one| one.wait_for("started"));
     let more = args.iter().chain(&["--wait", "0", "--", "echo", "ran"]);
     let ended = run(&cluster.urls(), more).with_code(75);
-    assert!(ended.stderr.contains(&format!("lock {name} is held by")), "{ended:?}");
+    assert!(ended.stderr.contains(&format!("semaphore {name} has no free permit")), "{ended:?}");
     let [mut first, _second] = running;
     drop(first.stdin());
     first.end().with_code(0);

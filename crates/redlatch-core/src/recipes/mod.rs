@@ -8,14 +8,13 @@ pub mod once;
 pub mod semaphore;
 
 use crate::settings::Refusal;
-use crate::wire;
+use crate::wire::diagnosis::Diagnosis;
 
 /// A shared lock would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
-/// Words of the denials that end without a change to the client.
-pub const SUSPENSIONS: [&str; 4] =
-    ["limit exceeded", "quota exceeded", "rate-limited", "has no scripts"];
+/// Words of a refusal for a quota, by which a transport tells it from a path that is missing.
+pub const QUOTA_WORDS: [&str; 3] = ["limit exceeded", "quota exceeded", "rate-limited"];
 
 /// The reason why an acquire has failed, as far as it matters to a recipe.
 #[repr(u32)]
@@ -44,5 +43,5 @@ impl Failure {
 /// Whether the error of a node that has denied access means [`Failure::Suspended`].
 #[must_use]
 pub fn is_suspension(error: &[u8]) -> bool {
-    SUSPENSIONS.iter().any(|words| wire::contains(error, words.as_bytes()))
+    Diagnosis::of(error).is_some_and(Diagnosis::is_suspension)
 }

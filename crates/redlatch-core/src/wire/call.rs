@@ -1,6 +1,6 @@
 //! Calls a script on a node that may not have it, or whose user may not send it.
 
-use super::script::{VERSIONS, Versions};
+use super::script::{RELEASE, VERSIONS, Versions};
 
 /// A way to call a script, and the ways that have failed for one command.
 ///
@@ -52,6 +52,17 @@ impl ScriptCall {
     /// Begins with the text, for transports that may not know `EVALSHA`.
     pub const TEXT: Self = Self { way: TEXT, failed: 0 };
 
+    /// Asks whether a node has today's scripts. Without keys, the script fails before it writes.
+    #[doc(hidden)]
+    pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
+
+    /// The way to begin with after a node has answered [`PROBE`](Self::PROBE) with this `error`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_probe(self, error: &[u8]) -> Self {
+        if contains(error, b"ERR ") && !contains(error, b"NOSCRIPT") { Self::HASH } else { self }
+    }
+
     /// The command and the script, for the one whose hash is `sha1`. `None` if there is no such
     /// script.
     #[must_use]
@@ -97,7 +108,7 @@ impl ScriptCall {
         if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
     }
 
-    /// Whether it calls the script of an earlier release. That one locks as safely, but gives no
+    /// Whether it calls the script of an earlier release. That one locks as safely, but may give no
     /// [hints](crate::Hints).
     #[must_use]
     pub const fn is_released(self) -> bool {

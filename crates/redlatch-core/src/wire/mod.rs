@@ -26,6 +26,8 @@ mod assemble;
 #[doc(hidden)]
 pub mod batch;
 mod call;
+#[doc(hidden)]
+pub mod diagnosis;
 mod keys;
 mod script;
 
@@ -36,6 +38,7 @@ pub use args::Args;
 use args::Writer;
 pub(crate) use call::contains;
 pub use call::{ScriptCall, ScriptFailure};
+pub use diagnosis::is_denied;
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
@@ -735,26 +738,6 @@ pub fn node_time(answer: &Value<'_>) -> Option<u64> {
         ) => u64::try_from(time).ok().filter(|time| *time > 0),
         Value::Array(_) | Value::Nil | Value::Int(_) | Value::Bytes(_) | Value::Error(_) => None,
     }
-}
-
-/// Whether the error that a node answered, which begins with its code, denies access or says that
-/// a quota is used up: it stays the same however often the node is asked.
-#[must_use]
-pub fn is_denied(error: &[u8]) -> bool {
-    const WORDS: [&[u8]; 6] = [
-        // Those of Upstash for its daily, monthly, storage and budget limits. Limits per second
-        // pass.
-        b"request limit exceeded",
-        b"requests limit exceeded",
-        b"quota exceeded",
-        b"temporarily rate-limited",
-        // A script lacks a right, in Redis up to 7.0 and later.
-        b"user executing the script",
-        b"ACL failure",
-    ];
-    let code = error.split(|byte| !byte.is_ascii_alphanumeric()).next();
-    matches!(code, Some(b"NOAUTH" | b"NOPERM" | b"WRONGPASS"))
-        || WORDS.iter().any(|words| contains(error, words))
 }
 
 fn number(fence: i64) -> Option<Fence> {

@@ -36,13 +36,13 @@ macro_rules! released {
 }
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43");
+pub const ACQUIRE: Script = script!("acquire.lua", "599d4f1261656936d14a8130890bb964cb672ff1");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "2942dddf56d8122a39922345d2bd83da2bdbaf78");
+pub const RELEASE: Script = script!("release.lua", "7b4f73e35844b1c401ccc46e6c7f1c150a769163");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
@@ -51,7 +51,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531");
+    script!("acquire_several.lua", "6127670b7fd67d57966239590309238e640f9f2f");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
@@ -60,16 +60,16 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "c118a4ff8d4c5a9c6c7370963ecc054b5e8e8a4a");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "14e76a6083b4862d4596f077111b481423b15889");
+    script!("release_several.lua", "838d5993a14663900d69e210849ac4ade26288ca");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
 
 /// Tells a poller where it stands in a queue (R18).
-pub const PEEK: Script = script!("peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
+pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "bd59f3b5e9bd01c75c0463a9b20ffd7a0b74c40e");
+pub const SHARED: Script = script!("shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e");
 
 /// Replaces the value of a lock, to revoke it or to note that its job is done.
 #[doc(hidden)]
@@ -81,11 +81,11 @@ pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a5
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
-pub const BATCH: Script = script!("batch.lua", "32fd1fe17715f5aebcf83798417613f142813ffb");
+pub const BATCH: Script = script!("batch.lua", "12b6846db4ccc77447aff56e9ee8450f8c2f4422");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
-    script!("declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399");
+    script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
 /// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
 pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
@@ -130,8 +130,9 @@ macro_rules! versions {
 }
 
 versions! {
-    "acquire": ACQUIRE, 1
-        => released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
+    "acquire": ACQUIRE, 0
+        => released!("d5ddf26/acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43"),
+           released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
     "seal": SEAL, 1
         => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
     "extend": EXTEND, 1
@@ -142,8 +143,9 @@ versions! {
            RELEASE_45A02A2;
     "inspect": INSPECT, 1
         => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
-    "acquire_several": ACQUIRE_SEVERAL, 1
-        => released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
+    "acquire_several": ACQUIRE_SEVERAL, 0
+        => released!("d5ddf26/acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531"),
+           released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
     "seal_several": SEAL_SEVERAL, 1
         => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
     "extend_several": EXTEND_SEVERAL, 1
@@ -153,9 +155,11 @@ versions! {
            released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
     "inspect_several": INSPECT_SEVERAL, 1
         => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
-    "declare_fresh": DECLARE_FRESH, 1
-        => released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
-    "peek": PEEK, 1 =>;
+    "declare_fresh": DECLARE_FRESH, 0
+        => released!("d5ddf26/declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399"),
+           released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
+    "peek": PEEK, 0
+        => released!("d5ddf26/peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
     "replace": REPLACE, 1 =>;
     "mark": MARK, 0 =>;
     "shared": SHARED, 0

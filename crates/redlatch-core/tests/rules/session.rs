@@ -190,7 +190,7 @@ fn a_lock_that_was_granted_stays_so_when_access_is_denied_before_the_driver_asks
 
 #[test]
 fn only_denied_access_stays_the_same() {
-    for denied in ["NOAUTH Authentication required.", "NOPERM", "WRONGPASS invalid"] {
+    for denied in ["NOAUTH Authentication required.", "NOPERM", "WRONGPASS invalid", "ERR NOAUTH"] {
         assert!(is_denied(denied.as_bytes()), "{denied}");
     }
     for quota in ["max requests limit", "max daily request limit", "DB capacity quota"] {
@@ -200,7 +200,7 @@ fn only_denied_access_stays_the_same() {
     {
         assert!(!is_denied(passing.as_bytes()), "{passing}");
     }
-    for other in ["", "NOPERMISSION", "ERR NOAUTH", "LOADING Redis is loading", "READONLY You"] {
+    for other in ["", "NOPERMISSION", "LOADING Redis is loading", "READONLY You"] {
         assert!(!is_denied(other.as_bytes()), "{other}");
     }
 }
@@ -485,4 +485,26 @@ fn a_wait_for_a_taken_lock_that_ends_during_an_attempt_is_contended() {
     driven.timeout_at(11);
     let last = driven.events.last();
     assert!(matches!(last, Some(Event::Failed { cause: Cause::Contended { .. }, .. })), "{last:?}");
+}
+
+#[test]
+fn the_end_of_a_wait_is_explained_by_the_most_telling_answer_of_each_node() {
+    let retry = Retry::within(millis(1_000)).with_delays(millis(10), millis(10));
+    let mut session = Session::new(config(5).with_retry(retry));
+    let mut now = ms(0);
+    session.acquire(now, [7; 16], None).unwrap();
+    // Three nodes fail each attempt at once, but not the last one. The other two hang.
+    while !matches!(session.poll_event(), Some(Event::Failed { .. })) {
+        let commands: Vec<_> = std::iter::from_fn(|| session.poll_command()).collect();
+        for command in commands.iter().filter(|it| it.id.node().index() < 3 && now < ms(970)) {
+            session.handle_failure(now, command.id, "OOM", false);
+        }
+        if commands.is_empty() {
+            now = session.poll_timeout().unwrap();
+            session.handle_timeout(now);
+        }
+    }
+    let (full, hung) = (Response::Failed(&"OOM"), Response::Overdue);
+    assert_eq!(session.responses().collect::<Vec<_>>(), [Response::Pending; 5]);
+    assert_eq!(session.explanation().collect::<Vec<_>>(), [full, full, full, hung, hung]);
 }

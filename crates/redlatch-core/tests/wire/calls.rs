@@ -1,7 +1,7 @@
 //! The ways to call a script on a node that lacks it, or whose user may not send it.
 
 use redlatch_core::wire::{
-    ACQUIRE, RELEASE, RELEASE_45A02A2, Script, ScriptCall, ScriptFailure, all_scripts,
+    ACQUIRE, EXTEND, RELEASE, RELEASE_45A02A2, Script, ScriptCall, ScriptFailure, all_scripts,
 };
 
 const NO_SCRIPT: &[u8] = b"NOSCRIPT No matching script. Please use EVAL.";
@@ -65,8 +65,8 @@ fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
 #[test]
 fn a_script_that_the_loaded_release_has_unchanged_keeps_its_hints() {
     let (call, tries) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_D5DDF26]).unwrap();
-    let head = call.remembered().head(ACQUIRE.sha1.as_bytes());
-    assert_eq!((tries, head), (3, Some(["EVALSHA", ACQUIRE.sha1])));
+    let head = call.remembered().head(EXTEND.sha1.as_bytes());
+    assert_eq!((tries, head), (3, Some(["EVALSHA", EXTEND.sha1])));
 }
 
 #[test]

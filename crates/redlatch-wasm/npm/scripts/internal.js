@@ -2,8 +2,8 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "agree compare content contest contest_failure contest_sighting contest_step input is_denied job_ttl judge lead_pause look mark_step may_revoke",
-    "needs_server_check open permit_pause poll_lists postpone_lists queue reply same_server script_after script_head script_remembered",
+    "agree compare content contest contest_failure contest_sighting contest_step diagnose input job_ttl judge lead_pause look mark_step may_revoke",
+    "needs_server_check open permit_pause poll_lists postpone_lists queue reply same_server script_after script_after_probe script_is_released script_head script_remembered",
     "arg event granted otherList response rest wakeAfter",
     // `Client`, `Context` and `Peer`.
     "acquireLock acquireLoop adoptLoop ready withDefaults work workAndRelease",

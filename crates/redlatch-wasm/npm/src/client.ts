@@ -1,9 +1,11 @@
 import { ignore, onAbort } from "./abort.js";
 import { expectRelease } from "./batch/none.js";
+import { withHolder } from "./client-name.js";
 import { systemTime } from "./clock.js";
 import type { Context } from "./context.js";
 import { createCore, encode, instantiate } from "./core.js";
 import {
+    ContendedError,
     InvalidRequestError,
     type NodeError,
     type Vote,
@@ -183,7 +185,9 @@ export class Client {
     withDefaults<Options extends LockOptions>(options: Options): Options {
         if (this.#defaults.length === 0) return options;
         const all = { ...options } as Record<string, unknown>;
-        for (const [name, value] of this.#defaults) all[name] ??= value;
+        // A default number of attempts would cut short the wait that a call asks for.
+        const skipped = options.wait === undefined ? undefined : "maxAttempts";
+        for (const [name, value] of this.#defaults) if (name !== skipped) all[name] ??= value;
         return all as Options;
     }
 
@@ -248,7 +252,16 @@ export class Client {
         extras: Extras,
     ): Promise<Lock> {
         const names = namesOf(resources);
-        return new Lock(names, await this.acquireLoop(names, ttl, options, extras), options);
+        try {
+            return new Lock(names, await this.acquireLoop(names, ttl, options, extras), options);
+        } catch (error) {
+            // Only a call that has waited has the time, and over HTTP none has the requests.
+            const hasWaited =
+                options.wait !== 0 && options.maxAttempts !== 1 && !extras.isSingleAttempt;
+            if (!(error instanceof ContendedError) || !hasWaited || extras.isRetry || this.#isHttp)
+                throw error;
+            throw await withHolder(await this.ready(), names, error);
+        }
     }
 
     /** Acquires a lock, without its handle. @internal */
@@ -293,7 +306,9 @@ export class Client {
         let loop: LockLoop | undefined;
         try {
             if (!attempts)
-                throw signal?.aborted ? signal.reason : notAdmitted(extras.label ?? names, votes);
+                throw signal?.aborted
+                    ? signal.reason
+                    : notAdmitted(context, extras.label ?? names, votes);
             if (needsServerCheck(context)) await checkServers(context, timeout);
             settings[Setting.Wait] = Math.max(wait - outage, 0);
             loop = openLoop(context, names, settings, options, extras);
@@ -437,8 +452,12 @@ function timeOfAttempts(
 }
 
 /** The error of a call that got no slot. It has `votes` if the reason is an outage. */
-function notAdmitted(names: readonly string[], votes: readonly Vote[] | undefined): Error {
-    if (votes) return noQuorum(quoted(names), votes);
+function notAdmitted(
+    { core }: Context,
+    names: readonly string[],
+    votes: readonly Vote[] | undefined,
+): Error {
+    if (votes) return noQuorum(core, quoted(names), votes);
     return new OverloadedError(`${quoted(names)} was not locked: ${OVERLOADED}`);
 }
 
@@ -523,7 +542,10 @@ function named(nodes: readonly Node[]): NamedNode[] {
     return nodes.map((node, index) => {
         if (typeof node?.send !== "function")
             throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
-        const name = node.name ?? `node ${index + 1}`;
+        // The path in the address of a proxy may be a secret.
+        const isUnique =
+            !node.isHttp && nodes.filter((it) => it?.address === node.address).length === 1;
+        const name = node.name ?? ((isUnique && node.address) || `node ${index + 1}`);
         if (names.has(name)) {
             throw new InvalidRequestError(
                 `the node ${name} is given twice; a majority needs independent servers. If they are two, give each a name`,

@@ -41,6 +41,11 @@ export class InvalidRequestError extends RedlatchError {
 /** The lock was not acquired. Nodes that had accepted it release it in the background. */
 export class AcquireError extends RedlatchError {
     override readonly name: string = "AcquireError";
+    /**
+     * Set if so many nodes refuse the client's login, or a right that it needs, that the others are
+     * no majority. Unlike an outage, that lasts until a setting is changed.
+     */
+    declare readonly isDenied?: true;
 }
 
 /** Another client holds the lock, or several asked at the same time and none got a majority. */
@@ -53,10 +58,10 @@ export class ContendedError extends AcquireError {
         resources: string,
         votes: readonly Vote[],
         retryAfter: number | undefined,
-        /** @internal */ isOwn = false,
+        /** @internal */ holder = "another client",
     ) {
         const time = retryAfter === undefined ? "" : ` for up to ${duration(retryAfter)}`;
-        super(`${resources} is locked by ${isOwn ? "this" : "another"} client${time}`, votes);
+        super(`${resources} is locked by ${holder}${time}`, votes);
         this.retryAfter = retryAfter;
     }
 }
@@ -79,7 +84,7 @@ export class OtherNodesError extends AcquireError {
     override readonly name = "OtherNodesError";
 }
 
-/** Too few nodes answered. */
+/** Too many nodes did not answer, or answered with an error. */
 export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
 }
@@ -267,7 +272,8 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
         (code) =>
             typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
     ) as string | undefined;
-    return new NodeError(redact(text, secrets), known);
+    const shown = redact(text, secrets);
+    return new NodeError(shown, known ?? codeOf(shown));
 }
 
 /**
@@ -305,7 +311,7 @@ function voteText({ node, vote, remaining, error }: Vote): string {
         error === undefined
             ? remaining !== undefined && `for ${duration(remaining)}`
             : error.message;
-    return `${node} ${vote === "silent" ? "not waited for" : vote}${more ? ` (${more})` : ""}`;
+    return `${node} ${vote === "silent" ? "has not answered yet" : vote}${more ? ` (${more})` : ""}`;
 }
 
 /** @internal */

@@ -1,8 +1,9 @@
 // Who holds a lock, for people.
 import { type Client, namesOf } from "./client.js";
+import { nameKey, printable } from "./client-name.js";
 import { hex } from "./core.js";
 import { agreement, askAll, contentOf, look } from "./look.js";
-import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./constants.js";
+import { ASK_TIMEOUT, Content } from "./constants.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */
 const NAME_RETENTION_S = 2_592_000;
@@ -16,7 +17,7 @@ export async function announce(redlatch: Client, name: string): Promise<void> {
     context.name = name;
     await askAll(context, [
         "SET",
-        nameKey(context.keyPrefix, hex(context.id)),
+        nameKey(context, hex(context.id)),
         name,
         "EX",
         `${NAME_RETENTION_S}`,
@@ -41,16 +42,12 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
     const agreed = answers[agreement(context, answers)];
     if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
     const { holder: token, fence = 0 } = agreed;
-    const names = await askAll(context, ["GET", nameKey(context.keyPrefix, token.slice(0, 16))]);
+    const names = await askAll(context, ["GET", nameKey(context, token)]);
     const name = names.find((text) => text);
     if (!name) return undefined;
     // Fences are the time of the grant in µs, or a little more.
     return {
-        name: name.replace(/\p{Cc}/gu, " "),
+        name: printable(name),
         ...(fence > 0 ? { since: new Date(fence / 1000) } : {}),
     };
-}
-
-function nameKey(keyPrefix: string, id: string): string {
-    return CLIENT_KEY + keyPrefix + id;
 }

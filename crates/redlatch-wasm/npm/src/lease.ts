@@ -14,7 +14,7 @@ export interface Lease {
     readonly resources: readonly string[];
     readonly token: string;
     readonly fence: number | null;
-    /** The ttl of the lock. Extensions use it too. */
+    /** The ttl of the lock, or the time that it had left if that was more. Extensions use it too. */
     readonly ttl_ms: number;
     /** When the lock ends, as `Date.now()` of the machine that handed it over. */
     readonly valid_until_ms: number;
@@ -34,7 +34,7 @@ export function handOver(lock: Lock): Lease {
         resources,
         token,
         fence: fence || null,
-        ttl_ms: ttl,
+        ttl_ms: Math.max(ttl, Math.floor(lock.remaining())),
         valid_until_ms: validUntil,
     };
 }

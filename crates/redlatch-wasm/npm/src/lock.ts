@@ -98,7 +98,8 @@ export class Lock {
 
     /**
      * Extends the lock for its ttl from now, or for `ms` if that is longer. That never shortens
-     * the lock, and later renewals use its ttl again. `ms` must not exceed `restartGuard`.
+     * the lock, and later renewals use its ttl again. `ms` must not exceed `restartGuard`, and
+     * the limit of `renewUpTo` stays in force.
      *
      * Rejects with `AtRiskError` if too few nodes extended it: the lock is still held, and the
      * client tries again. Rejects with `LostError` if the lock is not held any more.

@@ -478,11 +478,16 @@ export class LockLoop {
                 const { latestGrants } = this.#context;
                 const isOwn = this.#options.resources.some((it) => latestGrants.get(it)?.isHeld);
                 return this.#failed(
-                    new ContendedError(names, votes, time < 0 ? undefined : time, isOwn),
+                    new ContendedError(
+                        names,
+                        votes,
+                        time < 0 ? undefined : time,
+                        isOwn ? "this client" : undefined,
+                    ),
                 );
             }
             case EventKind.FailedNoQuorum:
-                return this.#failed(noQuorum(names, votes));
+                return this.#failed(noQuorum(this.#context.core, names, votes));
             case EventKind.FailedTooLate:
                 return this.#failed(
                     new TooLateError(

@@ -7,12 +7,13 @@ import {
     AtRiskError,
     BlockedError,
     InvalidRequestError,
-    NoQuorumError,
     OverloadedError,
+    quoted,
     traced,
 } from "./error.js";
 import { Lock } from "./lock.js";
 import { keyOf, look } from "./look.js";
+import { noQuorum } from "./loop/votes.js";
 import { markDone } from "./mark.js";
 import { type JobOptions, type LockOptions, number, shown } from "./options.js";
 import { ALWAYS, failureOf, keyIn, pause, refuseShared } from "./recipe.js";
@@ -270,8 +271,7 @@ async function prolong(
             if (lock.remaining() <= LAST_EXTENSION) {
                 await finish(lock.release(), options);
                 if (!(error instanceof AtRiskError)) throw error;
-                const text = `\`${resources}\` cannot be locked: too few nodes extended it`;
-                throw new NoQuorumError(text, error.votes);
+                throw noQuorum(context.core, quoted(resources), error.votes);
             }
         }
         await pause(PAUSE, undefined);

@@ -9,11 +9,11 @@ import {
     InvalidRequestError,
 } from "./error.js";
 import { type Sighting, look } from "./look.js";
-import { isDenied } from "./loop/votes.js";
+import { denialOf } from "./loop/votes.js";
 import type { Signal } from "./node.js";
 import type { LockOptions } from "./options.js";
 import type { Peer } from "./scripts.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, SUSPENSIONS, WRONG_TYPE } from "./constants.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "./constants.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
 export const ALWAYS = 0x10_0000_0000_0000;
@@ -23,14 +23,9 @@ export function refuseShared({ shared }: LockOptions): void {
 }
 
 /** The meaning of the error of an acquire for a recipe. */
-export function failureOf({ core, nodes }: Context, error: unknown): Failure {
+export function failureOf({ core }: Context, error: unknown): Failure {
     if (!(error instanceof AcquireError)) return Failure.Invalid;
-    const denials = error.votes.filter((vote) => vote.error && isDenied(core, vote.error));
-    if (2 * denials.length < nodes.length)
-        return isContended(error) ? Failure.Contended : Failure.Outage;
-    return SUSPENSIONS.some((words) => error.message.includes(words))
-        ? Failure.Suspended
-        : Failure.Denied;
+    return denialOf(core, error.votes) ?? (isContended(error) ? Failure.Contended : Failure.Outage);
 }
 
 /** The key that an answer shows, if it does: an error may say that it is of another type. */

@@ -9,7 +9,7 @@ import type { VoteObserver, VoteRecorder } from "./loop/round.js";
 import { loadModule } from "./module/inlined.js";
 import type { Node, Signal } from "./node.js";
 import { type IoredisLike, commands, hasKeyPrefix, isMock } from "./nodes/clients.js";
-import { firstKey } from "./nodes/watchdog.js";
+import { firstKey } from "./nodes/detour.js";
 import type { LockOptions } from "./options.js";
 
 /** A client, or a cluster, of ioredis. */
@@ -71,7 +71,15 @@ export class ExecutionError extends Error {
         options?: { cause?: unknown },
     ) {
         super(message, options);
-        this.attempts = attempts;
+        // Printing an error calls no getter. The votes lead to the clients and their passwords.
+        Object.defineProperty(this, "attempts", {
+            get: () => attempts,
+            set: (value) => {
+                attempts = value;
+            },
+            enumerable: true,
+            configurable: true,
+        });
     }
 }
 

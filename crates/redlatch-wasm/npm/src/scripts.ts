@@ -1,6 +1,8 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
 import { addBatches } from "./batch/none.js";
 import { type Core, decode, encode, hex } from "./core.js";
+import { RELEASE, SCRIPT_RECHECK } from "./constants.js";
+import { ask } from "./look.js";
 import { NodeError, nodeError } from "./error.js";
 import { Backlog } from "./loop/backlog.js";
 import type { Node, Reply, Signal } from "./node.js";
@@ -39,6 +41,15 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
     // The scripts that the node was sent since it last lacked one. It probably lacks the others,
     // too, and the second try of a release could come after the application's QUIT.
     let loaded: Set<string> | undefined;
+    /** When to ask whether the node has got the current scripts, if it lacks them. */
+    let recheckAt = 0;
+    const recheck = (): void => {
+        recheckAt = performance.now() + SCRIPT_RECHECK;
+        // Without keys, the script fails before it writes.
+        ask(node as Peer, ["EVALSHA", RELEASE, "0"]).catch((error) => {
+            remembered = core.script_after_probe(remembered, encode(nodeError(error).message));
+        });
+    };
     const peer: Peer = {
         ...node,
         retries: 0,
@@ -46,6 +57,12 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
         async send(args, options, isWanted) {
             if (args[0] !== "EVALSHA") return node.send([...args], options);
             const sha1 = args[1] as string;
+            if (
+                remembered !== HASH &&
+                core.script_is_released(remembered) &&
+                performance.now() >= recheckAt
+            )
+                recheck();
             const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
             for (let call = first; ; peer.retries += 1) {
                 try {
@@ -59,6 +76,7 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
                     const reply = await node.send(sent, options);
                     if (call !== first) {
                         remembered = core.script_remembered(call);
+                        recheckAt ||= performance.now() + SCRIPT_RECHECK;
                         // It differs from the call only if the text has replaced a missing hash.
                         loaded = (call & 0xff) === remembered ? undefined : new Set();
                     }

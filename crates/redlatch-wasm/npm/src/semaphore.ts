@@ -3,7 +3,7 @@
 import { ignore, onAbort } from "./abort.js";
 import { type Client, type Extras, type Work, workOf } from "./client.js";
 import type { Context } from "./context.js";
-import { type AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "./error.js";
+import { AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "./error.js";
 import { publish } from "./events.js";
 import type { Lock } from "./lock.js";
 import { ask, askAll } from "./look.js";
@@ -60,7 +60,17 @@ export class Semaphore {
             keyOf(this.#name, ((first + at) % count) + 1),
         );
         const search = new Search(this.#redlatch, context, this.#name, permits, ttl, options);
-        return traced(search.run(() => void this.#compare(context)));
+        const found = search.run(() => void this.#compare(context));
+        return traced(found.catch((error) => Promise.reject(this.#explain(error))));
+    }
+
+    /** Names the semaphore in an error, instead of one of its locks. */
+    #explain(error: unknown): unknown {
+        if (!(error instanceof AcquireError)) return error;
+        const name = `semaphore ${quoted([this.#name])}`;
+        const rest = error.message.slice(error.message.indexOf("` ", this.#name.length) + 1);
+        error.message = name + (error instanceof ContendedError ? " has no free permit" : rest);
+        return error;
     }
 
     /** Acquires a permit if there is one. */

@@ -7,7 +7,7 @@ import { createClient } from "redis";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
 import { startRedis } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { block, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
@@ -258,4 +258,17 @@ test("behind a proxy that shards, each lock is on its own server", async () => {
     let held;
     await useAll(client, NAMES, async () => (held = await Promise.all(NAMES.map((name) => shards[shardOf(name)].exists(name)))));
     assert.deepEqual([client.batches, held], [0, NAMES.map(() => 1)]);
+});
+
+test("a server that does not say who it is gets one probe", async (t) => {
+    await untilBatches(clientOf(ioredis(connect(t))));
+    await redis.call("ACL", "SETUSER", "blind", "on", ">password", "~*", "+@all", "-info");
+    const node = ioredis(connect(t, { username: "blind", password: "password", enableReadyCheck: false }));
+    let probes = 0;
+    const client = clientOf({ ...node, send: (args) => ((probes += args.at(-1) === ""), node.send(args)) }, { acceptOtherNodes: true });
+    for (let minute = 0; minute < 3; minute += 1) {
+        assert.deepEqual(failures(await useAll(client)), []);
+        block(60_000);
+    }
+    assert.deepEqual([probes, client.batches], [1, 0]);
 });

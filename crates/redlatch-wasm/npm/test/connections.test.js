@@ -1,21 +1,25 @@
 // Connections that die silently or lead to a former primary, and the application that shares them.
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { inspect } from "node:util";
 import net from "node:net";
-import { after, before, test } from "node:test";
+import { after, before, describe, test } from "node:test";
+import { GlideClient } from "@valkey/valkey-glide";
 import { Redis } from "ioredis";
 import Redis4 from "ioredis-4";
 import { Redis as Redis6 } from "ioredis-6";
 import { createClient } from "redis";
-import { Redlatch, ioredis, nodeRedis } from "redlatch";
+import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { block, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
 const DAY = 86_400_000;
+/** Long enough for a spare connection. */
+const LATE_MS = 1200;
 const patience = { nodeTimeout: 30_000, wait: 60_000 };
 let [primary, replica] = [];
 
@@ -36,10 +40,10 @@ async function startBalancer(t, target = primary) {
     const links = [];
     const server = net.createServer((near) => {
         const far = net.connect(balancer.target.port, "127.0.0.1");
-        const link = { near, isForgotten: false };
+        const link = { near, isForgotten: false, gates: {} };
         links.push(link);
-        for (const [from, to] of [[near, far], [far, near]]) {
-            from.on("data", (bytes) => link.isForgotten || to.write(bytes));
+        for (const [from, to, way] of [[near, far, "request"], [far, near, "answer"]]) {
+            from.on("data", async (bytes) => (await link.gates[way], link.isForgotten || to.write(bytes)));
             from.on("error", () => {}).on("close", () => to.destroy());
         }
     });
@@ -53,6 +57,11 @@ async function startBalancer(t, target = primary) {
         port: server.address().port,
         accepted: () => links.length,
         open: () => links.filter(({ near }) => !near.destroyed).length,
+        /** Holds back one direction of the first connection, as a lost packet does. */
+        delay(way) {
+            const gate = new Promise((open) => setTimeout(open, LATE_MS));
+            return (links[0].gates[way] = gate);
+        },
         forget() {
             for (const link of links) link.isForgotten = true;
         },
@@ -78,7 +87,8 @@ for (const [version, Kind, options] of versions) {
     for (const step of ["acquire", "extend", "release"]) {
         test(`${step} succeeds on a forgotten connection of ioredis ${version}`, async (t) => {
             const balancer = await startBalancer(t);
-            const redlatch = new Redlatch([ioredis(await connect(t, balancer, options, Kind))]);
+            const redis = await connect(t, balancer, options, Kind);
+            const redlatch = new Redlatch([ioredis(redis)]);
             const forgetBefore = (name) => name === step && balancer.forget();
             forgetBefore("acquire");
             const lock = await redlatch.tryAcquire(t.name, DAY, { nodeTimeout: 30_000 });
@@ -87,7 +97,8 @@ for (const [version, Kind, options] of versions) {
             forgetBefore("release");
             await lock.release();
             assert.equal(await primary.client.exists(t.name), 0);
-            await until("the probe is closed", () => balancer.open() === 1);
+            redis.disconnect();
+            await until("the spare connection has ended with the client", () => balancer.open() === 0);
         });
     }
 
@@ -99,13 +110,13 @@ for (const [version, Kind, options] of versions) {
     });
 }
 
-test("the drop-in replaces a forgotten connection, also behind a command of the application", async (t) => {
+test("the drop-in gets around a forgotten connection, also behind a command of the application", async (t) => {
     const balancer = await startBalancer(t);
     const redis = await connect(t, balancer);
     balancer.forget();
-    const count = redis.incr("visits");
+    redis.incr("visits").catch(() => {});
     await (await new Redlock([redis], { retryCount: -1 }).acquire([t.name], DAY)).release();
-    assert.equal(await count, 1);
+    assert.equal(await primary.client.get("visits"), null);
 });
 
 test("a server that hangs, or pauses writes, keeps its connection", async (t) => {
@@ -130,33 +141,148 @@ test("a server that hangs, or pauses writes, keeps its connection", async (t) =>
 });
 
 test("a blocking command of the application keeps its connection", async (t) => {
-    const [blocked, forgotten] = [await startBalancer(t), await startBalancer(t)];
-    const [redis, canary] = [await connect(t, blocked), await connect(t, forgotten)];
+    const redis = await connect(t, primary);
+    const id = await redis.client("ID");
     const job = redis.blpop("jobs", 0);
-    const lock = new Redlatch([ioredis(redis)]).acquire(t.name, DAY, patience);
-    // When this one has been replaced, the other one has been silent for long enough, too.
-    forgotten.forget();
-    await Promise.all([canary.get("a"), new Redlatch([ioredis(canary)]).using("canary", DAY, patience, () => {})]);
-    assert.equal(blocked.accepted(), 1);
+    await new Redlatch([ioredis(redis)]).using(t.name, DAY, patience, () => {});
     await primary.client.rpush("jobs", "one");
-    assert.deepEqual(await job, ["jobs", "one"]);
-    await (await lock).release();
+    assert.deepEqual([await job, await redis.client("ID"), await redis.exists(t.name)], [["jobs", "one"], id, 0]);
 });
 
-test("a client keeps its replica if it would get the same one, or none", async (t) => {
-    for (const [target, options] of [[replica, {}], [primary, { retryStrategy: () => null }]]) {
-        const balancer = await startBalancer(t, replica);
-        const redis = await connect(t, balancer, options);
-        const id = await redis.client("ID");
-        balancer.target = target;
-        const redlatch = new Redlatch([ioredis(redis)]);
-        const fails = (maxAttempts) =>
-            assert.rejects(redlatch.acquire(t.name, DAY, { ...patience, maxAttempts, retryDelay: [50, 50] }), /READONLY.*`reconnectOnError`/);
-        await fails(1);
-        await until("the probe has ended", () => balancer.accepted() > balancer.open());
-        await fails(3);
-        assert.equal(await redis.client("ID"), id);
-    }
+test("a client keeps its connection to a replica", async (t) => {
+    const balancer = await startBalancer(t, replica);
+    const redis = await connect(t, balancer);
+    const [id, redlatch] = [await redis.client("ID"), new Redlatch([ioredis(redis)], patience)];
+    await assert.rejects(redlatch.tryAcquire(t.name, DAY), /READONLY.*primary/);
+    await until("the probe has ended", () => balancer.accepted() > balancer.open());
+    balancer.target = primary;
+    await redlatch.using(t.name, DAY, () => {});
+    assert.equal(await redis.client("ID"), id);
+});
+
+test("a spare connection that is forgotten too is replaced", async (t) => {
+    const balancer = await startBalancer(t);
+    const redlatch = new Redlatch([ioredis(await connect(t, balancer))], patience);
+    for (const _ of [1, 2]) await (balancer.forget(), redlatch.using(t.name, DAY, () => {}));
+    await until("only one spare connection is open", () => balancer.open() === 2);
+});
+
+test("a release on the spare connection does not overtake a write of the application", async (t) => {
+    const balancer = await startBalancer(t);
+    const redis = await connect(t, balancer);
+    balancer.delay("request");
+    await new Redlatch([ioredis(redis)], patience).using(t.name, DAY, () => void redis.set("written", "1"));
+    assert.equal(await primary.client.get("written"), "1");
+});
+
+test("a plain lock that is taken is contended on the spare connection too", async (t) => {
+    const balancer = await startBalancer(t);
+    const redlatch = new Redlatch([ioredis(await connect(t, balancer))], { dialect: "plain", nodeTimeout: 30_000 });
+    await primary.client.set(t.name, "other");
+    balancer.forget();
+    await assert.rejects(redlatch.tryAcquire(t.name, DAY), { name: "ContendedError" });
+});
+
+test("a call's wait outlasts the client's attempts, and a long extension outlasts a hand-over", async () => {
+    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1 });
+    await primary.client.set("brief", "other", "PX", 200);
+    const lock = await redlatch.acquire("brief", DAY / 24, { wait: DAY });
+    await lock.extend(DAY);
+    assert.ok((await adopt(redlatch, handOver(lock))).remaining() > 0.9 * DAY);
+});
+
+/** Each resolves to a node, and to the way in which the application sends its commands. */
+const adapters = {
+    ...Object.fromEntries(versions.filter(([, , options]) => !options.enableAutoPipelining).map(([version, Kind]) => [`ioredis ${version}`, async (t, balancer) => {
+        const redis = await connect(t, balancer, {}, Kind);
+        return [ioredis(redis), (...args) => redis.call(...args)];
+    }])),
+    async "node-redis"(t, { port }) {
+        const redis = await createClient({ url: `redis://127.0.0.1:${port}` }).on("error", () => {}).connect();
+        t.after(() => redis.destroy());
+        return [nodeRedis(redis), (...args) => redis.sendCommand(args)];
+    },
+    async GLIDE(t, { port }) {
+        const configuration = { addresses: [{ host: "127.0.0.1", port }], requestTimeout: 600_000, advancedConfiguration: { connectionTimeout: 600_000 } };
+        const redis = await GlideClient.createClient(configuration);
+        t.after(() => redis.close());
+        return [glide(redis, configuration), (...args) => redis.customCommand(args)];
+    },
+};
+
+async function checkLatePacket(t, adapter, way, step, isBusy) {
+    const balancer = await startBalancer(t);
+    const [[node, send], other] = [await adapter(t, balancer), await connect(t, primary, { db: 2 })];
+    const [name, visits, balance] = ["lock", "visits", "balance"].map((key) => `${key} of ${t.name}`);
+    await send("select", "2");
+    await send("watch", balance);
+    await other.incr(balance);
+    let late;
+    const delayBefore = (it) => it === step && (late = Promise.all([balancer.delay(way), isBusy && send("incr", visits)]));
+    delayBefore("acquire");
+    const lock = await new Redlatch([node], { nodeTimeout: 600_000, acceptOtherNodes: true }).tryAcquire(name, DAY);
+    assert.equal(await other.exists(name), 1);
+    delayBefore("extend");
+    await lock.extend();
+    delayBefore("release");
+    await lock.release();
+    await late;
+    await send("multi");
+    assert.equal(await send("exec"), null, "the WATCH has ended");
+    assert.deepEqual(await other.mget(name, visits), [null, isBusy ? "1" : null]);
+    await until("no spare connection is open", () => balancer.open() === 1);
+}
+
+describe("a late packet harms neither the lock nor the application", { concurrency: 12 }, () => {
+    for (const [client, adapter] of Object.entries(adapters))
+        for (const way of ["request", "answer"])
+            for (const step of ["acquire", "extend", "release"])
+                for (const isBusy of [false, true])
+                    test(`the ${way} of ${step} with ${client}${isBusy ? ", behind a command" : ""}`, (t) => checkLatePacket(t, adapter, way, step, isBusy));
+});
+
+test("a subscription of node-redis that ends while it connects leaves no connection", async (t) => {
+    const balancer = await startBalancer(t);
+    const [[node], subscription] = [await adapters["node-redis"](t, balancer), new AbortController()];
+    node.subscribe("channel", () => {}, subscription).catch(() => {});
+    subscription.abort();
+    await until("it has been opened and closed", () => balancer.accepted() === 2 && balancer.open() === 1);
+});
+
+test("a client finds the scripts that are loaded while it runs", async () => {
+    const [current, sent] = [new Set(), []];
+    let isLoaded = false;
+    const send = async ([command, script, keys, ...rest]) => {
+        if (command === "EVAL") throw new Error("NOPERM no right to the 'eval' command");
+        if (keys === "0") throw new Error(isLoaded ? "ERR no keys" : "NOSCRIPT");
+        if (sent.push(script) === 1) current.add(script);
+        if (current.has(script) && !isLoaded) throw new Error("NOSCRIPT");
+        return rest.length > 5 ? [1, 1] : [1];
+    };
+    const redlatch = new Redlatch([{ send, prefersHashes: true }], { acceptOtherNodes: true });
+    const usesCurrent = () => redlatch.using("job", DAY, () => current.has(sent.at(-1)));
+    assert.deepEqual([await usesCurrent(), (block(30_000), await usesCurrent())], [false, false]);
+    isLoaded = true;
+    block(30_000);
+    assert.deepEqual([await usesCurrent(), await usesCurrent()], [false, true]);
+});
+
+test("errors name the node, the holder and a refused login, and show no password", async (t) => {
+    const [node] = await adapters["node-redis"](t, primary);
+    const holder = new Redlatch([node], patience);
+    await announce(holder, "worker-7");
+    await holder.acquire("named", DAY);
+    await assert.rejects(new Redlatch([node], patience).acquire("named", DAY, { wait: 100 }), /locked by worker-7 .*127\.0\.0\.1:\d+ rejected/);
+    const redis = new Redis({ port: primary.port, username: "nobody", password: "sesame" }).on("error", () => {});
+    t.after(() => redis.disconnect());
+    await assert.rejects(new Redlatch([ioredis(redis)]).acquire("a", DAY, { wait: DAY }), { isDenied: true, message: /WRONGPASS/ });
+    const refused = createClient({ url: `redis://nobody:sesame@127.0.0.1:${primary.port}` }).on("error", () => {});
+    refused.connect().catch(() => {});
+    t.after(() => refused.destroy());
+    await assert.rejects(new Redlatch([nodeRedis(refused)]).acquire("a", DAY, { wait: DAY }), { isDenied: true });
+    const error = await new Redlock([redis], { retryCount: 0 }).acquire(["a"], DAY).catch((error) => error);
+    await Promise.all(error.attempts);
+    assert.doesNotMatch(inspect(error, { depth: null, showHidden: true }), /sesame/);
 });
 
 test("the errors of node-redis say what to do", async (t) => {

@@ -268,7 +268,7 @@ impl driver::Host for Host {
         host.latest.borrow_mut()[index] = Some(end);
         let after = host.after.borrow_mut()[index].take();
         host.client.runtime.spawn(Box::pin(async move {
-            let (Some(node), _running) = (client.nodes.get(index), running) else { return };
+            let (Some(node), running) = (client.nodes.get(index), running) else { return };
             if let Some(after) = after {
                 after.await.unwrap_or_default();
             }
@@ -276,6 +276,8 @@ impl driver::Host for Host {
                 Ok(value) => {
                     let unexpected = || NodeError::new("unexpected answer");
                     value.lend(|value| driver.answer(&command, value, unexpected));
+                    drop(running);
+                    node.recheck_scripts(command.id.sent()).await;
                 }
                 Err(error) => {
                     let is_denied = error.is_denied();

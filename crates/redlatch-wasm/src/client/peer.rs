@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Vec;
 
+use redlatch_core::Instant;
+use redlatch_core::settings::{ASK_TIMEOUT, SCRIPT_RECHECK};
 use redlatch_core::wire::{ScriptCall, ScriptFailure};
 
 use crate::nodes::{AnyNode, Node, NodeError, Value};
@@ -19,6 +21,8 @@ pub(super) struct Peer {
     node: Box<dyn AnyNode>,
     /// The way to call scripts that has worked last.
     script_call: Cell<ScriptCall>,
+    /// When to ask whether the node has got the current scripts, if it lacks them.
+    recheck_at: Cell<Option<Instant>>,
 }
 
 impl Peer {
@@ -31,7 +35,24 @@ impl Peer {
             } else {
                 ScriptCall::TEXT
             }),
+            recheck_at: Cell::new(None),
             node: Box::new(node),
+        }
+    }
+
+    /// Asks from time to time whether an operator has loaded the current scripts.
+    pub(super) async fn recheck_scripts(&self, now: Instant) {
+        let (call, due) = (self.script_call.get(), self.recheck_at.get());
+        if !call.is_released() || due.is_some_and(|at| now < at) {
+            return;
+        }
+        self.recheck_at.set(Some(now.saturating_add(SCRIPT_RECHECK)));
+        // The first call has just seen that they are missing.
+        if due.is_some()
+            && let Err(error) =
+                self.node.send(ScriptCall::PROBE.map(Vec::from).into(), ASK_TIMEOUT).await
+        {
+            self.script_call.set(call.after_probe(error.to_string().as_bytes()));
         }
     }
 

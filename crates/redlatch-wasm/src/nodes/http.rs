@@ -6,7 +6,6 @@ use std::string::{String, ToString as _};
 use std::time::Duration;
 
 use js_sys::{JSON, Math, Object, Promise, Reflect};
-use redlatch_core::wire;
 use redlatch_types::Vote;
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::JsFuture;
@@ -154,12 +153,7 @@ fn refused(status: u16, error: Option<&str>) -> NodeError {
         Some(error) => format!("HTTP {status}: {error}"),
         None => format!("HTTP {status}"),
     };
-    let is_denied = error.is_some_and(|error| wire::is_denied(error.as_bytes()));
-    if is_denied || matches!(status, 401 | 403) {
-        NodeError::new(text).denied()
-    } else {
-        NodeError::new(text)
-    }
+    if status == 403 { NodeError::new(text).denied() } else { NodeError::new(text) }
 }
 
 fn set(object: &Object, key: &str, value: &JsValue) {

@@ -13,7 +13,7 @@ use std::vec::Vec;
 use futures_util::future::join_all;
 use js_sys::{Array, JSON, JsString};
 use redlatch_core::load::{NO_PIPELINE_STATUSES, PIPELINE_PAUSE};
-use redlatch_core::recipes::is_suspension;
+use redlatch_core::recipes::QUOTA_WORDS;
 use redlatch_core::wire::ScriptCall;
 use redlatch_types::{Error, InvalidInput};
 use sha1_smol::Sha1;
@@ -134,7 +134,9 @@ impl Upstash {
     ) -> Result<Option<Array>, NodeError> {
         let body = stringify(&commands.iter().collect::<Array>())?;
         let page = self.proxy.post("/pipeline", &body, timeout).await?;
-        if NO_PIPELINE_STATUSES.contains(&page.status) && !is_suspension(page.text.as_bytes()) {
+        if NO_PIPELINE_STATUSES.contains(&page.status)
+            && !QUOTA_WORDS.iter().any(|it| page.text.contains(it))
+        {
             return Ok(None);
         }
         match page.json(error)?.dyn_into::<Array>() {

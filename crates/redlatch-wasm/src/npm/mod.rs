@@ -15,7 +15,8 @@ use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
 use redlatch_core::lists::{self, Comparison, Registration, Schedule};
-use redlatch_core::recipes::once;
+use redlatch_core::recipes::{Failure, once};
+use redlatch_core::wire::diagnosis::Diagnosis;
 use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,
@@ -29,7 +30,6 @@ use self::problem::{Invalid, Problem};
 use self::settings::Settings;
 use crate::clock::Clock;
 use crate::driver::{Driver, Host, Question, Target};
-use crate::requests;
 
 #[global_allocator]
 #[cfg(target_arch = "wasm32")]
@@ -286,9 +286,15 @@ impl Core {
         }
     }
 
-    /// As [`requests::is_denied`].
-    pub fn is_denied(&self, error: &[u8]) -> bool {
-        requests::is_denied(error)
+    /// Returns the [`Failure`] that this error of a node stands for, and passes on the advice if
+    /// the error is known.
+    pub fn diagnose(&self, this: &Loop, error: &[u8]) -> u32 {
+        let diagnosis = Diagnosis::of(error).inspect(|it| this.arg(it.advice().as_bytes(), true));
+        (match diagnosis {
+            Some(it) if it.is_suspension() => Failure::Suspended,
+            Some(it) if it.is_lasting() => Failure::Denied,
+            Some(_) | None => Failure::Outage,
+        }) as u32
     }
 
     /// Passes on the command that asks a node who holds the lock on the resources that were named.
@@ -316,6 +322,16 @@ impl Core {
             Err(ScriptFailure::Forbidden | ScriptFailure::Other) => -1,
             Err(ScriptFailure::Missing) => -2,
         }
+    }
+
+    /// As [`ScriptCall::after_probe`].
+    pub fn script_after_probe(&self, call: u16, error: &[u8]) -> u16 {
+        ScriptCall::from_bits(call).after_probe(error).to_bits()
+    }
+
+    /// As [`ScriptCall::is_released`].
+    pub fn script_is_released(&self, call: u16) -> bool {
+        ScriptCall::from_bits(call).is_released()
     }
 
     /// As [`ScriptCall::remembered`].
@@ -562,8 +578,12 @@ impl Host for Js {
         // JavaScript only takes notes of a response: the session is borrowed meanwhile.
         let none = JsValue::UNDEFINED;
         let Client { quorum, silent, .. } = &*driver.host.client;
-        for (node, response) in quorum.nodes().iter().zip(driver.session().responses()) {
-            if matches!(response, Response::Overdue) {
+        let session = driver.session();
+        for (node, (latest, telling)) in
+            quorum.nodes().iter().zip(session.responses().zip(session.explanation()))
+        {
+            let response = if let Event::Retrying { .. } = event { latest } else { telling };
+            if matches!(latest, Response::Overdue) {
                 silent.set(silent.get().union(NodeSet::from_iter([node])));
             }
             if matches!(kind, EventKind::Released | EventKind::Extended) {
@@ -578,6 +598,7 @@ impl Host for Js {
             let failure = failure.unwrap_or(&none);
             this.response(Vote::of(&response) as u32, or_negative(remaining), failure);
         }
+        drop(session);
         this.event(kind as u32, or_negative(time));
     }
 

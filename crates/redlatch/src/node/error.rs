@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use redlatch_core::wire::is_denied;
+use redlatch_core::wire::diagnosis::{Diagnosis, is_denied};
 use redlatch_types::redact;
 
 const PASSWORD: &str =
@@ -131,6 +131,6 @@ impl From<&redis::RedisError> for NodeError {
 /// Whether a server rejects writes because it is a replica. Redis before 7.0 puts the error into
 /// one about the script.
 pub(crate) fn is_read_only(error: &redis::RedisError) -> bool {
-    error.code() == Some("READONLY")
-        || error.detail().is_some_and(|detail| detail.contains("READONLY You can't write"))
+    let is_read_only = |text: &str| Diagnosis::of(text.as_bytes()) == Some(Diagnosis::ReadOnly);
+    error.code().into_iter().chain(error.detail()).any(is_read_only)
 }

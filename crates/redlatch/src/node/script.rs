@@ -3,9 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
+use redlatch_core::settings::SCRIPT_RECHECK;
 use redlatch_core::wire::{ScriptCall, ScriptFailure, VERSIONS};
 
 use super::{Connection, Node, NodeError, NodeErrorKind};
+use crate::clock;
 use crate::diagnostic::Problem;
 
 /// Runs the `EVALSHA` of a script, in whatever way the node allows.
@@ -83,6 +85,9 @@ impl Call {
         node: &Node,
         command: impl FnOnce() -> Result<redis::Cmd, NodeError>,
     ) {
+        if self.way.is_released() {
+            recheck_scripts(node, self.way.remembered());
+        }
         if self.refusal.is_none() {
             return;
         }
@@ -95,6 +100,23 @@ impl Call {
             node.report(Problem::MissingScripts { scripts: lacking.map(|it| it.name).collect() });
         }
     }
+}
+
+/// Asks in the background, from time to time, whether an operator has loaded the current scripts.
+fn recheck_scripts(node: &Node, way: ScriptCall) {
+    let now = clock::now();
+    let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
+    let due = node.recheck_scripts_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    // The first call has just seen that they are missing.
+    let (Ok(1..), Some(connection)) = (due, node.connection_if_up()) else { return };
+    let script_call = node.script_call.clone();
+    tokio::spawn(clock::timeout(node.ask_timeout(), async move {
+        if let Some(error) =
+            connection.error_of(redis::Cmd::new().arg(&ScriptCall::PROBE).clone()).await
+        {
+            script_call.store(way.after_probe(error.text.as_bytes()).to_bits(), Ordering::Relaxed);
+        }
+    }));
 }
 
 pub(crate) fn args(command: &redis::Cmd) -> Vec<&[u8]> {

@@ -80,9 +80,19 @@ impl ServerInfo {
 
     /// Name and version of the server.
     pub(crate) fn version(&self) -> Option<String> {
-        let valkey = field(&self.server, "valkey_version:").map(|it| format!("Valkey {it}"));
-        let redis = || field(&self.server, "redis_version:").map(|it| format!("Redis {it}"));
-        valkey.or_else(redis).map(|version| redact(&version))
+        self.product().map(|(name, version)| redact(&format!("{name} {version}")))
+    }
+
+    /// Other servers also report a fixed `redis_version`, which says nothing about them.
+    fn product(&self) -> Option<(&'static str, &str)> {
+        let version =
+            |name: &str| field(&self.server, &format!("{}_version:", name.to_lowercase()));
+        let names = ["Valkey", "Kvrocks", "Dragonfly", "Garnet", "Redis"];
+        names.into_iter().find_map(|name| Some((name, version(name)?)))
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.has_mode("cluster")
     }
 
     pub(crate) fn has_append_only_file(&self) -> Option<bool> {
@@ -146,8 +156,7 @@ impl ServerInfo {
     }
 
     fn age(&self) -> Option<Problem> {
-        // Valkey reports the version of the Redis that it came from, 7.2.
-        let version = field(&self.server, "redis_version:")?;
+        let (_, version) = self.product().filter(|(name, _)| *name == "Redis")?;
         let mut numbers = version.split('.').map(str::parse::<u32>);
         let is_old = (numbers.next()?.ok()?, numbers.next()?.ok()?) < MIN_VERSION;
         is_old.then(|| Problem::OldServer { version: redact(version) })

@@ -140,6 +140,7 @@ async fn operate(
 #[expect(clippy::wildcard_enum_match_arm, reason = "no row expects another error")]
 fn outcome_of(error: &Error) -> &'static str {
     match error {
+        _ if error.is_denied() => "denied",
         Error::Contended { .. } => "contended",
         Error::NoQuorum { .. } => "outage",
         Error::Blocked { .. } => "blocked",

@@ -81,7 +81,7 @@ async fn an_error_names_each_node_that_could_not_be_asked() {
     assert!(failed >= 2, "{votes}");
     let text = error.to_string();
     for (name, vote) in votes.iter() {
-        let is_named = text.contains(&format!("{name}: "));
+        let is_named = [": ", ", "].iter().any(|next| text.contains(&format!("{name}{next}")));
         assert_eq!(is_named, matches!(vote, Vote::Failed(_)), "{text}");
     }
 }

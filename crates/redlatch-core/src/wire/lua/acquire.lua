@@ -19,7 +19,7 @@
 --@include restart_guard
 local held, proposal = redis.call('GET', LOCK), tonumber(PROPOSAL)
 -- Adding 0 raises an error if the stored fence is not a number.
-local fence = (proposal > 0 and redis.call('GET', FENCE) or 0) + 0
+local fence = tonumber(proposal > 0 and redis.call('GET', FENCE) or 0) + 0
 --@include now
 -- Its own token is accepted: a client sends a command again if the answer was lost.
 if held and held ~= TOKEN then

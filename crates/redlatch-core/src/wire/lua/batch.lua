@@ -36,7 +36,7 @@
 
 if KINDS == '' then
   --@include run_id
-  return string.find(redis.call('INFO', 'server'), '_mode:standalone') and run_id or ''
+  return string.find(server, '_mode:standalone') and run_id or ''
 end
 
 -- `try` gives a table for a key of another type, which must not fail its neighbours.

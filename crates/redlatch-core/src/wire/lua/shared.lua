@@ -40,6 +40,8 @@ local is_in = redis.call('ZSCORE', READERS, TOKEN)
 local function update_key(fence)
   local last = redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
   if last then
+    -- `math.max` of Lua 5.4 takes no strings.
+    last = tonumber(last)
     if fence then
       local expiry = math.max(math.floor(fence / 1000), last) + RETENTION
       redis.call('SET', FENCE, string.format('0%.0f', fence), 'PXAT', string.format('%.0f', expiry))
@@ -75,8 +77,9 @@ if COMMAND == 'release' then
 end
 
 local stored = (number > 0 or COMMAND == 'extend') and redis.call('GET', FENCE) or ''
--- Adding 0 raises an error if the stored fence is not a number.
-local fence, is_of_readers = ('0' .. stored) + 0, string.sub(stored, 1, 1) == '0'
+-- Adding 0 raises an error if the stored fence is not a number. Without `tonumber`, gopher-lua
+-- would read the leading zero as the sign of an octal number.
+local fence, is_of_readers = tonumber('0' .. stored) + 0, string.sub(stored, 1, 1) == '0'
 -- A reader that is gone is not added again: a writer may have held the lock since (R10).
 if COMMAND ~= 'acquire' and not is_in then return {REJECTED} end
 if COMMAND == 'seal' then

@@ -8,12 +8,17 @@ import { ask } from "../look.js";
 import type { Node } from "../node.js";
 import { BATCH_TEXT } from "./script.js";
 
+/** The pause after a check that has shown that the node cannot have batches. */
+const REFUSAL_MS = 3_600_000;
+
 export class ShardCheck {
     hasPassed = false;
     readonly #node: Node;
     /** A result does not last, because the application's client reconnects without telling us. */
     #dueAt = -Infinity;
     #pause = MIN_CHECK_PAUSE;
+    /** Whether a server has said who it is. Until then, one command is enough for a check. */
+    #isIdentified = false;
 
     constructor(node: Node) {
         this.#node = node;
@@ -23,10 +28,7 @@ export class ShardCheck {
     allowsBatch(key: string): boolean {
         if (performance.now() >= this.#dueAt) {
             this.#note(false, Infinity);
-            hasAllKeys(this.#node, key, this.#pause > MIN_CHECK_PAUSE).then(
-                (hasAll) => this.#note(hasAll, MAX_CHECK_PAUSE),
-                () => this.#backOff(),
-            );
+            void this.#check(key);
         }
         return this.hasPassed;
     }
@@ -38,6 +40,26 @@ export class ShardCheck {
     batchFailed(): void {
         // All batches of a burst fail together, which counts once.
         if (this.hasPassed) this.#backOff();
+    }
+
+    async #check(key: string): Promise<void> {
+        const samples = this.#isIdentified ? SHARD_SAMPLES : 1;
+        this.#isIdentified = false;
+        try {
+            const servers = await serversOf(
+                this.#node,
+                key,
+                samples,
+                this.#pause > MIN_CHECK_PAUSE,
+            );
+            this.#isIdentified = servers.size === 1 && !servers.has("");
+            if (!this.#isIdentified) this.#note(false, REFUSAL_MS);
+            else if (samples === 1) this.#note(false, 0);
+            else this.#note(true, MAX_CHECK_PAUSE);
+        } catch (error) {
+            if (/run_id|INFO/.test(`${error}`)) this.#note(false, REFUSAL_MS);
+            else this.#backOff();
+        }
     }
 
     #backOff(): void {
@@ -52,19 +74,24 @@ export class ShardCheck {
 }
 
 /**
- * Whether all keys that resemble `key` lead to one standalone server. After a failure, it
+ * The ids of the standalone servers to which keys that resemble `key` lead. After a failure, it
  * `sendsScript` first. All commands leave at once, because a later one could follow the
  * application's `QUIT`. None is a bare `INFO`, on which some proxies close the connection.
  */
-async function hasAllKeys(node: Node, key: string, sendsScript: boolean): Promise<boolean> {
+async function serversOf(
+    node: Node,
+    key: string,
+    samples: number,
+    sendsScript: boolean,
+): Promise<Set<string>> {
     const serverOf = (head: string[], sample: number): Promise<string> =>
         ask(node, [...head, "1", variant(key, sample), ""]).then(textOf);
     // A user who may not send scripts needs only the calls by hash.
     if (sendsScript) serverOf(["EVAL", BATCH_TEXT], 0).catch(() => {});
     const servers = await Promise.all(
-        Array.from({ length: SHARD_SAMPLES }, (_, sample) => serverOf(["EVALSHA", BATCH], sample)),
+        Array.from({ length: samples }, (_, sample) => serverOf(["EVALSHA", BATCH], sample)),
     );
-    return servers.every((server) => server !== "" && server === servers[0]);
+    return new Set(servers);
 }
 
 /** A key that begins and ends like `key`, so that the user has the right to it. */

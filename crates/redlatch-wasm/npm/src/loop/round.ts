@@ -45,6 +45,10 @@ class SendOptions {
         return this.#round.timeout;
     }
 
+    get isRelease(): boolean {
+        return this.#round.op === Op.Release;
+    }
+
     #signal(): Signal {
         return this.#round.signal;
     }

@@ -1,6 +1,6 @@
 // Turns what the module reports about the nodes into votes, errors and warnings.
 import type { Context } from "../context.js";
-import { type Core, encode } from "../core.js";
+import { type Core, decode, encode } from "../core.js";
 import {
     type AcquireError,
     DeadlineExceededError,
@@ -12,7 +12,7 @@ import {
 } from "../error.js";
 import { warn } from "../events.js";
 import type { Peer } from "../scripts.js";
-import { Vote as Answer, WRONG_TYPE } from "../constants.js";
+import { Vote as Answer, Failure, WRONG_TYPE } from "../constants.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Pending]: "silent",
@@ -40,9 +40,26 @@ export function voteOf(
     };
 }
 
+/** The meaning of a node's error, and the advice for it if the core knows it. */
+function diagnose(core: Core, { code = "", message }: NodeError): [Failure, string | undefined] {
+    let advice: string | undefined;
+    const listener = { arg: (text: Uint8Array) => (advice = decode(text)) };
+    const failure = core.diagnose(listener, encode(`${code} ${message}`));
+    // Webdis refuses with this status alone.
+    return [code === "HTTP_403" && !advice ? Failure.Denied : failure, advice];
+}
+
 /** Whether a node would answer the same again. @internal */
-export function isDenied(core: Core, { code, message }: NodeError): boolean {
-    return core.is_denied(encode(`${code} ${message}`));
+export function isDenied(core: Core, error: NodeError): boolean {
+    return diagnose(core, error)[0] !== Failure.Outage;
+}
+
+/** The kind of the denial, if the nodes that do not deny access are no majority. */
+export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefined {
+    const failures = votes.flatMap(({ error }) => (error ? diagnose(core, error)[0] : []));
+    const denials = failures.filter((failure) => failure !== Failure.Outage);
+    if (denials.length === 0 || 2 * denials.length < votes.length) return undefined;
+    return denials.includes(Failure.Suspended) ? Failure.Suspended : Failure.Denied;
 }
 
 /** Whether too few nodes have answered an attempt. Some errors may concern only its key. */
@@ -57,15 +74,28 @@ export function mayHaveKey(vote: Vote): boolean {
     return vote.vote === "accepted" || isOverdue(vote);
 }
 
-export function noQuorum(names: string, votes: readonly Vote[]): AcquireError {
-    const needed = Math.floor(votes.length / 2) + 1;
-    const hint = votes.some(isOverdue) ? "; distant ones need more `nodeTimeout`" : "";
-    const text = `${names} cannot be locked: too few nodes accepted (${needed} of ${votes.length} needed${hint})`;
-    return new NoQuorumError(text, votes);
+export function noQuorum(core: Core, names: string, votes: readonly Vote[]): AcquireError {
+    const failed = votes.filter(({ error }) => error).length;
+    const count =
+        votes.length > 1 && failed > 0 ? `, because ${failed} of ${votes.length} nodes failed` : "";
+    return withAdvice(core, new NoQuorumError(`${names} cannot be locked${count}`, votes));
+}
+
+function withAdvice(core: Core, error: AcquireError): AcquireError {
+    const advice = error.votes.map((vote) =>
+        isOverdue(vote)
+            ? "if the nodes are far away, raise `nodeTimeout`"
+            : vote.error && diagnose(core, vote.error)[1],
+    );
+    error.message = [error.message, ...new Set(advice)].filter(Boolean).join("; ");
+    return Object.assign(
+        error,
+        denialOf(core, error.votes) === Failure.Denied && { isDenied: true },
+    );
 }
 
 export function deadlineExceeded(
-    { nodes }: Context,
+    { core, nodes }: Context,
     names: string,
     votes: readonly Vote[],
     isContended: boolean,
@@ -73,8 +103,8 @@ export function deadlineExceeded(
     const silent = nodes[votes.findIndex((it) => it.vote === "silent")];
     // If the lock was contended, the nodes do answer.
     const hint = !isContended && silent?.timeoutHint;
-    const text = `${names} was not locked: the wait ended before enough nodes answered`;
-    return new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes);
+    const text = `${names} was not locked: the wait ended before enough nodes accepted`;
+    return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
 }
 
 /** Warns of a client with `count` nodes that has a lock on the `common` ones, which are bits. */

@@ -2,7 +2,8 @@ import { InvalidRequestError, nodeError } from "../error.js";
 import type { Node, Reply, Signal, Subscription } from "../node.js";
 import { type Server, addressOf, addressOfUrl } from "./address.js";
 import { corkOf } from "./cork.js";
-import { duplicateOf, firstKey, isReadOnly, sleep, watchdogOf } from "./watchdog.js";
+import { detourOf, duplicateOf, firstKey, isReadOnly, sleep } from "./detour.js";
+import { watchLogin } from "./login.js";
 
 /** What this package uses of a client, or a cluster, of ioredis. */
 export interface IoredisLike {
@@ -52,8 +53,9 @@ export function commands(client: IoredisLike, name?: string): Node {
     const options: Options = client.options ?? {};
     const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
     const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
-    const watchdog = watchdogOf(client);
+    const detour = detourOf(client, call);
     const cork = corkOf(client);
+    const refusal = watchLogin(client);
     return {
         // By Sentinel, every client has the same host, which is not used.
         ...named(
@@ -73,17 +75,13 @@ export function commands(client: IoredisLike, name?: string): Node {
             !redisOptions?.socketTimeout && {
                 timeoutHint: "if idle connections get dropped, set `redisOptions.socketTimeout`",
             }),
-        send(args) {
+        send(args, options?: { signal: Signal; isRelease?: boolean }) {
+            if (refusal()) return Promise.reject(refusal());
             cork(args);
-            const reply = call(client, args);
-            watchdog?.watch(args, reply);
-            return reply.then(hasStringNumbers ? withNumbers : undefined, rethrowForIoredis);
+            const reply = detour?.send(args, options?.isRelease === true) ?? call(client, args);
+            return hasStringNumbers ? reply.then(withNumbers) : reply;
         },
     };
-}
-
-function rethrowForIoredis(error: unknown): never {
-    return rethrowWithAdvice(error, "if this lasts, set `reconnectOnError` of ioredis");
 }
 
 /** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */
@@ -134,6 +132,7 @@ type Subscribe = NonNullable<Node["subscribe"]>;
 
 function ioredisSubscriber(client: any): Subscribe {
     return async (channel, listener, subscription) => {
+        if (client.status === "end") return subscription.abort();
         const own = duplicateOf(client);
         const end = (): void => subscription.abort();
         own.on("error", end)
@@ -150,15 +149,30 @@ function ioredisSubscriber(client: any): Subscribe {
     };
 }
 
-/** For node-redis and for Bun, whose clients differ in how they tell of their end. */
-function subscriber(client: any): Subscribe {
+function nodeRedisSubscriber(client: any): Subscribe {
+    return async (channel, listener, subscription) => {
+        if (client.isOpen === false) return subscription.abort();
+        const socket = { ...client.options?.socket, reconnectStrategy: false };
+        const own = client.duplicate({ socket });
+        const end = (): void => subscription.abort();
+        own.on("error", end).unref();
+        client.on("end", end);
+        onEnd(subscription, () => client.off("end", end));
+        // A client that is destroyed before it has its socket goes on to connect, and stays open.
+        own.once("connect", () =>
+            onEnd(subscription, () => (own.destroy ?? own.disconnect).call(own)),
+        );
+        await own.connect();
+        await own.subscribe(channel, (message: unknown) => listener(`${message}`));
+    };
+}
+
+function bunSubscriber(client: any): Subscribe {
     return async (channel, listener, subscription) => {
         const own = await client.duplicate();
-        const end = (): void => subscription.abort();
-        if (own.on) own.on("error", end).unref();
-        else own.onclose = end;
+        own.onclose = () => subscription.abort();
         const connected = own.connect();
-        onEnd(subscription, () => (own.destroy ?? own.disconnect ?? own.close).call(own));
+        onEnd(subscription, () => own.close());
         await connected;
         await own.subscribe(channel, (message: unknown) => listener(`${message}`));
     };
@@ -183,6 +197,12 @@ export interface NodeRedisLike {
 
 /** A node by a connected client of node-redis that the application has already. */
 export function nodeRedis(client: NodeRedisLike, name?: string): Node {
+    const refusal = watchLogin(client);
+    const explain = (error: Error): never => {
+        // Only a command that is still in the client's queue can be aborted.
+        if (error?.message !== "The command was aborted") return rethrowWithAdvice(error);
+        throw refusal() ?? nodeError({ message: "not connected in time" });
+    };
     return {
         ...named(name),
         address: nodeRedisAddress(client),
@@ -191,13 +211,16 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
         ...("duplicate" in client &&
             !("masters" in client || "getSentinelNode" in client) && {
                 isOrdered: true,
-                subscribe: subscriber(client),
+                subscribe: nodeRedisSubscriber(client),
             }),
         // node-redis cannot replace a connection without failing the application's commands.
         ...(!hasPings(client) && {
             timeoutHint: "if idle connections get dropped, set `pingInterval` of node-redis",
         }),
-        send: (args, { signal }) => sendCommand(client, args, signal).catch(rethrowWithAdvice),
+        send: (args, { signal }) =>
+            refusal()
+                ? Promise.reject(refusal())
+                : sendCommand(client, args, signal).catch(explain),
     };
 }
 
@@ -215,9 +238,10 @@ function hasPings(client: any): boolean {
 }
 
 /** Says what to do about a connection to a former primary. */
-function rethrowWithAdvice(error: unknown, advice = "close the client and reconnect"): never {
+function rethrowWithAdvice(error: unknown): never {
     if (!isReadOnly(error)) throw error;
-    const message = `READONLY the server is a replica, as after a failover; ${advice}`;
+    const message =
+        "READONLY the server is a replica; after a failover, close the client and reconnect";
     throw nodeError({ message, code: "READONLY" });
 }
 
@@ -256,7 +280,7 @@ export function bunRedis(
         timeoutHint: PING_HINT,
         send: ([command = "", ...args]) =>
             client.send(command, args).catch(rethrowWithAdvice) as Promise<Reply>,
-        subscribe: subscriber(client),
+        subscribe: bunSubscriber(client),
     };
 }
 

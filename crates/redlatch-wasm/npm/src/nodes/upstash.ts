@@ -3,7 +3,7 @@ import {
     ASSUMED_TRIP,
     NO_PIPELINE_STATUSES,
     PIPELINE_PAUSE,
-    SUSPENSIONS,
+    QUOTA_WORDS,
     WAITING_TRIPS,
 } from "../constants.js";
 import { InvalidRequestError, NodeError, answeredError } from "../error.js";
@@ -165,5 +165,5 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
 function unlessPathIsMissing(error: NodeError): void {
     const { message } = error;
     const isRefused = NO_PIPELINE_STATUSES.some((status) => message.startsWith(`HTTP ${status}`));
-    if (!isRefused || SUSPENSIONS.some((words) => message.includes(words))) throw error;
+    if (!isRefused || QUOTA_WORDS.some((words) => message.includes(words))) throw error;
 }

@@ -78,7 +78,7 @@ impl Semaphore {
             ),
         };
         // Names the semaphore instead of one permit.
-        search.run().await.map_err(|error| error.about(&Resources::from(&*self.name)))
+        search.run().await.map_err(|error| error.of_semaphore(&self.name))
     }
 
     /// Acquires a permit if there is one.

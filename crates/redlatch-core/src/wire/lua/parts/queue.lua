@@ -7,7 +7,8 @@ end
 -- For how many ms a waiting writer still keeps new readers out, if one does (R19).
 local function wanted()
   local score = range(WANTED_SCORE, POLLER_SCORE, '0', '1')[2]
-  local left = score and NOW and score - WANTED_SCORE - NOW
+  -- In Lua 5.4 the difference is a float, which Dragonfly would answer as a string.
+  local left = score and NOW and math.floor(score - WANTED_SCORE - NOW)
   -- A mark that lasts for longer was set before this node's clock was set back.
   return left and left >= 0 and left <= PLACE_MS and left
 end

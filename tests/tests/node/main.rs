@@ -5,6 +5,8 @@
 //! each command. The test reads the server's time before and after it. If the command ran at the
 //! edge of two milliseconds, nobody can tell in which of them, and the sequence ends there.
 
+mod lua54;
+
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 

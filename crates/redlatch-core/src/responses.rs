@@ -1,0 +1,162 @@
+//! The answers of the nodes that explain an event.
+
+use core::time::Duration;
+
+use crate::command::{CommandId, Kind, Question, Reply};
+use crate::quorum::{MAX_NODES, NodeId, NodeSet};
+use crate::time::Instant;
+
+/// A node's answer to the latest question of a [`Session`](crate::Session).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Response<E = ()> {
+    /// It did what it was asked. If that was a release, there may have been nothing to delete.
+    Accepted,
+    /// It did not, because its key has another token, or none.
+    Rejected {
+        /// How long the key still lives, if the node says so.
+        remaining: Option<Duration>,
+    },
+    /// It does not vote yet, because it may have forgotten locks (R16).
+    Quarantined {
+        /// When it votes again.
+        remaining: Duration,
+    },
+    /// It could not be asked, or its answer was not understood.
+    Failed(E),
+    /// It has not answered in time.
+    Overdue,
+    /// It had not answered yet when the result was clear. This says nothing about its health.
+    Pending,
+}
+
+impl<E> Response<E> {
+    /// The response that a reply to this command is.
+    #[must_use]
+    pub const fn of(id: &CommandId, reply: &Reply) -> Self {
+        match *reply {
+            Reply::Accepted { .. } => Self::Accepted,
+            Reply::Rejected { .. } if matches!(id.kind, Kind::Release) => Self::Accepted,
+            Reply::Rejected { remaining, .. } => Self::Rejected { remaining },
+            Reply::Quarantined { remaining } => Self::Quarantined { remaining },
+            Reply::Unknown => Self::Overdue,
+        }
+    }
+
+    const fn as_ref(&self) -> Response<&E> {
+        match self {
+            Self::Accepted => Response::Accepted,
+            Self::Rejected { remaining } => Response::Rejected { remaining: *remaining },
+            Self::Quarantined { remaining } => Response::Quarantined { remaining: *remaining },
+            Self::Failed(error) => Response::Failed(error),
+            Self::Overdue => Response::Overdue,
+            Self::Pending => Response::Pending,
+        }
+    }
+}
+
+/// The responses to the latest question, and to the earlier tries of the same call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Responses<E> {
+    pub(crate) question: Option<Question>,
+    /// When each node should have answered.
+    pub(crate) due: Instant,
+    /// The question that was asked since, and when it is due. It waits until the event that ended
+    /// the one before it was reported: a late timer can end an extension when the next one begins.
+    next: Option<(Question, Instant)>,
+    by_node: [Response<E>; MAX_NODES],
+    /// The nodes whose entry answers the latest question, and not an earlier try.
+    current: NodeSet,
+    /// The nodes that have answered anything since the try that was due at `heard_by`. Tries can
+    /// follow each other so quickly that a hung node is never late for the latest one.
+    heard: NodeSet,
+    heard_by: Instant,
+}
+
+impl<E> Responses<E> {
+    pub(crate) const NEW: Self = Self {
+        question: None,
+        due: Instant::ZERO,
+        next: None,
+        by_node: [const { Response::Pending }; MAX_NODES],
+        current: NodeSet::EMPTY,
+        heard: NodeSet::EMPTY,
+        heard_by: Instant::ZERO,
+    };
+
+    pub(crate) const fn ask(&mut self, question: Question, due: Instant) {
+        self.next = Some((question, due));
+    }
+
+    /// Goes on to the question that was asked last.
+    pub(crate) fn begin(&mut self, now: Instant) {
+        let Some((question, due)) = self.next.take() else { return };
+        if !self.is_about(&question) {
+            *self = Self { heard_by: due, ..Self::NEW };
+        } else if self.question != Some(question) {
+            for node in NodeSet::first(MAX_NODES) {
+                // An earlier yes does not explain a later failure.
+                match self.by_node[node.index()] {
+                    _ if self.is_hung(node, now) => self.by_node[node.index()] = Response::Overdue,
+                    Response::Accepted => self.by_node[node.index()] = Response::Pending,
+                    Response::Rejected { .. }
+                    | Response::Quarantined { .. }
+                    | Response::Failed(_)
+                    | Response::Overdue
+                    | Response::Pending => {}
+                }
+            }
+            self.current = NodeSet::EMPTY;
+            if now >= self.heard_by {
+                (self.heard, self.heard_by) = (NodeSet::EMPTY, due);
+            }
+        }
+        (self.question, self.due) = (Some(question), due);
+    }
+
+    /// Notes a response. The failure of a command that `is_cut_short` replaces no earlier failure.
+    pub(crate) fn note(&mut self, id: &CommandId, response: Response<E>, is_cut_short: bool) {
+        let is_current = self.question == Some(id.question());
+        let is_late = self.is_about(&id.question()) && !self.current.contains(id.node);
+        let is_failure = matches!(response, Response::Failed(_));
+        let entry = &mut self.by_node[id.node.index()];
+        if is_current {
+            self.current.insert(id.node);
+        } else if !is_late {
+            return;
+        } else if matches!(response, Response::Accepted) {
+            // It came too late to count, but shows that the node answers.
+            return self.heard.insert(id.node);
+        }
+        self.heard.insert(id.node);
+        if !(is_cut_short && is_failure && matches!(entry, Response::Failed(_))) {
+            *entry = response;
+        }
+    }
+
+    pub(crate) fn latest(&self, node: NodeId, now: Instant) -> Response<&E> {
+        match (self.current.contains(node), now >= self.due) {
+            (true, _) => self.by_node[node.index()].as_ref(),
+            (false, true) => Response::Overdue,
+            (false, false) => Response::Pending,
+        }
+    }
+
+    pub(crate) fn most_telling(&self, node: NodeId, now: Instant) -> Response<&E> {
+        if self.is_hung(node, now) {
+            Response::Overdue
+        } else {
+            self.by_node[node.index()].as_ref()
+        }
+    }
+
+    /// Whether a node has been silent for a node timeout, with no error that would say more.
+    fn is_hung(&self, node: NodeId, now: Instant) -> bool {
+        let is_silent = now >= self.heard_by && !self.heard.contains(node)
+            || now >= self.due && !self.current.contains(node);
+        is_silent && !matches!(self.by_node[node.index()], Response::Failed(_))
+    }
+
+    fn is_about(&self, question: &Question) -> bool {
+        self.question.is_some_and(|latest| latest.is_same_call(question))
+    }
+}

@@ -1,0 +1,137 @@
+//! Recognises the errors of servers, for all clients and the health check.
+
+use super::call::contains;
+
+/// The known cause of an error that a node has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Diagnosis {
+    /// The password or token is missing or wrong.
+    Login,
+    /// The user lacks the right to a command or a key.
+    Rights,
+    /// Scripts may not call `TIME`.
+    NoTime,
+    /// Scripts may not call `INFO`.
+    NoInfo,
+    /// Scripts may not call another command, or use a key.
+    ScriptRefused,
+    /// The node lacks the scripts, and the user may not send them.
+    NoScripts,
+    /// A managed service has suspended the database.
+    Quota,
+    /// The server is a part of a cluster, and another part has the key.
+    Cluster,
+    Full,
+    ReadOnly,
+    Loading,
+    Busy,
+    CannotSave,
+    NoReplicas,
+    TooManyClients,
+}
+
+/// The first sign that an error contains decides. Redis 6.2, proxies and client libraries put words
+/// of their own before the server's, and some replace its code.
+const SIGNS: &[(&str, Diagnosis)] = {
+    use Diagnosis::*;
+    &[
+        ("has no scripts", NoScripts),
+        ("may not call TIME", NoTime),
+        ("may not call INFO", NoInfo),
+        ("user executing the script", ScriptRefused),
+        ("ACL failure", ScriptRefused),
+        ("command is not allowed from", ScriptRefused),
+        ("command called from", ScriptRefused),
+        // The limits of Upstash for a day, a month, storage and money. Those for a second pass.
+        ("request limit exceeded", Quota),
+        ("requests limit exceeded", Quota),
+        ("quota exceeded", Quota),
+        ("temporarily rate-limited", Quota),
+        ("NOAUTH", Login),
+        ("WRONGPASS", Login),
+        ("error: unauthenticated", Login),
+        ("authentication failed", Login),
+        ("without any password configured", Login),
+        ("HTTP 401", Login),
+        ("NOPERM", Rights),
+        ("MOVED", Cluster),
+        ("ASK", Cluster),
+        ("OOM", Full),
+        ("READONLY", ReadOnly),
+        ("LOADING", Loading),
+        ("BUSY", Busy),
+        ("MISCONF", CannotSave),
+        ("NOREPLICAS", NoReplicas),
+        ("max number of clients", TooManyClients),
+    ]
+};
+
+impl Diagnosis {
+    /// Returns `None` for an error that is not known. Such an error is quoted, and gets no advice.
+    #[must_use]
+    pub fn of(error: &[u8]) -> Option<Self> {
+        // A client that follows redirections has failed for another reason.
+        let is_followed = contains(error, b"redirections");
+        let known = SIGNS.iter().find(|(sign, _)| has_words(error, sign.as_bytes()));
+        known.map(|(_, diagnosis)| *diagnosis).filter(|_| !is_followed)
+    }
+
+    /// Whether the node answers the same however often it is asked.
+    #[must_use]
+    pub const fn is_lasting(self) -> bool {
+        self.is_suspension()
+            || matches!(
+                self,
+                Self::Login | Self::Rights | Self::NoTime | Self::NoInfo | Self::ScriptRefused
+            )
+    }
+
+    /// Whether it lasts, but ends without a change to the client or its user.
+    #[must_use]
+    pub const fn is_suspension(self) -> bool {
+        matches!(self, Self::Quota | Self::NoScripts)
+    }
+
+    /// Says what to do.
+    #[must_use]
+    pub const fn advice(self) -> &'static str {
+        match self {
+            Self::Login => "correct the user and the password, or the token",
+            Self::Rights => "give the user the rights that docs/permissions.md lists",
+            Self::NoTime => "allow TIME (+time), or use the plain dialect, which does not need it",
+            Self::NoInfo => "allow INFO (+info), or leave the restart guard out",
+            Self::ScriptRefused => {
+                "allow the commands that docs/permissions.md lists; `ACL LOG` names a missing right"
+            }
+            Self::NoScripts => "load the scripts after each start of the server",
+            Self::Quota => "raise the limit of the database, or wait until it is reset",
+            Self::Cluster => {
+                "list the whole Redis Cluster as one node, with redis+cluster:// or a cluster client"
+            }
+            Self::Full => "free memory, or raise `maxmemory`",
+            Self::ReadOnly => "connect to a primary instead",
+            Self::Loading => "wait until it has loaded its data",
+            Self::Busy => "end the script that blocks it (`SCRIPT KILL`)",
+            Self::CannotSave => {
+                "let the server write to its disk again: its log says why it cannot"
+            }
+            Self::NoReplicas => "set `min-replicas-to-write 0`",
+            Self::TooManyClients => "raise `maxclients`, or close connections that are not used",
+        }
+    }
+}
+
+/// Whether the error that a node answered denies access or says that a quota is used up: it stays
+/// the same however often the node is asked.
+#[must_use]
+pub fn is_denied(error: &[u8]) -> bool {
+    Diagnosis::of(error).is_some_and(Diagnosis::is_lasting)
+}
+
+/// Whether `words` stand in `error`, and not inside longer words.
+fn has_words(error: &[u8], words: &[u8]) -> bool {
+    let is_letter = |at: usize| error.get(at).is_some_and(u8::is_ascii_alphabetic);
+    error.windows(words.len()).enumerate().any(|(at, window)| {
+        window == words && !is_letter(at.wrapping_sub(1)) && !is_letter(at + words.len())
+    })
+}

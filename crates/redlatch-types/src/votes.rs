@@ -1,0 +1,208 @@
+//! The answers of the nodes, which explain an error.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redlatch_core::wire::diagnosis::Diagnosis;
+use redlatch_core::{Response, Session};
+
+use crate::human::Human;
+use crate::redact::redact;
+
+/// The answer of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Vote {
+    /// It did what it was asked.
+    Accepted,
+    /// It did not, because its key has another token, or none.
+    Rejected {
+        /// How long the key still lives, if the node says so.
+        remaining: Option<Duration>,
+    },
+    /// It does not vote yet, because it may have forgotten locks.
+    Quarantined {
+        /// When it votes again.
+        remaining: Duration,
+    },
+    /// It could not be asked, or answered with an error. This is the reason, without credentials or
+    /// tokens.
+    Failed(String),
+    /// It had not answered when the vote was decided.
+    NoAnswer,
+}
+
+impl Vote {
+    /// The failure of a node whose timeout has passed.
+    #[doc(hidden)]
+    pub const TIMED_OUT: &str = "no answer in time";
+
+    /// The vote of a node that gave this response. The text of a failure is [redacted](redact).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of<E: fmt::Display>(response: Response<E>) -> Self {
+        match response {
+            Response::Accepted => Self::Accepted,
+            Response::Rejected { remaining } => Self::Rejected { remaining },
+            Response::Quarantined { remaining } => Self::Quarantined { remaining },
+            Response::Failed(error) => Self::Failed(redact(&error.to_string())),
+            Response::Overdue | Response::Pending => Self::NoAnswer,
+        }
+    }
+
+    /// Whether the text of a failure shows that the node was not reached. Any other failure may be
+    /// an answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unreachable(error: &str) -> bool {
+        const SIGNS: [&str; 8] = [
+            "no answer",
+            "not connected within",
+            "connection refused",
+            "unreachable",
+            "no route",
+            "failed to lookup",
+            "no such file",
+            "timed out",
+        ];
+        let code = error.split(' ').next().unwrap_or_default();
+        let has_code = code.bytes().all(|byte| byte.is_ascii_uppercase());
+        !has_code && SIGNS.iter().any(|sign| error.to_lowercase().contains(sign))
+    }
+}
+
+impl fmt::Display for Vote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Accepted => f.write_str("yes"),
+            Self::Rejected { remaining: Some(remaining) } => {
+                write!(f, "no, for {} more", Human(*remaining))
+            }
+            Self::Rejected { remaining: None } => f.write_str("no"),
+            Self::Quarantined { remaining } => {
+                write!(f, "restarted, votes in {}", Human(*remaining))
+            }
+            Self::Failed(error) => f.write_str(error),
+            Self::NoAnswer => f.write_str("no answer yet"),
+        }
+    }
+}
+
+/// The answers of all nodes, in the order in which the nodes were listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Votes {
+    pub(crate) nodes: Vec<(Arc<str>, Vote)>,
+    /// The nodes whose time to answer has passed, as bits.
+    overdue: u32,
+    /// The votes are those on a permit of a semaphore.
+    pub(crate) are_on_permit: bool,
+    /// So many nodes deny access that the others are no majority.
+    pub(crate) is_denied: bool,
+}
+
+impl Votes {
+    /// The most telling responses to a session, from the nodes with these names.
+    #[doc(hidden)]
+    pub fn of<E: fmt::Display>(
+        names: impl Iterator<Item = Arc<str>>,
+        session: &Session<E>,
+    ) -> Self {
+        let nodes = names.zip(session.explanation().map(Vote::of)).collect();
+        let bit = |(index, response)| u32::from(matches!(response, Response::Overdue)) << index;
+        let overdue = session.explanation().enumerate().map(bit).sum();
+        Self { overdue, is_denied: session.is_denied(), ..Self::new(nodes) }
+    }
+
+    /// The name and the vote of each node.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
+        Self { nodes, overdue: 0, are_on_permit: false, is_denied: false }
+    }
+
+    /// The name and the vote of each node.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
+        self.nodes.iter().map(|(name, vote)| (&**name, vote))
+    }
+
+    /// Whether a node has failed in another way than by being out of reach.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_answered_error(&self) -> bool {
+        self.failures().any(|(_, error)| !Vote::is_unreachable(error))
+    }
+
+    /// Says how many nodes have failed and why, and what to do about the errors that are known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let (all, needed) = (self.nodes.len(), self.nodes.len() / 2 + 1);
+        let failed = self.failures().count();
+        let left = all - failed;
+        if left >= needed {
+            return format!("too few nodes agreed in time ({self}){}", self.advice());
+        }
+        // An attempt ends when a majority is out of reach, which may be before the others answer.
+        let is_cut_short =
+            self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
+        let at_most = if is_cut_short { "at most" } else { "only" };
+        let are = if left == 1 { "is" } else { "are" };
+        let count = match (all, self.has_answered_error()) {
+            (1, _) => String::new(),
+            (_, true) => format!("{failed} of {all} nodes failed: "),
+            (_, false) if left == 0 => format!("none of the {all} nodes is reachable: "),
+            (_, false) => {
+                format!("{at_most} {left} of {all} nodes {are} reachable ({needed} needed): ")
+            }
+        };
+        let with_nodes = |error| {
+            let names: Vec<_> = self.failures().filter(|it| it.1 == error).map(|it| it.0).collect();
+            format!("{}: {error}", names.join(", "))
+        };
+        let errors: Vec<_> = distinct(self.failures().map(|it| it.1)).map(with_nodes).collect();
+        format!("{count}{}{}", errors.join("; "), self.advice())
+    }
+
+    /// The advice for each known error, each after a semicolon.
+    pub(crate) fn advice(&self) -> String {
+        let advice = self.failures().filter_map(|(_, error)| match error {
+            Vote::TIMED_OUT => {
+                Some("if the nodes are far away, raise `node_timeout` (`--node-timeout`)")
+            }
+            _ => Diagnosis::of(error.as_bytes()).map(Diagnosis::advice),
+        });
+        distinct(advice).flat_map(|advice| ["; ", advice]).collect()
+    }
+
+    /// The name and the error of each node that has failed or is overdue.
+    fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.texts().filter_map(|(name, _, error)| Some((name, error?.trim_end_matches('.'))))
+    }
+
+    /// The name and the vote of each node, and its error if it has one.
+    fn texts(&self) -> impl Iterator<Item = (&str, &Vote, Option<&str>)> {
+        self.iter().enumerate().map(|(index, (name, vote))| {
+            let error = if let Vote::Failed(error) = vote { Some(&**error) } else { None };
+            (name, vote, error.or((self.overdue >> index & 1 == 1).then_some(Vote::TIMED_OUT)))
+        })
+    }
+}
+
+impl fmt::Display for Votes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (name, vote, error)) in self.texts().enumerate() {
+            let separator = if index == 0 { "" } else { "; " };
+            match error {
+                Some(error) => write!(f, "{separator}{name}: {error}")?,
+                None => write!(f, "{separator}{name}: {vote}")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn distinct<'a>(texts: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+    let mut seen = std::collections::BTreeSet::new();
+    texts.filter(move |text| seen.insert(*text))
+}

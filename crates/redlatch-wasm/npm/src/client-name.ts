@@ -1,0 +1,39 @@
+// The names under which clients have announced themselves.
+import { ignore } from "./abort.js";
+import type { Context } from "./context.js";
+import { textOf } from "./core.js";
+import { ContendedError, quoted } from "./error.js";
+import { ask, contentOf, look } from "./look.js";
+import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./constants.js";
+
+/** The digits at the start of a token that name its client. */
+const CLIENT_DIGITS = 16;
+
+/** The key with the name of the client whose id or token this is. */
+export function nameKey({ keyPrefix }: Context, id: string): string {
+    return CLIENT_KEY + keyPrefix + id.slice(0, CLIENT_DIGITS);
+}
+
+export function printable(name: string): string {
+    return name.replace(/\p{Cc}/gu, " ");
+}
+
+/** Returns the same error with the name of the holder, if a node says that quickly. */
+export async function withHolder(
+    context: Context,
+    names: readonly string[],
+    error: ContendedError,
+): Promise<ContendedError> {
+    const node = context.nodes[error.votes.findIndex(({ vote }) => vote === "rejected")];
+    if (!node || names.some((name) => context.latestGrants.get(name)?.isHeld)) return error;
+    const timeout = ASK_TIMEOUT / 4;
+    const [key] = await look({ ...context, nodes: [node] }, names, timeout);
+    if (!key?.holder || contentOf(context, key) !== Content.Lock) return error;
+    const name = await ask(node, ["GET", nameKey(context, key.holder)], timeout).then(
+        textOf,
+        ignore,
+    );
+    return name
+        ? new ContendedError(quoted(names), error.votes, error.retryAfter, printable(name))
+        : error;
+}
