@@ -124,7 +124,7 @@ fn access_that_is_denied_is_not_asked_for_again_and_the_error_says_why() {
     world.run(async {
         let error = world.client().acquire("report", 10 * SECOND).await.unwrap_err();
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
-        assert!(error.to_string().contains("node 1: NOPERM"), "{error}");
+        assert!(error.to_string().contains("node 1, node 2: NOPERM"), "{error}");
         assert!(world.now() < SECOND);
         let votes = error.votes().unwrap();
         assert!(!votes.iter().any(|(_, vote)| matches!(vote, Vote::Rejected { .. })));
@@ -322,7 +322,7 @@ fn once_costs_9_requests_and_does_not_wait_for_a_hung_node() {
             assert_eq!(run.await, Ok(Some(2 * ROUND_TRIP)));
             assert!(world.now() == 3 * ROUND_TRIP && world.requests.get() <= 9);
             assert_eq!(redlatch.is_done("job", 1).await, Ok(true));
-            assert_eq!(world.now(), 5 * ROUND_TRIP);
+            assert_eq!(world.now(), 4 * ROUND_TRIP);
         });
     }
 }

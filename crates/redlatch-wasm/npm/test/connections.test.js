@@ -177,14 +177,14 @@ test("a release on the spare connection does not overtake a write of the applica
 
 test("a plain lock that is taken is contended on the spare connection too", async (t) => {
     const balancer = await startBalancer(t);
-    const redlatch = new Redlatch([ioredis(await connect(t, balancer))], { dialect: "plain", nodeTimeout: 30_000 });
+    const redlatch = new Redlatch([ioredis(await connect(t, balancer))], { plain: true, nodeTimeout: 30_000 });
     await primary.client.set(t.name, "other");
     balancer.forget();
     await assert.rejects(redlatch.tryAcquire(t.name, DAY), { name: "ContendedError" });
 });
 
 test("a call's wait outlasts the client's attempts, and a long extension outlasts a hand-over", async () => {
-    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1 });
+    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1, renewUpTo: DAY });
     await primary.client.set("brief", "other", "PX", 200);
     const lock = await redlatch.acquire("brief", DAY / 24, { wait: DAY });
     await lock.extend(DAY);
@@ -279,7 +279,9 @@ test("errors name the node, the holder and a refused login, and show no password
     const refused = createClient({ url: `redis://nobody:sesame@127.0.0.1:${primary.port}` }).on("error", () => {});
     refused.connect().catch(() => {});
     t.after(() => refused.destroy());
-    await assert.rejects(new Redlatch([nodeRedis(refused)]).acquire("a", DAY, { wait: DAY }), { isDenied: true });
+    const refusing = nodeRedis(refused);
+    await once(refused, "error");
+    await assert.rejects(new Redlatch([refusing]).acquire("a", DAY, { wait: DAY }), { isDenied: true });
     const error = await new Redlock([redis], { retryCount: 0 }).acquire(["a"], DAY).catch((error) => error);
     await Promise.all(error.attempts);
     assert.doesNotMatch(inspect(error, { depth: null, showHidden: true }), /sesame/);
