@@ -26,6 +26,7 @@ export interface Lease {
  */
 export function handOver(lock: Lock): Lease {
     const { loop, resources, validUntil } = lock;
+    const left = Math.floor(lock.remaining());
     if (!lock.isValid) throw loop.notHeld();
     loop.handOver();
     const { token, fence, ttl } = loop;
@@ -34,7 +35,7 @@ export function handOver(lock: Lock): Lease {
         resources,
         token,
         fence: fence || null,
-        ttl_ms: Math.max(ttl, Math.floor(lock.remaining())),
+        ttl_ms: Math.max(ttl, left),
         valid_until_ms: validUntil,
     };
 }

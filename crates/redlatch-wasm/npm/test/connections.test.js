@@ -184,7 +184,7 @@ test("a plain lock that is taken is contended on the spare connection too", asyn
 });
 
 test("a call's wait outlasts the client's attempts, and a long extension outlasts a hand-over", async () => {
-    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1, renewUpTo: DAY });
+    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1 });
     await primary.client.set("brief", "other", "PX", 200);
     const lock = await redlatch.acquire("brief", DAY / 24, { wait: DAY });
     await lock.extend(DAY);
