@@ -108,10 +108,12 @@ run ARGS:
     @scripts/commands.sh
     target/debug/redlatch-harness {{ ARGS }}
 
-# docs/scorecard.md, from runs of every client that comes with the harness: 20 minutes on a machine that does nothing else
+# Both scorecards, from runs of every client that comes with the harness: 30 minutes on a machine that does nothing else
 [group('measure')]
 scorecard: (run "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
-    --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json")
+    --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json") \
+    (run "scorecard --nodes 1 --adapter native wasm redis-py-lock python-redis-lock --out docs/scorecard-one-server.md \
+    --artefacts target/redlatch-harness/scorecard-one-server")
 
 # The native driver on every server that the registries have, as a table
 [group('test')]

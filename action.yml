@@ -9,9 +9,26 @@ inputs:
     description: A file with the failures that your project accepts. See docs/ci.md
   args:
     description: Arguments of `redlatch-harness live`, by default `--smoke --budget 5m`, or of `redlatch-harness rehearse`
+  extra-args:
+    description: Further arguments, for example `--nodes 1`. Unlike `args`, they keep the defaults
 runs:
   using: composite
   steps:
+    - id: source
+      run: '"$GITHUB_ACTION_PATH/scripts/action-install.sh" --cache-key >>"$GITHUB_OUTPUT"'
+      shell: bash
+    - id: cache
+      uses: actions/cache/restore@5a3ec84eff668545956fd18022155c47e93e2684 # v4.2.3
+      with:
+        path: ${{ steps.source.outputs.path }}
+        key: ${{ steps.source.outputs.key }}
+    - run: '"$GITHUB_ACTION_PATH/scripts/action-install.sh"'
+      shell: bash
+    - if: steps.cache.outputs.cache-hit != 'true' # before the tests, which may fail
+      uses: actions/cache/save@5a3ec84eff668545956fd18022155c47e93e2684 # v4.2.3
+      with:
+        path: ${{ steps.source.outputs.path }}
+        key: ${{ steps.source.outputs.key }}
     - run: '"$GITHUB_ACTION_PATH/scripts/action.sh"'
       shell: bash
       env:
@@ -19,6 +36,7 @@ runs:
         REHEARSE: ${{ inputs.rehearse }}
         BASELINE: ${{ inputs.baseline }}
         ARGS: ${{ inputs.args }}
+        EXTRA_ARGS: ${{ inputs.extra-args }}
     - if: always()
       uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
       with:

@@ -1,4 +1,4 @@
-"""Measures the verdicts of the live harness, with the toy client.
+"""Measures the verdicts of the live harness, with the toy client and the adapter of the docs.
 
 It has to find the bugs that lock libraries have had, and must accuse no client that is correct.
 """
@@ -13,11 +13,21 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 HARNESS = ROOT / "target/debug/redlatch-harness"
 TOY = ROOT / "target/adapters/toy/redlatch-adapter-toy"
+PYTHON = ROOT / "target/adapters/plain/bin/python"
+# Clients of one server are edits of the adapter of the docs.
+EDITS = {
+    "one-server": [],
+    "seconds": [("px=ttl_ms", "ex=ttl_ms // 1000"), ('"caps"', '"ttl_step_ms": 1000, "caps"')],
+    "blind-script": [("redis.call('GET', KEYS[1]) == ARGV[1]", "true")],
+    "waits-for-ever": [("socket_timeout=0.4", "socket_timeout=None")],
+    "dies": [("except redis.RedisError", "except redis.TimeoutError")],
+}
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
 EXPIRED = ("validity had ended",)
+SURE = ("sent", "crashes")
 OUTLIVES = ("key outlives ttl",)
 
 # The arguments of the toy, the scenarios that have to find the bug, words of which a failure must
@@ -48,16 +58,31 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("no-reconnect", "reset-after-request", NO_LOCK, "jacket-code/redlock-cpp@f9f5618"),
     ("no-retry-on-noscript", "scripts-flushed", NO_LOCK, "leandromoreira/redlock-rb#27"),
     ("no-cleanup", "reply-lost", ("key left behind",), "mike-marcacci/node-redlock@6741cce"),
+    ("one-server seconds blind-script", "calm", ("compare the token",), "as delete-any"),
+    ("one-server waits-for-ever", "node-hung", ("hangs",), "as no-timeout"),
+    ("one-server dies", "node-down", ("crashes",), "simple-redis-mutex, on npm"),
 ]
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
+STYLES += ["one-server", "one-server seconds"]
+
+
+def client(traits: list[str]) -> list[str]:
+    if "one-server" not in traits:
+        return [str(TOY), *traits]
+    source = (ROOT / "harness/adapters/plain/adapter.py").read_text()
+    for old, new in (edit for trait in traits for edit in EDITS[trait]):
+        if old not in source:
+            sys.exit(f"the adapter of the docs has no {old}")
+        source = source.replace(old, new)
+    return [str(PYTHON), "-c", source]
 
 
 def live(traits: str, seed: int, *flags: str) -> tuple[list[str], list[str]]:
     """Returns the verdict of each run, and the lines of those that have failed."""
     with tempfile.TemporaryDirectory() as out:
         command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
-        command += ["--", str(TOY), *traits.split()]
+        command += ["--", *client(traits.split())]
         ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     verdicts, failures, verdict = [], [], ""
     for line in ended.stdout.splitlines():
@@ -82,7 +107,7 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
         return found
 
     # In a sample, the commands themselves show the bug, however busy the machine is.
-    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or bug[2][0].startswith("sent")]
+    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or bug[2][0].startswith(SURE)]
     with ThreadPoolExecutor(JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
     print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")
@@ -110,7 +135,7 @@ def main() -> None:
     parser.add_argument("--sample", action="store_true", help="only what takes seconds")
     parser.add_argument("--seeds", type=int, default=3, help="how many seeds to try")
     args = parser.parse_args()
-    subprocess.run([HARNESS, "adapter", "install", "toy"], cwd=ROOT, check=True)
+    subprocess.run([HARNESS, "adapter", "install", "toy", "plain"], cwd=ROOT, check=True)
     seeds = range(1, 2 if args.sample else args.seeds + 1)
     results = [find_bugs(seeds, args.sample), spare_correct_clients(seeds, args.sample)]
     sys.exit(0 if all(results) else 1)

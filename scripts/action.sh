@@ -16,13 +16,7 @@ flags=(--out redlatch-harness --junit redlatch-harness/junit.xml)
 [ -z "${BASELINE:-}" ] || flags+=(--baseline "$BASELINE")
 [ -z "${GITHUB_STEP_SUMMARY:-}" ] || flags+=(--summary "$GITHUB_STEP_SUMMARY")
 
-if ! command -v redis-server >/dev/null; then
-    sudo apt-get -qq update
-    sudo apt-get -qq --yes install redis-server libfaketime >/dev/null
-fi
-manifest() { sed -n "s/^$1 = \"\(.*\)\"$/\1/p" "$here/Cargo.toml"; }
-release=$(manifest repository)/releases/download/v$(manifest version)
-REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release} REDLATCH_INSTALL_DIR=$RUNNER_TEMP sh "$here/install.sh" redlatch-harness
+"$here/scripts/action-install.sh"
 
-# shellcheck disable=SC2086 # ARGS is a list of words
-exec "$RUNNER_TEMP/redlatch-harness" "$mode" ${ARGS:-} "${flags[@]}" -- bash -eo pipefail -c "$command"
+# shellcheck disable=SC2086 # both are lists of words
+exec "$RUNNER_TEMP/redlatch-action/bin/redlatch-harness" "$mode" ${ARGS:-} ${EXTRA_ARGS:-} "${flags[@]}" -- bash -eo pipefail -c "$command"

@@ -47,6 +47,7 @@ export const sections = [
             { text: "How it works", file: "docs/how-it-works.md" },
             { text: "FAQ", file: "docs/faq.md" },
             { text: "Scorecard", file: "docs/scorecard.md" },
+            { text: "Scorecard for one server", file: "docs/scorecard-one-server.md" },
             { text: "Benchmarks", file: "docs/bench.md" },
             { text: "How do you know?", file: "docs/how-do-you-know.md" },
             { text: "The protocol", file: "docs/protocol.md" },

@@ -16,8 +16,9 @@ const write = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
  * to { lock, valid_ms, fence }, release(lock), and, where `caps` has them, extend(lock, ttl_ms) and
  * check(lock) that resolve to { lock, valid_ms }. `lost` is to be called when the lock is lost.
  * A library that renews locks also has acquire_renewed, with the arguments of acquire.
+ * `limits` are `one_server` and `ttl_step_ms`.
  */
-function serve({ name, caps, start, key = "{resource}" }) {
+function serve({ name, caps, start, key = "{resource}", ...limits }) {
     const locks = new Map();
     let client;
     let count = 0;
@@ -29,7 +30,7 @@ function serve({ name, caps, start, key = "{resource}" }) {
     const answer = async ({ op, ...request }) => {
         if (op === "init") {
             client = await start(request.nodes, request.options);
-            return { name, caps, key };
+            return { name, caps, key, ...limits };
         }
         if (op === "acquire" || (op === "acquire_renewed" && client[op])) {
             const handle = `h${++count}`;

@@ -5,7 +5,10 @@ import os
 import queue
 import sys
 import threading
+import time
 from typing import Any
+
+STDOUT = threading.Lock()
 
 
 class Failure(Exception):
@@ -14,13 +17,22 @@ class Failure(Exception):
         self.kind = kind
 
 
+def write(line: dict[str, Any]) -> None:
+    with STDOUT:
+        print(json.dumps(line), flush=True)
+
+
 def unknown(*_):
     raise Failure("other", "this adapter does not know that op")
 
 
-def serve(name, caps, start, key="{resource}"):
+def serve(name, caps, start, key="{resource}", **limits):
     """`start(nodes, options)` is a client with acquire(resource, ttl_ms, wait_ms) -> (lock, valid_ms), release(lock), and,
-    where `caps` has them, extend(lock, ttl_ms) and check(lock) -> valid_ms."""
+    where `caps` has them, extend(lock, ttl_ms) and check(lock) -> valid_ms.
+
+    acquire may return a fence as a third value. If `caps` has "lost_event", it gets a fourth argument, to be called when
+    the lock is lost. A library that renews locks also has acquire_renewed, which always gets that argument.
+    `limits` are `one_server` and `ttl_step_ms`."""
     client: Any = None
     locks: dict[str, Any] = {}
     count = 0
@@ -35,14 +47,15 @@ def serve(name, caps, start, key="{resource}"):
         op = request["op"]
         if op == "init":
             client = start(request["nodes"], request["options"])
-            return {"name": name, "caps": caps, "key": key}
-        if op == "acquire":
-            lock, valid_ms = client.acquire(
-                request["resource"], request["ttl_ms"], request["wait_ms"]
-            )
+            return {"name": name, "caps": caps, "key": key, **limits}
+        if op in ("acquire", "acquire_renewed") and hasattr(client, op):
             count += 1
-            locks[f"h{count}"] = lock
-            return {"handle": f"h{count}", "valid_ms": max(0, valid_ms)}
+            handle = f"h{count}"
+            args = [request["resource"], request["ttl_ms"], request["wait_ms"]]
+            if op == "acquire_renewed" or "lost_event" in caps:
+                args.append(lambda: write({"event": "lost", "handle": handle}))
+            locks[handle], valid_ms, fence, *_ = *getattr(client, op)(*args), None
+            return {"handle": handle, "valid_ms": max(0, valid_ms), "fence": fence}
         if op == "extend" and op in caps:
             return {"valid_ms": max(0, client.extend(held(request), request["ttl_ms"]))}
         if op == "check" and op in caps:
@@ -62,7 +75,7 @@ def serve(name, caps, start, key="{resource}"):
         except Exception as error:
             text = f"{type(error).__name__}: {error}"
             reply = {"ok": False, "error": text, "kind": "other"}
-        print(json.dumps({"id": request["id"], **reply}), flush=True)
+        write({"id": request["id"], **reply})
         if request["op"] == "quit":
             os._exit(0)
 
@@ -79,3 +92,8 @@ def requests():
     threading.Thread(target=read, daemon=True).start()
     while True:
         yield lines.get()
+
+
+def validity_ms(ttl_ms: int, sent: float) -> float:
+    """For a library that reports none: the ttl, less a margin for drift and the time since `sent`."""
+    return ttl_ms * 0.99 - 2 - (time.monotonic() - sent) * 1000

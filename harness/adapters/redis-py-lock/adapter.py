@@ -4,7 +4,7 @@ import time
 
 from redis import Redis
 from redis.exceptions import ConnectionError, LockError, TimeoutError
-from serve import Failure, serve
+from serve import Failure, serve, validity_ms
 
 
 class Client:
@@ -18,7 +18,7 @@ class Client:
             begin = time.monotonic()
             try:
                 if lock.acquire(blocking=False):
-                    return lock, ttl_ms - (time.monotonic() - begin) * 1000
+                    return lock, validity_ms(ttl_ms, begin)
             except (ConnectionError, TimeoutError) as error:
                 raise Failure("unavailable", str(error)) from None
             if time.monotonic() + lock.sleep > until:
@@ -33,7 +33,7 @@ class Client:
             raise Failure("lost", str(error)) from None
         except (ConnectionError, TimeoutError) as error:
             raise Failure("unavailable", str(error)) from None
-        return ttl_ms - (time.monotonic() - begin) * 1000
+        return validity_ms(ttl_ms, begin)
 
     def release(self, lock):
         try:
@@ -44,4 +44,4 @@ class Client:
             raise Failure("unavailable", str(error)) from None
 
 
-serve("Lock of redis-py 8.1.0", ["extend"], Client)
+serve("Lock of redis-py 8.1.0", ["extend"], Client, one_server=True)

@@ -1,12 +1,14 @@
 //! `live`: a lock client on real servers, in every scenario.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redlatch_harness::check::Invariant;
 use redlatch_harness::client::Native;
-use redlatch_harness::live::adapter::{Ability, AdapterCommand};
+use redlatch_harness::live::adapter::{Ability, AdapterCommand, Limits};
 use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::judge::{Finding, Problem};
 use redlatch_harness::live::node::Backend;
@@ -83,6 +85,8 @@ pub(crate) struct Args {
     client: Client,
     #[command(flatten)]
     reports: Reports,
+    #[arg(skip)]
+    limits: Limits,
 }
 
 /// Workloads besides the scenarios.
@@ -98,8 +102,17 @@ impl Args {
         Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
 
+    /// The same, with the nodes and times that this client can use.
+    fn fitted_to(&self, adapter: &AdapterCommand) -> Result<Self, Error> {
+        let mut args = Self { limits: self.nodes.limits_of(adapter)?, ..self.clone() };
+        if args.limits.is_one_server && args.plan.is_none() {
+            args.nodes.keep_first();
+        }
+        Ok(args)
+    }
+
     fn scale(&self) -> Scale {
-        self.times.scale(&self.nodes)
+        self.times.scale(&self.nodes).within(self.limits)
     }
 
     fn sizes(&self) -> Sizes {
@@ -120,8 +133,16 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
     let (adapter, backend) = (args.client.command()?, args.nodes.backend()?);
     let backend = if args.simulated { "simulated nodes" } else { backend.name() };
+    let args = &args.fitted_to(&adapter)?;
     let until = args.budget.map(|budget| Instant::now() + budget);
-    let live = Live { args, adapter, seed, until, keys_left: RefCell::default() };
+    let live = Live {
+        args,
+        adapter,
+        seed,
+        until,
+        keys_left: RefCell::default(),
+        unprotected: RefCell::default(),
+    };
     if let Some(plans) = args.random {
         let (title, name) = (heading(&format!("seed {seed:#x}")), &live.adapter.name);
         say!("{title}  {} of {name} on {backend}", count(plans as usize, "random plan"));
@@ -143,6 +164,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
              expire. To fail on this, claim `cleanup` in the adapter, or use --strict.\n",
             keys_left.join(", ")
         ));
+    }
+    for (problem, scenarios) in live.unprotected.take() {
+        let scenarios = Vec::from_iter(scenarios).join(", ");
+        runs.note(format!("The client does not protect against {problem}, in: {scenarios}."));
     }
     runs.finish("the time was over")
 }
@@ -201,6 +226,8 @@ struct Live<'a> {
     until: Option<Instant>,
     /// The scenarios in which a key was left behind without failing them.
     keys_left: RefCell<Vec<String>>,
+    /// Each danger that the client does not claim to prevent, with the scenarios that showed it.
+    unprotected: RefCell<BTreeMap<&'static str, BTreeSet<String>>>,
 }
 
 impl Player for Live<'_> {
@@ -282,6 +309,9 @@ impl Live<'_> {
         if is_key_left && !is_strict && !keys_left.contains(&plan.scenario) {
             keys_left.push(plan.scenario.clone());
         }
+        for danger in run.warnings.iter().filter_map(danger) {
+            self.unprotected.borrow_mut().entry(danger).or_default().insert(plan.scenario.clone());
+        }
         let counts = run.judgement.counts;
         let counts = [
             count(counts.grants, "grant"),
@@ -313,6 +343,19 @@ impl Live<'_> {
         format!(
             "redlatch-harness live{simulated} {what}{ttl}{nodes} --clients {clients}{strict}{client}"
         )
+    }
+}
+
+/// Names a finding that can damage the data which a lock protects.
+const fn danger(finding: &Finding) -> Option<&'static str> {
+    match (finding.problem, finding.invariant) {
+        (Problem::Violated, Invariant::Mutex | Invariant::Witness) => {
+            Some("two holders of one lock")
+        }
+        (Problem::LateWrite, _) | (Problem::Violated, Invariant::Resource) => {
+            Some("a former holder that overwrites newer data")
+        }
+        _ => None,
     }
 }
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
+use redlatch_harness::live::adapter::{AdapterCommand, Limits};
 #[cfg(feature = "containers")]
 use redlatch_harness::live::node::Containers;
 use redlatch_harness::live::node::{Ability, Backend, External, Processes};
 use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::run;
 use redlatch_harness::live::scenario::Pace;
 use redlatch_harness::plan::FaultKind;
 
@@ -95,6 +97,20 @@ impl Nodes {
             _ => "",
         };
         format!("these nodes cannot {ability}{advice}")
+    }
+
+    /// Asks a client for its limits.
+    pub(crate) fn limits_of(&self, adapter: &AdapterCommand) -> Result<Limits, Error> {
+        if adapter.name == "native" {
+            return Ok(Limits::default());
+        }
+        let backend = self.clone().without_clocks().backend()?;
+        Ok(run::limits(&*backend, self.count(), adapter).unwrap_or_default())
+    }
+
+    pub(crate) fn keep_first(&mut self) {
+        self.count = 1;
+        self.urls.truncate(1);
     }
 
     pub(crate) fn without_clocks(self) -> Self {

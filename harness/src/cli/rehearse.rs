@@ -8,7 +8,7 @@ use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::rehearsal::command::{self, Rehearsed, Task};
 use redlatch_harness::live::scenario::Scenario;
-use redlatch_harness::plan::parse_seed;
+use redlatch_harness::plan::{FaultKind, parse_seed};
 use redlatch_harness::report::{Case, CaseResult};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -46,13 +46,16 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut runs = Runs::new("rehearse", &args.reports)?;
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
     let (plans, left_out) = todo(args, seed)?;
-    // The command has a process group, which the signals of a terminal do not reach.
+    // The command and its children have to end before the harness does.
     let is_cancelled = Arc::default();
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_cancelled))?;
     }
     let (title, nodes) = (heading(&format!("seed {seed:#x}")), args.nodes.count().into());
     say!("{title}  {} on {}", count(plans.len(), "run"), count(nodes, "node"));
+    if args.scenarios.scenario.is_empty() && args.scenarios.faults.is_empty() {
+        runs.note(not_tried(args, &plans));
+    }
     runs.expect(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
     runs.play(&Rehearse { args, is_cancelled }, plans, &mut Runs::add)?;
     runs.finish("the harness was stopped")
@@ -79,10 +82,38 @@ fn todo(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
     Ok(((0..args.reports.rounds(1)).flat_map(round).collect(), left_out))
 }
 
+/// Names the scenarios that run only on request.
+fn not_tried(args: &Args, plans: &[Plan]) -> String {
+    let possible = args.scenarios.chosen().filter(|it| plan(args, it, 0).is_ok()).map(|it| it.name);
+    let others: Vec<_> =
+        possible.filter(|name| plans.iter().all(|it| it.scenario != *name)).collect();
+    let outage = if args.nodes.count() == 1 {
+        "the failure of your server (`--faults node`), and "
+    } else {
+        ""
+    };
+    format!(
+        "Not tried: {outage}the loss of a lock, which shows a missing fence \
+         (`--scenario clock-jump,eviction,flush`). Left out: {}.",
+        others.join(", ")
+    )
+}
+
 fn plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
     command::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
         .map(|plan| args.times.scale(&args.nodes).plan(&plan))
         .map_err(|it| it.to_string())
+}
+
+fn why_missed(plan: &Plan) -> &'static str {
+    let is_jump = plan.faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
+    match plan.shape.nodes {
+        _ if is_jump => {
+            "the fault met none of its locks. It needs one that has a ttl, and is held for 50 ms"
+        }
+        1 => "the fault met none of its locks. It has to hold one for 50 ms",
+        _ => "the fault met none of its locks. It has to use all nodes, and hold a lock for 50 ms",
+    }
 }
 
 struct Rehearse<'a> {
@@ -118,7 +149,7 @@ impl Player for Rehearse<'_> {
 
 impl Rehearse<'_> {
     fn ended(&self, plan: Plan, rehearsed: Rehearsed) -> Ended {
-        let Rehearsed { status, has_used_nodes, rounds, keys, case } = rehearsed;
+        let Rehearsed { status, has_used_nodes, rounds, keys, findings, output, case } = rehearsed;
         let timeout = humantime::format_duration(self.args.timeout);
         let (failure, story) = match status {
             None => (
@@ -140,19 +171,23 @@ impl Rehearse<'_> {
                 let (invariant, story) = (failure.to_owned(), story.clone());
                 CaseResult::Violated { invariant, story, replay: replay.clone() }
             }
-            None if rounds == 0 && !plan.faults.is_empty() => unknown(
-                "the fault met none of its locks. It has to use all nodes, and hold a lock for long enough",
-            ),
+            None if keys.is_empty() => unknown("took no lock: it sent neither SET NX nor a script"),
+            None if rounds == 0 && !plan.faults.is_empty() => unknown(why_missed(&plan)),
             None => CaseResult::Valid,
         };
         let story = if let CaseResult::Unknown { why } = &result { why.clone() } else { story };
         let names = keys.iter().enumerate().map(|(index, key)| format!(" r{index} is {key:?}."));
-        let proven = Some(format!("In {}, {story}.{}", plan.scenario, names.collect::<String>()));
+        let about: String = findings.iter().map(|it| format!(" {it}")).chain(names).collect();
+        let proven = Some(format!("In {}, {story}.{about}\n\n{output}", plan.scenario));
         let folder = format!("rehearse-{}-{:#x}", plan.scenario, plan.seed);
         Ended {
             failures: failure.filter(|_| has_used_nodes).into_iter().collect(),
             counts: format!("the fault struck {}", count(rounds, "time")),
-            lines: if result == CaseResult::Valid { Vec::new() } else { vec![story] },
+            lines: if result == CaseResult::Valid {
+                Vec::new()
+            } else {
+                [vec![story], findings].concat()
+            },
             artefacts: Some((folder, Case { replay: replay.clone(), proven, ..case })),
             plan,
             result,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::report::{Case, CaseResult, Outcome};
+use redlatch_harness::report::{Case, CaseResult, Outcome, Suite, junit};
 
 use super::artefacts::{Place, conclusion, outcome};
 use super::baseline::{Baseline, Tally, UNKNOWN};
@@ -119,6 +119,8 @@ pub(crate) struct Runs<'a> {
     /// The scenarios of the runs that have not ended.
     pending: Vec<String>,
     left_out: LeftOut,
+    /// Lines that follow the verdicts.
+    notes: Vec<String>,
     /// The command that repeats the first run which failed or proved nothing.
     replay: Option<String>,
     trouble: Option<Error>,
@@ -152,6 +154,7 @@ impl<'a> Runs<'a> {
             rows: Vec::new(),
             pending: Vec::new(),
             left_out: Vec::new(),
+            notes: Vec::new(),
             replay: None,
             trouble: None,
             has_void: false,
@@ -179,6 +182,11 @@ impl<'a> Runs<'a> {
     /// Prints a line above the bar.
     pub(crate) fn say(&self, line: &str) {
         self.bar.suspend(|| say!("{line}"));
+    }
+
+    /// Adds a line to the end of the output, and to the summary.
+    pub(crate) fn note(&mut self, line: String) {
+        self.notes.push(line);
     }
 
     /// Plays the plans, and passes each run to `report` when its verdict is known.
@@ -285,7 +293,12 @@ impl<'a> Runs<'a> {
                     is_drawn.then(|| self.bar.suspend(|| self.reports.place.write(&name, &case)));
                 let files =
                     files.and_then(|it| it.map_err(|error| self.trouble = Some(error)).ok());
-                Outcome { told: result, ..Outcome::of(&case, files.as_ref()) }
+                let outcome = Outcome { told: result, ..Outcome::of(&case, files.as_ref()) };
+                // The case alone does not give the verdict, which a baseline may have changed.
+                let suite = Suite { name: self.tier.to_owned(), outcomes: vec![outcome.clone()] };
+                let trouble = files.and_then(|it| write(&it.junit, &junit(&suite)).err());
+                self.trouble = trouble.or(self.trouble.take());
+                outcome
             }
             None => outcome(self.tier, &plan.scenario, Duration::ZERO, result),
         };
@@ -335,6 +348,7 @@ impl<'a> Runs<'a> {
             format!("{} {}", runs.count(), verdict.to_lowercase())
         });
         let sums = format!("{}: {}", count(made, "run"), counts.join(", "));
+        self.notes.iter().for_each(|note| say!("{note}"));
         say!("{sums}");
         let written = self.write_report(&CaseResult::Skipped { why: format!("left out: {why}") });
         let trouble = written.and(self.write_summary(&sums, why)).err().or(self.trouble.take());
@@ -370,6 +384,7 @@ impl<'a> Runs<'a> {
     fn write_summary(&self, sums: &str, why_pending: &str) -> Result<(), Error> {
         let Some(path) = &self.reports.summary else { return Ok(()) };
         let mut text = format!("### redlatch-harness {}\n\n{sums}\n\n", self.tier);
+        text.extend(self.notes.iter().flat_map(|note| [note, "\n\n"]));
         text.push_str("| scenario | verdict | why |\n| --- | --- | --- |\n");
         let pending: BTreeSet<_> = self.pending.iter().map(|name| (name, why_pending)).collect();
         let left_out = self.left_out.iter().map(|(name, why)| (name, why.as_str())).chain(pending);

@@ -6,11 +6,12 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redlatch_harness::live::adapter::AdapterCommand;
-use redlatch_harness::live::campaign::{Job, campaign};
+use redlatch_harness::live::adapter::{AdapterCommand, Limits};
+use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::node::Ability;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Run, RunError, Setup};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{
     Cell, Column, MIN_SEEN, Scorecard, from_json, html, json, markdown,
@@ -32,7 +33,8 @@ const MORE: u64 = 2;
 pub(crate) struct Args {
     #[command(flatten)]
     at: Where,
-    /// Runs only these adapters [default: all but the examples `plain` and `toy`]
+    /// Runs only these adapters [default: all but the examples `plain` and `toy`; those for one
+    /// server only with --nodes 1]
     #[arg(long, value_name = "NAME", num_args = 1..)]
     adapter: Vec<String>,
     /// Number of runs for each cell; if something failed only once, there are two more
@@ -69,7 +71,14 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         write(args, &read(path, from_json)?)?;
         return Ok(Verdict::Valid);
     }
-    let chosen = chosen(args)?;
+    let (mut chosen, mut limits) = (Vec::new(), Vec::new());
+    for adapter in adapters(args)? {
+        let its = args.nodes.limits_of(&adapter)?;
+        if !its.is_one_server || args.nodes.count() == 1 || !args.adapter.is_empty() {
+            chosen.push(adapter);
+            limits.push(its);
+        }
+    }
     let sizes = Sizes { nodes: args.nodes.count(), clients: args.clients, pace: args.nodes.pace() };
     let more = args.more_servers.iter().map(|server| args.nodes.clone().with_server(server));
     let nodes: Vec<Nodes> = iter::once(args.nodes.clone()).chain(more).collect();
@@ -108,11 +117,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     card.shape = jobs.first().map_or_else(String::new, |job| job.plan.shape.to_string());
     say!("{}", heading(&format!("seed {:#x}  {} runs", args.seed, jobs.len())));
     let mut table = Table { args, card, pictures: HashMap::new(), trouble: None };
-    campaign(jobs, args.nodes.jobs(args.jobs), None, |job, came| table.take(job, came));
+    table.play(&jobs, &limits);
     let more = servers.iter().flat_map(|server| table.in_doubt(server, sizes));
     let more: Vec<Job> = more.collect::<Result<_, _>>()?;
     say!("{} more, where something was seen only once", more.len());
-    campaign(more, args.nodes.jobs(args.jobs), None, |job, came| table.take(job, came));
+    table.play(&more, &limits);
     if let Some(error) = table.trouble {
         return Err(error);
     }
@@ -122,7 +131,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     Ok(if is_empty { Verdict::Unknown } else { Verdict::Valid })
 }
 
-fn chosen(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
+fn adapters(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
     let mut chosen = adapter::known(&args.at)?;
     if let Some(name) = args.adapter.iter().find(|name| chosen.iter().all(|it| it.name != **name)) {
         return Err(format!("unknown adapter {name}").into());
@@ -196,6 +205,19 @@ struct Table<'a> {
 }
 
 impl Table<'_> {
+    /// Makes the runs of each client at the times that its limits allow.
+    fn play(&mut self, jobs: &[Job], limits: &[Limits]) {
+        let Args { nodes, jobs: at_once, .. } = self.args;
+        for (column, limits) in limits.iter().enumerate() {
+            let name = &self.card.clients[column].adapter;
+            let its = jobs.iter().filter(|job| job.setup.adapter.name == *name).cloned().collect();
+            let scale = Scale::new(nodes.pace(), None).within(*limits);
+            campaign_at(its, nodes.jobs(*at_once), None, scale, |job, _, came| {
+                self.take(job, came)
+            });
+        }
+    }
+
     fn take(&mut self, job: &Job, came: Result<Run, RunError>) {
         let name = &job.setup.adapter.name;
         let Some(column) = self.card.clients.iter().position(|client| client.adapter == *name)

@@ -43,12 +43,13 @@ pub(super) struct Cues {
 impl Cues {
     pub(super) fn new(plan: &Plan, scale: Scale) -> Self {
         let wait_for = |cue| plan.faults.iter().filter(move |fault| fault.when == cue).count();
-        // A program that occupies the key waits for it too.
-        let is_occupied = |fault: &Fault| fault.kind == FaultKind::OccupyKey;
+        // These begin before the acquire, and end after the grant.
+        let spans_grant =
+            |it: &Fault| matches!(it.kind, FaultKind::OccupyKey | FaultKind::Failover);
         Self {
             scale,
             asking_faults: wait_for(Cue::Asking),
-            waits_for_grant: wait_for(Cue::Granted) > 0 || plan.faults.iter().any(is_occupied),
+            waits_for_grant: wait_for(Cue::Granted) > 0 || plan.faults.iter().any(spans_grant),
             is_armed: AtomicBool::new(false),
             asking: watch::Sender::new(false),
             granted: watch::Sender::new(false),

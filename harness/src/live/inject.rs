@@ -46,6 +46,8 @@ pub(super) struct Field {
     pub(super) network: Arc<Network>,
     /// The key of each resource; none if any command may be of a lock.
     pub(super) keys: Vec<String>,
+    /// The database of these keys.
+    pub(super) database: u32,
     pub(super) cues: Arc<Cues>,
     /// How many clients, or ways of clients, the network has.
     pub(super) clients: usize,
@@ -70,6 +72,7 @@ impl Field {
             used: nodes.len(),
             network: Arc::clone(network),
             keys: keys.to_vec(),
+            database: 0,
             cues: Arc::new(Cues::given()),
             clients: ways,
             orders: Vec::new(),
@@ -185,6 +188,7 @@ impl<'a> Injection<'a> {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not of this tier")]
     async fn run(&self) -> Struck {
+        let database = self.field.database;
         match self.kind {
             FaultKind::Crash { .. } if !self.clients.is_empty() => self.kill_clients().await,
             FaultKind::Crash { keep } => self.crash(keep).await,
@@ -196,18 +200,16 @@ impl<'a> Injection<'a> {
             FaultKind::Rate { ppm } => self.run_clocks(ppm).await,
             FaultKind::Jump { by_us } => {
                 self.on_first_key("dropped a key", move |node, key| {
-                    let before: u64 = node.query(&["EXISTS", key])?;
+                    let before: u64 = node.query_in(database, &["EXISTS", key])?;
                     node.jump(by_us / 1_000)?;
                     Ok(before)
                 })
                 .await
             }
-            FaultKind::Evict => {
-                self.on_first_key("evicted keys", |node, key| node.evict(&[key])).await
-            }
+            FaultKind::Evict => self.evict().await,
             FaultKind::Flush => {
-                let flush = |node: &(dyn Node + 'static), _: &str| {
-                    let keys = node.query(&["DBSIZE"])?;
+                let flush = move |node: &(dyn Node + 'static), _: &str| {
+                    let keys = node.query_in(database, &["DBSIZE"])?;
                     node.flush()?;
                     Ok(keys)
                 };
@@ -267,7 +269,20 @@ impl<'a> Injection<'a> {
         Ok(struck)
     }
 
+    async fn evict(&self) -> Struck {
+        let Field { database, used, ref orders, .. } = *self.field;
+        // A single server is often a cache too. A rehearsal spares the application's other keys.
+        let is_cache = used == 1 && !orders.is_empty();
+        let evict = move |node: &(dyn Node + 'static), key: &str| {
+            let expires = node.query_in::<i64>(database, &["PTTL", key])? != -1;
+            let policy = if expires && !is_cache { "volatile-ttl" } else { "allkeys-lru" };
+            node.evict_by(policy, database, &[key])
+        };
+        self.on_first_key("evicted keys", evict).await
+    }
+
     async fn crash(&self, keep: Keep) -> Struck {
+        let database = self.field.database;
         let mut struck = Vec::new();
         for node in &self.nodes {
             let began = Instant::now();
@@ -276,7 +291,7 @@ impl<'a> Injection<'a> {
             let key = self.field.first_key();
             let start = move |node: &(dyn Node + 'static)| {
                 node.start(keep)?;
-                node.query(&["EXISTS", &key])
+                node.query_in(database, &["EXISTS", &key])
             };
             let keys: u64 = self.on_node(*node, start).await?;
             let down = format!("n{node} was down for {} ms", began.elapsed().as_millis());
@@ -369,7 +384,7 @@ impl<'a> Injection<'a> {
     /// The last node follows the first from the beginning. It stops to when client 0 is about to
     /// ask, and takes the address over when that was granted.
     async fn fail_over(&self) -> Struck {
-        let replica = self.field.nodes.len() - 1;
+        let (replica, database) = (self.field.nodes.len() - 1, self.field.database);
         self.on_node(replica, |replica| replica.command(&["REPLICAOF", "NO", "ONE"])).await?;
         self.field.cues.begin();
         if !self.field.cues.granted().await {
@@ -381,7 +396,7 @@ impl<'a> Injection<'a> {
             let held = key.clone();
             let kill = move |node: &(dyn Node + 'static)| {
                 // A lock need not be a string.
-                let had = node.query(&["DUMP", &held])?;
+                let had = node.query_in(database, &["DUMP", &held])?;
                 node.kill()?;
                 Ok(had)
             };
@@ -391,7 +406,7 @@ impl<'a> Injection<'a> {
                 self.field.network.link(client, *node).lead_to(address);
             }
             let has: Option<Vec<u8>> =
-                self.on_node(replica, move |node| node.query(&["DUMP", &key])).await?;
+                self.on_node(replica, move |node| node.query_in(database, &["DUMP", &key])).await?;
             if had.is_some() && had != has {
                 struck.push(format!("the replica of n{node} had not the key that n{node} had"));
             }

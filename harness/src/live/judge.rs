@@ -58,7 +58,9 @@ impl Finding {
         use Invariant::{Api, FenceOrder, LeaseSound, Mutex, NoFalseLoss, Resource, Witness};
         let violated = [Mutex, Witness, FenceOrder, Resource, Api, LeaseSound, NoFalseLoss];
         let violated = violated.map(|invariant| words(Problem::Violated, invariant));
-        violated.into_iter().chain(Problem::ALL[1..].iter().map(|it| it.words())).collect()
+        let others = Problem::ALL[1..].iter().map(|it| it.words());
+        let crashes = words(Problem::Stuck, Invariant::Termination);
+        violated.into_iter().chain([crashes]).chain(others).collect()
     }
 }
 
@@ -89,6 +91,9 @@ const fn words(problem: Problem, invariant: Invariant) -> (&'static str, &'stati
             "unsafe command",
             "the client sent a command that would harm another holder if it arrived late",
         ),
+        (Problem::Stuck, Invariant::Termination) => {
+            ("crashes", "the process of a client ended, after it had been granted a lock")
+        }
         (problem, _) => problem.words(),
     }
 }

@@ -33,6 +33,7 @@ const ROUNDING: Duration = Duration::from_millis(2);
 const LOOK: &str = "
     local seen = {}
     for i = 3, #KEYS do
+        if ARGV[i - 2] then redis.call('SELECT', ARGV[i - 2]) end
         local value = redis.pcall('GET', KEYS[i])
         if type(value) == 'table' then
             local kind = redis.call('TYPE', KEYS[i]).ok
@@ -80,6 +81,17 @@ impl Watch {
         origin: Instant,
         guard: Guard,
     ) -> io::Result<Self> {
+        Self::start_in(nodes, &[], &keys, origin, guard)
+    }
+
+    /// The same for keys that are each in one of these `databases`.
+    pub(super) fn start_in(
+        nodes: &[Arc<dyn Node>],
+        databases: &[u32],
+        keys: &[String],
+        origin: Instant,
+        guard: Guard,
+    ) -> io::Result<Self> {
         let host = Host::start("watch")?;
         let sightings = Arc::default();
         let looks = Arc::new(Mutex::new(vec![Vec::new(); nodes.len()]));
@@ -88,7 +100,7 @@ impl Watch {
                 node,
                 addr: at.addr(),
                 login: login(&at.url()),
-                question: question(&keys),
+                question: question(databases, keys),
                 keys: keys.len(),
                 guard,
                 origin,
@@ -321,9 +333,9 @@ fn login(url: &str) -> Option<Vec<u8>> {
     Some(redis::cmd("AUTH").arg(settings.username()).arg(password).get_packed_command())
 }
 
-fn question(keys: &[String]) -> Vec<u8> {
+fn question(databases: &[u32], keys: &[String]) -> Vec<u8> {
     let mut question = redis::cmd("EVAL");
-    question.arg(LOOK).arg(keys.len() + 2).arg(MARKER).arg(QUARANTINE).arg(keys);
+    question.arg(LOOK).arg(keys.len() + 2).arg(MARKER).arg(QUARANTINE).arg(keys).arg(databases);
     question.get_packed_command()
 }
 

@@ -121,6 +121,12 @@ impl Process {
     /// As [`spawn`].
     pub fn start(mut command: Command) -> io::Result<Self> {
         command.process_group(0);
+        Self::start_in_our_group(command)
+    }
+
+    /// Starts a child that shares our terminal. It cannot be paused, and its own children are not
+    /// killed with it.
+    pub(super) fn start_in_our_group(command: Command) -> io::Result<Self> {
         let child = spawn(command)?;
         Ok(Self { pid: Pid::from_child(&child), child, status: None, is_paused: false })
     }
@@ -216,6 +222,7 @@ impl Process {
     pub fn kill(&mut self) -> Option<ExitStatus> {
         if self.is_running() {
             let _ = kill_process_group(self.pid, Signal::KILL);
+            let _ = self.child.kill();
             self.status = self.child.wait().ok();
         }
         self.status

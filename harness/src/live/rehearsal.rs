@@ -19,7 +19,9 @@
 
 #[doc(hidden)]
 pub mod command;
+mod holders;
 mod locks;
+mod output;
 
 use std::sync::Arc;
 use std::thread;
@@ -62,7 +64,10 @@ impl Rehearsal {
     /// # Errors
     /// If they do not start.
     pub fn on(backend: &dyn Backend, nodes: u8) -> Result<Self, RunError> {
-        let nodes = backend.start(nodes.into())?;
+        Self::of(backend.start(nodes.into())?)
+    }
+
+    fn of(nodes: Vec<Arc<dyn Node>>) -> Result<Self, RunError> {
         let origin = Instant::now();
         let network = Arc::new(Network::start(&nodes, 1, origin)?);
         Ok(Self { nodes, network, keys: Vec::new(), origin })
@@ -118,6 +123,10 @@ impl Rehearsal {
     /// If a server does not do what it takes, or there is no thread to be had.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
         check(&plan)?;
+        if plan.has(FaultKind::Failover) {
+            let why = "a failover takes a server that follows another: `redlatch-harness live` and `rehearse` have one";
+            return Err(RunError::Plan(why.to_owned()));
+        }
         if self.keys.is_empty() && plan.has(FaultKind::Evict) {
             let why = "an eviction needs the keys of your locks: call `with_keys`";
             return Err(RunError::Plan(why.to_owned()));
@@ -155,14 +164,11 @@ fn check(plan: &Plan) -> Result<(), RunError> {
             (Target::Client(_), FaultKind::Pause | FaultKind::Crash { .. })
         )
     };
-    let why = if plan.has(FaultKind::Failover) {
-        "a failover takes a server that follows another: `redlatch-harness live` has one"
-    } else if plan.faults.iter().any(stops_client) {
-        "a rehearsal cannot pause or kill your client: `redlatch-harness live` can"
-    } else {
-        return Ok(());
-    };
-    Err(RunError::Plan(why.to_owned()))
+    if plan.faults.iter().any(stops_client) {
+        let why = "a rehearsal cannot pause or kill your client: `redlatch-harness live` can";
+        return Err(RunError::Plan(why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Faults that go on.

@@ -17,9 +17,11 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use self::stage::Stage;
+use self::stage::{MAX_START, Stage};
 use self::verdict::Context;
-use super::adapter::{Ability, AdapterCommand, AdapterError, Hello};
+use super::adapter::{
+    Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, Options,
+};
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
 use super::plan::{MAX_RUN, Plan};
@@ -77,6 +79,21 @@ pub enum RunError {
     /// The plan makes no sense, or something else went wrong.
     #[error("{0}")]
     Plan(String),
+}
+
+/// Starts a client to learn its limits. If that fails, its first run says why.
+#[doc(hidden)]
+pub fn limits(backend: &dyn Backend, nodes: u8, command: &AdapterCommand) -> Option<Limits> {
+    let nodes = backend.start(nodes.into()).ok()?;
+    let options = Options {
+        max_ttl: Duration::from_secs(1),
+        restart_guard: false,
+        node_timeout: Some(Duration::from_millis(160)),
+    };
+    let init =
+        Init { nodes: nodes.iter().map(|it| it.url()).collect(), client: "c0".into(), options };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    Some(runtime.block_on(Adapter::start(command, &init, MAX_START)).ok()?.0.limits)
 }
 
 /// Carries `plan` out on real servers, and judges the record. Blocks for some seconds.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::adapter::Limits;
 use super::plan::{Fault, Plan, Shape, Work};
 use super::scenario::Pace;
 use crate::plan::FaultKind;
@@ -12,18 +13,25 @@ use crate::plan::FaultKind;
 pub struct Scale {
     ttl_ms: u32,
     usual_ms: u32,
+    limits: Option<Limits>,
 }
 
 impl Scale {
     /// Leaves all times as they are.
-    pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1 };
+    pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1, limits: None };
 
     /// Creates the scale at which the usual locks of this pace have this ttl, or their own.
     #[must_use]
     pub fn new(pace: Pace, ttl: Option<Duration>) -> Self {
         let (usual_ms, _) = pace.times_ms();
         let ttl_ms = ttl.map_or(usual_ms, |ttl| ttl.as_millis().try_into().unwrap_or(u32::MAX));
-        Self { ttl_ms, usual_ms }
+        Self { ttl_ms, usual_ms, limits: None }
+    }
+
+    /// Stretches it further, until a client with these limits can set each ttl.
+    #[must_use]
+    pub fn within(self, limits: Limits) -> Self {
+        Self { ttl_ms: limits.round_up(self.ttl_ms), limits: Some(limits), ..self }
     }
 
     /// Returns the ttl of the usual locks, unless the scale leaves it as it is.
@@ -37,7 +45,7 @@ impl Scale {
     pub fn plan(self, plan: &Plan) -> Plan {
         let (of, shape, work) = (|time| self.units(time), plan.shape, plan.work);
         let shape = Shape {
-            ttl_ms: of(shape.ttl_ms),
+            ttl_ms: self.limits.unwrap_or_default().round_up(of(shape.ttl_ms)),
             wait_ms: of(shape.wait_ms),
             node_timeout_ms: of(shape.node_timeout_ms),
             ..shape

@@ -137,6 +137,7 @@ impl Cell {
 const INTRODUCTION: &str = "\
 How well do Redis lock clients cope with failures? `redlatch-harness scorecard` runs each client against real Redis servers while it
 causes one kind of failure, and writes this page. ✅ means passed, and ❌ says what went wrong in at least two runs.
+There is a table for [five servers](scorecard.md), and one for [one server](scorecard-one-server.md).
 ";
 
 const NOTES: &str = "
@@ -145,7 +146,7 @@ const NOTES: &str = "
 – The failure does not affect this client, or is not possible with these nodes.
 
 A failure in one of these rows may not matter to you: many applications need less. \
-Clients have their default timeouts, and redis-py uses one node only. On a faster or busier machine, results may differ.
+Clients have their default timeouts. On a faster or busier machine, results may differ.
 Where nodes hang, the ttl is 2 s: to be slow is no failure. When an extension fails, rslock deletes its keys before its caller learns of it.
 ";
 

@@ -70,6 +70,8 @@ pub(super) struct Output {
     pub(super) stderr: Vec<(Duration, String)>,
     /// Why it does not work any more: it hangs, or it died without being killed.
     pub(super) broken: Option<String>,
+    /// When it died without being killed.
+    pub(super) died: Option<Duration>,
 }
 
 /// The lock under which a client works.
@@ -132,7 +134,8 @@ impl Worker {
     }
 
     /// Ends its process.
-    pub(super) fn into_output(self) -> Output {
+    pub(super) fn into_output(mut self) -> Output {
+        self.output.died.take_if(|_| self.adapter.is_running());
         let lines = self.adapter.stderr_lines().into_iter();
         Output { stderr: lines.map(|(at, line)| (self.since(at), line)).collect(), ..self.output }
     }
@@ -244,7 +247,11 @@ impl Worker {
         let is_hung = matches!(error, AdapterError::Hung { .. });
         self.note(self.now(), if is_hung { What::Hung } else { What::Crashed });
         self.output.broken = Some(error.to_string());
-        self.adapter.kill();
+        self.output.died = (!is_hung).then(|| self.now());
+        // Some runtimes print a fatal error to stdout. `into_output` looks whether it was one.
+        if !matches!(error, AdapterError::Nonsense { .. }) {
+            self.adapter.kill();
+        }
         Over
     }
 
@@ -403,6 +410,18 @@ impl Worker {
         self.adapter.kill();
         let _ = done.send(holds);
         Over
+    }
+
+    /// Lets a lock expire, and releases it while the `next` worker holds it.
+    pub(super) async fn release_late(&mut self, next: &mut Self) -> Option<()> {
+        let ttl = self.ttl();
+        let expired = self.acquire(0, ttl).await.ok()??;
+        sleep(ttl + ttl / 10).await;
+        let lease = next.acquire(0, ttl).await;
+        sleep(ttl / 10).await;
+        drop(self.release(expired).await);
+        sleep(ttl / 2).await;
+        next.release(lease.ok()??).await.ok()
     }
 
     /// Asks for a lock that is free until it has it, or until `due`.

@@ -123,6 +123,7 @@ fn every_adapter_has_a_manifest_and_at_most_80_lines_of_code() {
         "node-redlock",
         "plain",
         "pottery",
+        "python-redis-lock",
         "redis-py-lock",
         "redlock",
         "redlock-py",

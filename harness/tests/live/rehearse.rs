@@ -22,7 +22,8 @@ fn rehearse(folder: &TempDir, flags: &[&str], script: &str, status: i32) -> Stri
 #[test]
 fn the_verdict_is_that_of_the_command_if_it_has_used_a_node() {
     let (folder, calm) = (TempDir::new().expect("a folder"), ["--scenario", "calm"]);
-    rehearse(&folder, &calm, "on 5 ping", 0);
+    rehearse(&folder, &calm, "on 5 set job mine nx", 0);
+    assert!(rehearse(&folder, &calm, "on 5 ping", 2).contains("took no lock"));
     let text = rehearse(&folder, &calm, "on 1 ping; exit 3", 1);
     assert!(text.contains("exit status: 3"), "{text}");
     for script in ["true", "false"] {
@@ -34,14 +35,14 @@ fn the_verdict_is_that_of_the_command_if_it_has_used_a_node() {
 #[test]
 fn faults_wait_until_the_command_uses_a_node() {
     let folder = TempDir::new().expect("a folder");
-    let script = "sleep 2; until on 1 set a b | grep READONLY; do :; done";
+    let script = "sleep 2; until on 1 set a b nx | grep READONLY; do :; done";
     rehearse(&folder, &["--scenario", "node-read-only", "--timeout", "1m"], script, 0);
 }
 
 #[test]
 fn a_fault_that_takes_a_lock_away_waits_for_a_holder_whatever_its_ttl() {
     let folder = TempDir::new().expect("a folder");
-    let text = rehearse(&folder, &["--scenario", "clock-jump"], "on 1 ping", 2);
+    let text = rehearse(&folder, &["--scenario", "clock-jump"], "on 1 set job mine nx", 2);
     assert!(text.contains("the fault met none of its locks"), "{text}");
 
     let script = "for node in 5 4 3 2 1; do on $node set 'a<job' s3cret nx px 600000; done
@@ -57,10 +58,25 @@ fn a_fault_that_takes_a_lock_away_waits_for_a_holder_whatever_its_ttl() {
 }
 
 #[test]
+fn one_server_loses_a_lock_without_a_ttl_in_any_database_and_all_reports_say_so() {
+    let folder = TempDir::new().expect("a folder");
+    let script = "on 1 -n 2 set job first nx
+        until on 1 -n 2 set job second nx | grep OK; do sleep 0.1; done; echo $((6 * 7)) lost; false";
+    for scenario in ["flush", "eviction", "failover"] {
+        rehearse(&folder, &["--nodes", "1", "--scenario", scenario, "--timeout", "1m"], script, 1);
+        let artefacts = format!("target/redlatch-harness/rehearse-{scenario}-0x1");
+        let read =
+            |name| fs::read_to_string(folder.path().join(&artefacts).join(name)).expect(name);
+        assert!(read("junit.xml").contains("<failure"), "{scenario}");
+        assert!(read("timeline.html").contains("42 lost"), "{scenario}");
+    }
+}
+
+#[test]
 fn a_command_that_hangs_is_stopped_with_its_children() {
     let folder = TempDir::new().expect("a folder");
-    // The children have our pipes, so this call would not return while one of them lives.
-    let script = "on 1 ping; sleep 3600 & setsid sleep 3600 & wait";
+    // The children have our pipe, so this call would not return while one of them lives.
+    let script = "on 1 ping; exec >/proc/$PPID/fd/1; sleep 3600 & setsid sleep 3600 & wait";
     let text = rehearse(&folder, &["--scenario", "calm", "--timeout", "5s"], script, 1);
     assert!(text.contains("the command was stopped after 5s"), "{text}");
 }
@@ -68,7 +84,7 @@ fn a_command_that_hangs_is_stopped_with_its_children() {
 #[test]
 fn a_fault_that_a_rehearsal_cannot_cause_is_refused() {
     let folder = TempDir::new().expect("a folder");
-    for scenario in ["client-paused", "client-killed", "failover", "partition-at-start"] {
+    for scenario in ["client-paused", "client-killed", "partition-at-start"] {
         let text = rehearse(&folder, &["--scenario", scenario], "true", 2);
         assert!(text.contains("`redlatch-harness live`"), "{text}");
     }
@@ -76,7 +92,12 @@ fn a_fault_that_a_rehearsal_cannot_cause_is_refused() {
 
 #[test]
 fn a_fault_of_a_node_that_the_command_does_not_use_proves_nothing() {
-    rehearse(&TempDir::new().expect("a folder"), &["--scenario", "node-down"], "on 5 ping", 2);
+    rehearse(
+        &TempDir::new().expect("a folder"),
+        &["--scenario", "node-down"],
+        "on 5 set a b nx",
+        2,
+    );
 }
 
 #[test]

@@ -70,8 +70,14 @@ pub async fn check(
     only: &[String],
     report: &mut dyn FnMut(&Point),
 ) -> Result<(), CheckError> {
-    let mut trial =
-        rules::Trial { command, servers, patience, nodes: Nodes::connect(servers)?, hello: None };
+    let mut trial = rules::Trial {
+        command,
+        servers,
+        patience,
+        nodes: Nodes::connect(servers)?,
+        hello: None,
+        short: Duration::ZERO,
+    };
     let mut has_started = true;
     let is_chosen = |(name, _): &(&str, &str)| {
         *name == "start" || only.is_empty() || only.iter().any(|it| it == name)

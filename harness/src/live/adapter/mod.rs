@@ -22,7 +22,9 @@ use redlatch::transport::Transport;
 
 pub use manifest::{AdapterCommand, Install, ManifestError, adapters, folder};
 pub use process::{Adapter, AdapterError, Answer, Loss};
-pub use protocol::{Ability, Failure, FailureKind, Grant, Handle, Hello, Init, Options, VERSION};
+pub use protocol::{
+    Ability, Failure, FailureKind, Grant, Handle, Hello, Init, Limits, Options, VERSION,
+};
 pub use redact::redact;
 
 /// Answers the harness with Redlatch's client, which reaches each node through a `T`, parsed from

@@ -15,7 +15,8 @@ use tokio::sync::mpsc;
 
 use super::manifest::AdapterCommand;
 use super::protocol::{
-    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Line, Op, Request, VERSION, to_ms,
+    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Line, Op, Request, VERSION,
+    to_ms,
 };
 use super::redact::redact;
 use crate::live::process::Process;
@@ -50,6 +51,8 @@ pub struct Adapter {
     errors: Arc<Mutex<VecDeque<(Instant, u8)>>>,
     asked: u64,
     outstanding: Option<Outstanding>,
+    /// From its reply to `init`.
+    pub(in crate::live) limits: Limits,
 }
 
 /// A request without a reply yet.
@@ -188,7 +191,20 @@ impl Adapter {
             .and_then(|_| named("stderr").spawn(move || keep_tail(stderr, &kept)))
             .map_err(not_started)?;
         let requests = Some(requests);
-        Ok(Self { process, requests, arrived, losses, errors, asked: 0, outstanding: None })
+        Ok(Self {
+            process,
+            requests,
+            arrived,
+            losses,
+            errors,
+            asked: 0,
+            outstanding: None,
+            limits: Limits::default(),
+        })
+    }
+
+    pub(in crate::live) fn is_running(&mut self) -> bool {
+        self.process.is_running()
     }
 
     pub(super) async fn init(
@@ -202,8 +218,11 @@ impl Adapter {
             client: &init.client,
             options: (&init.options).into(),
         };
-        let answer = self.ask("init", op, Fields::hello, patience).await?;
-        answer.outcome.map_err(AdapterError::Refused)
+        let read = |fields: Fields| Ok((fields.limits()?, fields.hello()?));
+        let answer = self.ask("init", op, read, patience).await?;
+        let (limits, hello) = answer.outcome.map_err(AdapterError::Refused)?;
+        self.limits = limits;
+        Ok(hello)
     }
 
     /// Asks for a lock on `resource`. `wait` is how long the client may wait for others to go; zero

@@ -62,6 +62,24 @@ impl Hello {
     }
 }
 
+/// The limits of a client, to which the harness fits its runs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// It locks on the first node alone.
+    pub is_one_server: bool,
+    /// Each ttl has to be a multiple of this; 0 allows any.
+    pub ttl_step_ms: u32,
+}
+
+impl Limits {
+    /// Rounds a ttl up to one that the client can set.
+    #[must_use]
+    pub fn round_up(self, ttl_ms: u32) -> u32 {
+        ttl_ms.checked_next_multiple_of(self.ttl_step_ms).unwrap_or(ttl_ms)
+    }
+}
+
 /// An ability of a client beyond acquire and release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -245,6 +263,8 @@ pub(super) struct Fields {
     name: Option<String>,
     caps: Option<Vec<Ability>>,
     key: Option<String>,
+    one_server: Option<bool>,
+    ttl_step_ms: Option<u32>,
     handle: Option<Handle>,
     valid_ms: Option<f64>,
     fence: Option<u64>,
@@ -295,6 +315,14 @@ impl Fields {
             "a reply with `ok` false has `kind`: contended, unavailable, lost, timeout or other",
         )?;
         Ok(Failure { kind, text: redact(&text) })
+    }
+
+    pub(super) fn limits(&self) -> Result<Limits, Flaw> {
+        let ttl_step_ms = self.ttl_step_ms.unwrap_or(1);
+        if 1_000_u32.checked_rem(ttl_step_ms) != Some(0) {
+            return Err("`ttl_step_ms` divides 1000; it is 1000 for whole seconds".into());
+        }
+        Ok(Limits { is_one_server: self.one_server == Some(true), ttl_step_ms })
     }
 
     pub(super) fn hello(self) -> Result<Hello, Flaw> {

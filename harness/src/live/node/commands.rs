@@ -20,10 +20,13 @@ const MAX_EVICTIONS: usize = 200;
 /// them.
 const JUMP: &str = "
     local by = tonumber(ARGV[1])
-    for _, key in ipairs(redis.call('KEYS', '*')) do
-        local left = redis.call('PTTL', key)
-        if left >= 0 then
-            if left > by then redis.call('PEXPIRE', key, left - by) else redis.call('DEL', key) end
+    for database in string.gmatch(redis.call('INFO', 'keyspace'), 'db(%d+):') do
+        redis.call('SELECT', database)
+        for _, key in ipairs(redis.call('KEYS', '*')) do
+            local left = redis.call('PTTL', key)
+            if left >= 0 then
+                if left > by then redis.call('PEXPIRE', key, left - by) else redis.call('DEL', key) end
+            end
         end
     end
     return redis.status_reply('OK')";
@@ -79,6 +82,23 @@ impl dyn Node + '_ {
             .map_err(|error| NodeError::failed(self.name(), what, error))
     }
 
+    /// The same in another database; 0 stands for that of the node's URL.
+    pub(in crate::live) fn query_in<T: FromRedisValue>(
+        &self,
+        database: u32,
+        args: &[&str],
+    ) -> Result<T, NodeError> {
+        if database == 0 {
+            return self.query(args);
+        }
+        let ask = |mut connection| {
+            redis::cmd("SELECT").arg(database).exec(&mut connection)?;
+            redis::Cmd::new().arg(args).query(&mut connection)
+        };
+        let answer = connect(&self.url(), ANSWER).and_then(ask);
+        answer.map_err(|error| NodeError::failed(self.name(), args[0], error))
+    }
+
     /// The server's own wall clock, since the epoch.
     pub fn clock(&self) -> Result<Duration, NodeError> {
         let (seconds, micros): (u64, u64) = self.query(&["TIME"])?;
@@ -132,8 +152,19 @@ impl dyn Node + '_ {
     /// Lowers the limit of memory until the server has evicted all of `keys` itself, lifts it
     /// again, and says how many keys went in all: those that expire first, which locks are.
     pub fn evict(&self, keys: &[&str]) -> Result<u64, NodeError> {
+        self.evict_by(Eviction::SoonestExpiry.policy(), 0, keys)
+    }
+
+    /// The same with any `maxmemory-policy`, for keys in any database.
+    pub(in crate::live) fn evict_by(
+        &self,
+        policy: &str,
+        database: u32,
+        keys: &[&str],
+    ) -> Result<u64, NodeError> {
         let before = self.evicted()?;
-        let lowered = self.lower_until_gone(keys);
+        self.set("maxmemory-policy", policy)?;
+        let lowered = self.lower_until_gone(database, keys);
         // The limit is lifted whatever became of it.
         self.limit_memory(None, Eviction::Refuse)?;
         lowered?;
@@ -160,20 +191,20 @@ impl dyn Node + '_ {
         self.query::<Value>(args).map(drop)
     }
 
-    fn lower_until_gone(&self, keys: &[&str]) -> Result<(), NodeError> {
+    fn lower_until_gone(&self, database: u32, keys: &[&str]) -> Result<(), NodeError> {
         let exists = [&["EXISTS"], keys].concat();
         // The more it looks at, the more surely it finds the ones that expire first.
         self.set("maxmemory-samples", "64")?;
         let mut gone = self.evicted()?;
         let mut below = 1;
         for _ in 0..MAX_EVICTIONS {
-            if self.query::<u64>(&exists)? == 0 {
+            if self.query_in::<u64>(database, &exists)? == 0 {
                 return Ok(());
             }
             let used = self.statistic("memory", "used_memory")?;
             // 0 would be no limit.
             let limit = used.saturating_sub(below).max(1);
-            self.limit_memory(Some(limit), Eviction::SoonestExpiry)?;
+            self.set("maxmemory", &limit.to_string())?;
             // What connections take comes and goes: a limit just below what was in use may be met
             // without an eviction.
             let before = std::mem::replace(&mut gone, self.evicted()?);

@@ -1,5 +1,6 @@
 //! Runs a command of the user, such as its tests, while the faults of a scenario come and go.
 
+use std::fs::File;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,15 +11,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Rehearsal;
-use super::locks::{self, Keys, Traffic};
-use crate::history::Event;
+use super::holders::Holders;
+use super::locks::{self, Key, Keys, Traffic};
+use super::output::Output;
 use crate::live::inject::{self, Field};
-use crate::live::node::Backend;
+use crate::live::node::{Backend, Node};
+use crate::live::observe::Sighting;
 use crate::live::plan::{Cue, Fault, Plan};
 use crate::live::process::{Process, kill_all_with};
 use crate::live::proxy::{self, Match, Rule};
 use crate::live::record::Recorder;
-use crate::live::run::{RunError, nodes::keep_on_disk, verdict};
+use crate::live::run::{RunError, nodes, verdict};
 use crate::live::scenario::{Breaks, Pace, Scenario};
 use crate::plan::{FaultKind, Target};
 use crate::report::{Case, Shape};
@@ -51,6 +54,10 @@ pub struct Rehearsed {
     pub rounds: usize,
     /// The keys of the resources in the timeline.
     pub keys: Vec<String>,
+    /// Sentences about the lock that a fault met, and about two holders.
+    pub findings: Vec<String>,
+    /// The end of the command's output.
+    pub output: String,
     pub case: Case,
 }
 
@@ -82,11 +89,11 @@ pub fn rehearse(
     plan: &Plan,
     task: &Task<'_>,
 ) -> Result<Rehearsed, RunError> {
-    let cluster = Rehearsal::on(backend, plan.shape.nodes)?;
-    keep_on_disk(&cluster.nodes, plan)?;
+    let servers = nodes::start(backend, plan)?;
+    let cluster = Rehearsal::of(servers[..plan.shape.nodes.into()].to_vec())?;
     let (recorder, traffic) = (Arc::new(Recorder::new(cluster.origin)), Traffic::tap(&cluster));
-    let mut rounds = Rounds::new(&cluster, plan, &recorder, traffic.clone());
-    let mut keys = Keys::default();
+    let mut rounds = Rounds::new(&cluster, &servers, plan, &recorder, traffic.clone());
+    let (mut keys, output) = (Keys::default(), Output::default());
     let ended = watch::Sender::new(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (status, ()) = runtime.block_on(async {
@@ -94,9 +101,9 @@ pub fn rehearse(
             let look = || {
                 // A copy, so that the proxies need not wait.
                 let traffic = traffic.borrow().clone();
-                keys.watch(&cluster, &traffic)
+                keys.watch(&servers, cluster.origin, &traffic)
             };
-            let status = run(&cluster, plan, task, look).await;
+            let status = run(&cluster, plan, task, &output, look).await;
             ended.send_replace(true);
             match task.is_cancelled.load(Ordering::Relaxed) {
                 // Without a wait for the end of the fault.
@@ -106,13 +113,15 @@ pub fn rehearse(
         };
         tokio::try_join!(command, rounds.repeat(ended.subscribe()))
     })?;
-    let (keys, mut events): (_, Vec<Event>) = keys.stop();
-    events.extend(recorder.events());
+    let ((keys, mut sightings), traffic) = (keys.stop(), traffic.borrow().clone());
+    sightings.retain_mut(|sighting| rounds.place(sighting));
+    let log = cluster.log().without_batches();
+    let holders = Holders::of(&sightings, &log.commands, traffic.majority(), recorder.now());
     let nodes = plan.shape.nodes;
     let describe = |it: &Fault| crate::report::Fault::new(it.target, it.kind, 1, nodes);
     let shape = Shape {
         nodes: nodes.into(),
-        clients: 1,
+        clients: holders.workers(),
         resources: keys.len(),
         majority: usize::from(nodes) / 2 + 1,
         faults: rounds.faults.iter().map(describe).collect(),
@@ -124,13 +133,15 @@ pub fn rehearse(
         seed: Some(plan.seed),
         elapsed: cluster.origin.elapsed(),
         shape,
-        history: verdict::history(events, None),
+        history: verdict::history([holders.events, recorder.events()].concat(), None),
         ..Case::default()
     };
-    let traffic = traffic.borrow();
+    let met =
+        rounds.met.map(|key| format!("The fault first struck while {:?} was held.", key.name));
+    let (findings, output) = (met.into_iter().chain(holders.overlap).collect(), output.finish());
     let is_met = rounds.faults.iter().any(|fault| traffic.has_used(fault.target));
     let (has_used_nodes, rounds) = (traffic.is_used(), if is_met { rounds.struck } else { 0 });
-    Ok(Rehearsed { status, has_used_nodes, rounds, keys, case })
+    Ok(Rehearsed { status, has_used_nodes, rounds, keys, findings, output, case })
 }
 
 /// Runs the command, and calls `look` again and again meanwhile.
@@ -138,6 +149,7 @@ async fn run(
     cluster: &Rehearsal,
     plan: &Plan,
     task: &Task<'_>,
+    output: &Output,
     mut look: impl FnMut() -> std::io::Result<()>,
 ) -> Result<Option<ExitStatus>, RunError> {
     let [program, args @ ..] = task.argv else {
@@ -145,12 +157,15 @@ async fn run(
     };
     let (mut command, urls) = (Command::new(program), cluster.urls().join(","));
     command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", &plan.scenario);
-    // It is not in the foreground of a terminal, so a read would stop it.
-    command.stdin(Stdio::null());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // No other process has these ports.
     let _descendants = Descendants(format!("REDLATCH_NODES={urls}"));
-    let mut process = Process::start(command)
-        .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
+    // In a process group of its own, it would be stopped when it uses the terminal.
+    let has_terminal = File::open("/dev/tty").is_ok();
+    let start = if has_terminal { Process::start_in_our_group } else { Process::start };
+    let mut process =
+        start(command).map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
+    output.follow(process.child())?;
     let started = Instant::now();
     while process.is_running()
         && started.elapsed() < task.timeout
@@ -159,6 +174,7 @@ async fn run(
         look()?;
         sleep(LOOK_EVERY).await;
     }
+    look()?;
     Ok(process.exited())
 }
 
@@ -175,29 +191,46 @@ impl Drop for Descendants {
 /// The faults of a plan, again and again.
 struct Rounds<'a> {
     cluster: &'a Rehearsal,
+    /// The nodes, and behind them the replica for a failover.
+    servers: &'a [Arc<dyn Node>],
     recorder: &'a Arc<Recorder>,
-    traffic: watch::Receiver<Traffic>,
+    traffic: watch::Sender<Traffic>,
     faults: Vec<Fault>,
     /// The nodes whose votes a holder must not have, so that it depends on the others.
     spare: Vec<usize>,
     /// They hold back the first command on each link.
     first: Vec<Rule>,
     struck: usize,
+    /// The first lock that a fault has met.
+    met: Option<Key>,
+    /// When the replica has replaced the first node.
+    failed_over: Option<Duration>,
 }
 
 impl<'a> Rounds<'a> {
     fn new(
         cluster: &'a Rehearsal,
+        servers: &'a [Arc<dyn Node>],
         plan: &Plan,
         recorder: &'a Arc<Recorder>,
-        traffic: watch::Receiver<Traffic>,
+        traffic: watch::Sender<Traffic>,
     ) -> Self {
         let (occupied, faults): (Vec<Fault>, _) =
             plan.faults.iter().partition(|fault| fault.kind == FaultKind::OccupyKey);
         let is_spare = |node: &usize| occupied.iter().any(|fault| fault.target.is_node(*node));
         let spare = (0..cluster.nodes.len()).filter(is_spare).collect();
-        let mut rounds =
-            Self { cluster, recorder, traffic, faults, spare, first: Vec::new(), struck: 0 };
+        let mut rounds = Self {
+            cluster,
+            servers,
+            recorder,
+            traffic,
+            faults,
+            spare,
+            first: Vec::new(),
+            struck: 0,
+            met: None,
+            failed_over: None,
+        };
         if !rounds.faults.is_empty() && !rounds.needs_holder() {
             let hold =
                 |link: &proxy::Link| link.inject(Match::any().nth(1), proxy::Fault::HoldRequest);
@@ -207,19 +240,31 @@ impl<'a> Rounds<'a> {
     }
 
     fn needs_holder(&self) -> bool {
-        self.faults.iter().any(|fault| fault.when == Cue::Granted)
+        self.faults
+            .iter()
+            .any(|fault| fault.when == Cue::Granted || fault.kind == FaultKind::Failover)
+    }
+
+    /// Shows the replica as the first node from the failover on. Returns whether the command could
+    /// reach the server of this sighting.
+    fn place(&self, sighting: &mut Sighting) -> bool {
+        if sighting.node < self.cluster.nodes.len() {
+            return true;
+        }
+        sighting.node = 0;
+        self.failed_over.is_some_and(|at| sighting.until >= at)
     }
 
     /// Returns when the command has ended and its last faults are over.
     async fn repeat(&mut self, mut ended: watch::Receiver<bool>) -> Result<(), RunError> {
         let mut pause = Duration::ZERO;
-        while !self.faults.is_empty() {
-            let keys = tokio::select! {
+        while !self.faults.is_empty() && self.failed_over.is_none() {
+            let key = tokio::select! {
                 biased;
                 _ = ended.wait_for(|ended| *ended) => break,
-                keys = self.wait_for_moment(pause) => keys,
+                key = self.wait_for_moment(pause) => key,
             };
-            self.strike(&keys).await?;
+            self.strike(key).await?;
             pause = CALM;
         }
         Ok(())
@@ -227,31 +272,52 @@ impl<'a> Rounds<'a> {
 
     /// Waits until the command uses a node, or holds a lock if the faults are about that. Returns
     /// the key of that lock.
-    async fn wait_for_moment(&mut self, pause: Duration) -> Vec<String> {
+    async fn wait_for_moment(&mut self, pause: Duration) -> Option<Key> {
         sleep(pause).await;
-        drop(self.traffic.wait_for(Traffic::is_used).await);
+        drop(self.traffic.subscribe().wait_for(Traffic::is_used).await);
+        let mut has_waited = self.met.is_some();
         while self.needs_holder() {
             let (traffic, nodes) = (self.traffic.borrow().clone(), self.cluster.nodes.clone());
             let spare = self.spare.clone();
-            let held = spawn_blocking(move || locks::find_held(&nodes, &traffic, &spare)).await;
+            let needs_ttl = self.faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
+            let held =
+                spawn_blocking(move || locks::find_held(&nodes, &traffic, &spare, needs_ttl)).await;
             if let Ok(Some((key, left))) = held {
+                // The timeline has to see the lock before the fault destroys it.
+                if self.traffic.send_if_modified(|traffic| traffic.show(&key)) || !has_waited {
+                    has_waited = true;
+                    sleep(2 * LOOK_EVERY).await;
+                    continue;
+                }
                 for fault in &mut self.faults {
                     // The plan does not know the ttl of the command's locks.
                     if let FaultKind::Jump { by_us } = &mut fault.kind {
-                        *by_us = (*by_us).max((left.as_secs() as i64 + 2) * 1_000_000);
+                        *by_us = (*by_us)
+                            .max((left.unwrap_or_default().as_secs() as i64 + 2) * 1_000_000);
                     }
                 }
-                return vec![key];
+                return Some(key);
             }
             sleep(Duration::from_millis(1)).await;
         }
-        Vec::new()
+        None
     }
 
-    async fn strike(&mut self, keys: &[String]) -> Result<(), RunError> {
+    async fn strike(&mut self, key: Option<Key>) -> Result<(), RunError> {
         let Rehearsal { nodes, network, .. } = self.cluster;
-        let field = Field::without_clients(self.faults.clone(), nodes, network, keys, 1);
-        let field = Arc::new(Field { recorder: Arc::clone(self.recorder), ..field });
+        if let Some((replica, key)) = self.servers.get(nodes.len()).zip(key.as_ref()) {
+            // The replica lags: it has everything but the lock.
+            self.failed_over = Some(self.recorder.now());
+            replica.command(&["REPLICAOF", "NO", "ONE"])?;
+            replica.query_in::<()>(key.database, &["DEL", &key.name])?;
+        }
+        let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
+        let field = Arc::new(Field {
+            nodes: self.servers.to_vec(),
+            database: key.as_ref().map_or(0, |key| key.database),
+            recorder: Arc::clone(self.recorder),
+            ..Field::without_clients(self.faults.clone(), nodes, network, &keys, 1)
+        });
         let go_on = async {
             sleep(HEAD_START).await;
             self.first.drain(..).for_each(|rule| rule.release());
@@ -267,6 +333,7 @@ impl<'a> Rounds<'a> {
         let has_struck =
             records.iter().any(|it| it.evidence.is_some()) || self.faults.iter().any(is_silent);
         self.struck += usize::from(has_struck);
+        self.met = self.met.take().or(key.filter(|_| has_struck));
         Ok(())
     }
 }

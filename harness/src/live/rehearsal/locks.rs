@@ -2,17 +2,15 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use super::Rehearsal;
-use crate::history::{Event, Process, TokenName, What};
 use crate::live::node::Node;
-use crate::live::observe::{Guard, Seen, Sighting, Watch};
+use crate::live::observe::{Guard, Sighting, Watch};
 use crate::live::proxy::{Command, Fault, Match};
-use crate::live::record::{nanos, small};
 use crate::plan::Target;
 
 /// How many keys a timeline shows, and how many are searched for a holder.
@@ -24,27 +22,39 @@ const LOOK: &str =
 const DELETE_IF_SAME: &str = "if redis.sha1hex(redis.call('DUMP', KEYS[1]) or '') == ARGV[1] then \
                               redis.call('DEL', KEYS[1]) end";
 
-/// What the proxies have seen.
+/// A key that may be a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Key {
+    pub(super) database: u32,
+    pub(super) name: String,
+}
+
+/// The commands that the proxies have seen.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Traffic {
     /// For each node, whether it got a command.
     used: Vec<bool>,
-    /// The keys of the first locks.
-    first: Vec<String>,
-    /// The keys of the latest locks, the latest first.
-    latest: VecDeque<String>,
+    /// The keys of the first locks, and of the first that faults have destroyed.
+    shown: Vec<Key>,
+    /// The keys of the latest locks, the latest first, and whether each was set with `NX`.
+    latest: VecDeque<(Key, bool)>,
 }
 
 impl Traffic {
     /// Follows all commands from now on.
-    pub(super) fn tap(cluster: &Rehearsal) -> watch::Receiver<Self> {
+    pub(super) fn tap(cluster: &Rehearsal) -> watch::Sender<Self> {
         let used = vec![false; cluster.nodes.len()];
-        let (sender, traffic) = watch::channel(Self { used, ..Self::default() });
+        let traffic = watch::Sender::new(Self { used, ..Self::default() });
         for (node, link) in cluster.network.links().enumerate() {
-            let sender = sender.clone();
+            let (sender, databases) = (traffic.clone(), Mutex::new(HashMap::new()));
             // A rule that looks at each command, and strikes none.
             let note = move |command: &Command| {
-                sender.send_modify(|traffic| traffic.note(node, command));
+                let mut databases = databases.lock().unwrap_or_else(PoisonError::into_inner);
+                if command.is("SELECT") {
+                    databases.insert(command.connection(), command.arg(1).parse().unwrap_or(0));
+                }
+                let database = databases.get(&command.connection()).copied().unwrap_or(0);
+                sender.send_modify(|traffic| traffic.note(node, database, command));
                 false
             };
             link.inject(Match::any().when(note), Fault::Duplicate);
@@ -60,98 +70,108 @@ impl Traffic {
         self.used.iter().enumerate().any(|(node, is_used)| *is_used && target.is_link(0, node))
     }
 
-    fn note(&mut self, node: usize, command: &Command) {
+    /// A client of one node is judged by that one.
+    pub(super) fn majority(&self) -> usize {
+        self.used.iter().filter(|is_used| **is_used).count() / 2 + 1
+    }
+
+    /// Adds the target of a fault to the timeline. Returns whether it is new there.
+    pub(super) fn show(&mut self, key: &Key) -> bool {
+        let is_new = self.shown.len() < 2 * MAX_KEYS && !self.shown.contains(key);
+        self.shown.extend(is_new.then(|| key.clone()));
+        is_new
+    }
+
+    fn note(&mut self, node: usize, database: u32, command: &Command) {
         self.used[node] = true;
-        let Some(key) = lock_key(command) else { return };
-        if self.first.len() < MAX_KEYS && !self.first.contains(&key) {
-            self.first.push(key.clone());
+        let Some((name, has_nx)) = lock_key(command) else { return };
+        let key = Key { database, name };
+        if self.shown.len() < MAX_KEYS {
+            self.show(&key);
         }
-        self.latest.retain(|other| *other != key);
-        self.latest.push_front(key);
+        let known = self.latest.iter().position(|(other, _)| *other == key);
+        let had_nx = known.and_then(|place| self.latest.remove(place)).is_some_and(|it| it.1);
+        self.latest.push_front((key, has_nx || had_nx));
         self.latest.truncate(MAX_KEYS);
     }
 }
 
-/// Returns the key of a command that may take a lock: `SET NX`, or the first key of a script.
-fn lock_key(command: &Command) -> Option<String> {
+/// Returns the key of a command that may take a lock, and whether that is a `SET NX` or its like.
+/// Otherwise it is the first key of a script.
+fn lock_key(command: &Command) -> Option<(String, bool)> {
     let has_nx = command.args().iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"NX"));
-    let key = match command.name().as_str() {
-        "SET" if has_nx => command.arg(1),
-        "SETNX" => command.arg(1),
-        "EVAL" | "EVALSHA" | "FCALL" if command.arg(2) != "0" => command.arg(3),
+    let (key, has_nx) = match command.name().as_str() {
+        "SET" if has_nx => (command.arg(1), true),
+        "SETNX" | "MSETNX" | "HSETNX" => (command.arg(1), true),
+        "EVAL" | "EVALSHA" | "FCALL" if command.arg(2) != "0" => (command.arg(3), false),
         _ => return None,
     };
     // Redlatch keeps its records there.
-    (!key.is_empty() && !key.starts_with("redlatch:")).then(|| key.into_owned())
+    (!key.is_empty() && !key.starts_with("redlatch:")).then(|| (key.into_owned(), has_nx))
 }
 
-/// Returns the key of a lock that is held with the vote of the first node, and how long it lasts.
-/// Removes it from the `spare` nodes, as if they had never granted it, if all others have it.
+/// Returns the key of a lock that is held with the vote of the first node, and its ttl if it has
+/// one. Removes it from the `spare` nodes, as if they had never granted it, if all others have it.
 pub(super) fn find_held(
     nodes: &[Arc<dyn Node>],
     traffic: &Traffic,
     spare: &[usize],
-) -> Option<(String, Duration)> {
-    // A client of one node is judged by that one.
-    let used = traffic.used.iter().filter(|is_used| **is_used).count();
-    traffic.latest.iter().find_map(|key| {
+    needs_ttl: bool,
+) -> Option<(Key, Option<Duration>)> {
+    traffic.latest.iter().find_map(|(key, has_nx)| {
+        let Key { database, name } = key;
         let look = |node: &Arc<dyn Node>| {
-            let (left_ms, digest): (i64, String) = node.query(&["EVAL", LOOK, "1", key]).ok()?;
-            Some((Duration::from_millis(left_ms.try_into().ok()?), digest))
+            let (left_ms, digest): (i64, String) =
+                node.query_in(*database, &["EVAL", LOOK, "1", name]).ok()?;
+            // A script's key without a ttl is more likely data than a lock.
+            let is_lock = left_ms >= 0 || left_ms == -1 && *has_nx && !needs_ttl;
+            is_lock.then(|| (left_ms.try_into().ok().map(Duration::from_millis), digest))
         };
         let (left, digest) = look(nodes.first()?)?;
         let seen: Vec<_> = nodes.iter().map(look).collect();
-        if 2 * seen.iter().flatten().count() <= used {
+        if seen.iter().flatten().count() < traffic.majority() {
             return None;
         }
         let is_same = |node: usize| seen[node].as_ref().is_some_and(|it| it.1 == digest);
         if (0..nodes.len()).all(|node| spare.contains(&node) || is_same(node)) {
             for node in spare {
-                nodes[*node].command(&["EVAL", DELETE_IF_SAME, "1", key, &digest]).ok()?;
+                nodes[*node]
+                    .query_in::<()>(*database, &["EVAL", DELETE_IF_SAME, "1", name, &digest])
+                    .ok()?;
             }
         }
         Some((key.clone(), left))
     })
 }
 
-/// Watches the keys of the first locks, for the timeline.
+/// Watches the keys that the timeline shows.
 #[derive(Default)]
 pub(super) struct Keys {
-    keys: Vec<String>,
+    names: Vec<String>,
     watch: Option<Watch>,
     sightings: Vec<Sighting>,
 }
 
 impl Keys {
     /// Begins to watch the keys that are new.
-    pub(super) fn watch(&mut self, cluster: &Rehearsal, traffic: &Traffic) -> io::Result<()> {
-        if traffic.first.len() > self.keys.len() {
-            self.keys.clone_from(&traffic.first);
-            let all = Watch::start(&cluster.nodes, self.keys.clone(), cluster.origin, Guard::Off)?;
+    pub(super) fn watch(
+        &mut self,
+        nodes: &[Arc<dyn Node>],
+        origin: Instant,
+        traffic: &Traffic,
+    ) -> io::Result<()> {
+        if traffic.shown.len() > self.names.len() {
+            let databases: Vec<_> = traffic.shown.iter().map(|key| key.database).collect();
+            self.names = traffic.shown.iter().map(|key| key.name.clone()).collect();
+            let all = Watch::start_in(nodes, &databases, &self.names, origin, Guard::Off)?;
             self.sightings.extend(self.watch.replace(all).into_iter().flat_map(Watch::stop));
         }
         Ok(())
     }
 
-    /// Returns the keys, and their changes. Holders are numbered, because a token is a secret.
-    pub(super) fn stop(mut self) -> (Vec<String>, Vec<Event>) {
+    /// Returns the keys, and their changes.
+    pub(super) fn stop(mut self) -> (Vec<String>, Vec<Sighting>) {
         self.sightings.extend(self.watch.into_iter().flat_map(Watch::stop));
-        let mut holders = HashMap::new();
-        let event = |sighting: Sighting| {
-            let (owner, until) = match sighting.seen {
-                Seen::Value { value, remaining } => {
-                    let next = u32::try_from(holders.len() + 1).unwrap_or(u32::MAX);
-                    let acquire = *holders.entry(value).or_insert(next);
-                    let until = remaining.map_or(0, |left| nanos(sighting.until + left));
-                    (Some(TokenName { client: 0, acquire, attempt: 1 }), until)
-                }
-                Seen::Nobody => (None, 0),
-                Seen::Withheld | Seen::Unreachable => return None,
-            };
-            let what = What::Key { resource: small(sighting.key), owner, until };
-            let process = Process::Node(small(sighting.node));
-            Some(Event { time: nanos(sighting.until), process, what })
-        };
-        (self.keys, self.sightings.into_iter().filter_map(event).collect())
+        (self.names, self.sightings)
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LOOK_EVERY, RunError, Setup};
-use crate::live::node::{Ability, Fsync, Node, NodeError};
+use super::{LOOK_EVERY, RunError};
+use crate::live::node::{Ability, Backend, Fsync, Node, NodeError};
 use crate::live::plan::Plan;
 use crate::plan::{FaultKind, Keep};
 
@@ -14,9 +14,12 @@ const MAX_FOLLOW: Duration = Duration::from_secs(5);
 
 /// Starts the nodes, as the plan's faults want them; behind them one that follows the first if
 /// there is a failover.
-pub(super) fn start(setup: &Setup, plan: &Plan) -> Result<Vec<Arc<dyn Node>>, RunError> {
+pub(in crate::live) fn start(
+    backend: &dyn Backend,
+    plan: &Plan,
+) -> Result<Vec<Arc<dyn Node>>, RunError> {
     let is_failover = plan.has(FaultKind::Failover);
-    let nodes = setup.backend.start(usize::from(plan.shape.nodes) + usize::from(is_failover))?;
+    let nodes = backend.start(usize::from(plan.shape.nodes) + usize::from(is_failover))?;
     keep_on_disk(&nodes, plan)?;
     if is_failover && let [first, .., replica] = nodes.as_slice() {
         follow(&**replica, &**first)?;

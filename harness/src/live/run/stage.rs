@@ -32,7 +32,7 @@ use crate::live::workload::{Output, Shared, Worker};
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
-const MAX_START: Duration = Duration::from_secs(30);
+pub(super) const MAX_START: Duration = Duration::from_secs(30);
 /// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
 /// connections.
 const MAX_WARM: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ impl<'a> Stage<'a> {
         scale: Scale,
         origin: Instant,
     ) -> Result<Self, RunError> {
-        let nodes = nodes::start(setup, plan)?;
+        let nodes = nodes::start(&*setup.backend, plan)?;
         let used = &nodes[..plan.shape.nodes.into()];
         let network = Arc::new(Network::start(used, plan.shape.clients.into(), origin)?);
         let (plan, recorder) = (Arc::new(plan.clone()), Arc::new(Recorder::new(origin)));
@@ -113,6 +113,7 @@ impl<'a> Stage<'a> {
             used: plan.shape.nodes.into(),
             network: Arc::clone(network),
             keys: keys.clone(),
+            database: 0,
             cues: Arc::clone(&cues),
             clients,
             orders,
@@ -126,6 +127,13 @@ impl<'a> Stage<'a> {
         }
         let demands =
             if cold.is_none() { self.demand(&mut workers, keys.len()).await } else { Vec::new() };
+        if let (Focus::Commands, None, [late, next, ..]) =
+            (self.scenario.focus, &cold, &mut *workers)
+            && late.is_well()
+            && next.is_well()
+        {
+            late.release_late(next).await;
+        }
         self.wait_until_free(keys.clone()).await;
 
         let (events, stalls, looks) = (recorder.events(), pulse.stop(), watch.looks());
@@ -140,7 +148,7 @@ impl<'a> Stage<'a> {
         let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &wire);
         let messages = wire.events(&record.acquires, record.ended);
-        let (foreign_writes, is_log_cut) = (wire.foreign_writes(), log.missed > 0);
+        let (foreign_writes, is_log_cut) = (wire.foreign_writes(&record), log.missed > 0);
         let outputs: Vec<Output> = workers.into_iter().map(Worker::into_output).collect();
         add_errors(&mut record, &outputs);
         let mistakes =

@@ -7,11 +7,12 @@ use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::{Ability, Hello};
 use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge_at};
-use crate::live::plan::Plan;
-use crate::live::record::{Acquire, End, Record, nanos};
+use crate::live::plan::{Cue, Plan};
+use crate::live::record::{Acquire, Content, End, Kept, Record, nanos};
 use crate::live::scale::Scale;
 use crate::live::scenario::{Breaks, Focus, Scenario};
 use crate::live::workload::Output;
+use crate::plan::{FaultKind, Target};
 use crate::report::{Case, Fault, Shape};
 
 /// In a run with fewer grants there was nothing to see.
@@ -20,6 +21,9 @@ const MIN_GRANTS: usize = 6;
 const MAX_NAMED: usize = 3;
 /// How many characters of standard error it quotes.
 const MAX_QUOTED: usize = 300;
+
+const ONE_SERVER: &str = "The client has used only the first node. If it is made for one server, \
+                          pass --nodes 1, or reply to init with \"one_server\":true";
 
 /// Helps to explain a record. The judge does not need it.
 #[derive(Default)]
@@ -51,7 +55,7 @@ pub(super) fn of(
 ) -> Run {
     let (plan, mut judgement) = (&scale.plan(original), judge_at(record, scale));
     // They are the cause of what else is found.
-    judgement.findings.splice(..0, context.mistakes.iter().cloned());
+    judgement.findings.splice(..0, crashes(&context).chain(context.mistakes.iter().cloned()));
     let findings =
         judgement.findings.iter().filter(|it| scenario.is_told(it, &record.caps)).cloned();
     let findings = findings.map(|finding| with_circumstances(finding, plan, record, &context));
@@ -97,6 +101,20 @@ pub(super) fn of(
     Run { plan: original.clone(), hello, judgement, violations, warnings, unknown, case }
 }
 
+/// Finds the clients that have died. Unless all have had a lock, the setup may be at fault.
+fn crashes(context: &Context) -> impl Iterator<Item = Finding> {
+    let outputs = context.outputs.iter().enumerate().filter(|_| context.cold.is_none());
+    outputs.filter_map(|(client, output)| {
+        Some(Finding {
+            invariant: Invariant::Termination,
+            problem: Problem::Stuck,
+            at: output.died?,
+            client: Some(client),
+            story: format!("c{client} died: {}", output.broken.as_ref()?),
+        })
+    })
+}
+
 /// Adds what explains a finding, for the report and the timeline: the faults that had begun, and
 /// what the client said.
 fn with_circumstances(
@@ -119,7 +137,12 @@ fn with_circumstances(
     let mut parts = vec![finding.story.clone()];
     let is_recent = |at: Duration| at <= finding.at + PIPE && finding.at <= at + record.ttl * 2;
     parts.extend(context.foreign_writes.iter().rfind(|it| is_recent(it.0)).map(|it| it.1.clone()));
-    parts.extend(claims_whole_ttl(&finding, record));
+    if parts.len() == 1 {
+        parts.extend(overstated_validity(&finding, plan, record).map(str::to_owned));
+    }
+    if record.nodes == 1 && plan.shape.nodes > 1 && finding.invariant == Invariant::Progress {
+        parts.push(ONE_SERVER.to_owned());
+    }
     parts.extend((!begun.is_empty()).then(|| format!("Faults: {}", begun.join("; "))));
     let is_concerned = |(client, _): &(usize, _)| finding.client.is_none_or(|it| it == *client);
     let mut concerned = context.outputs.iter().enumerate().filter(is_concerned);
@@ -150,17 +173,27 @@ const fn remedy(scenario: &Scenario, finding: &Finding) -> &'static str {
     }
 }
 
-fn claims_whole_ttl(finding: &Finding, record: &Record) -> Option<String> {
-    // It explains only what happens late in a lease.
-    let is_whole = |it: &Acquire| {
-        let End::Granted(hold) = &it.end else { return false };
+/// Explains a finding late in a lease by the validity that its client has reported.
+fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Option<&'static str> {
+    let explain = |it: &Acquire| {
+        let End::Granted(hold) = &it.end else { return None };
         let late =
             hold.max_until().saturating_sub(record.ttl / 2)..hold.given_up.unwrap_or(hold.until);
-        hold.until >= hold.at + record.ttl && late.contains(&finding.at)
+        if hold.until < hold.at + record.ttl || !late.contains(&finding.at) {
+            return None;
+        }
+        // The record has stretched the lease of a client whose clock is slow.
+        Some(match plan.client_rate(it.client) {
+            ..0 => {
+                "The validity that the client reports has too little margin for drift: subtract 1 % of the ttl"
+            }
+            0.. => {
+                "The client relies on the whole ttl from the grant, but its keys were set earlier"
+            }
+        })
     };
-    let story = "The client relies on the whole ttl from the grant, but its keys were set earlier";
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
-    (is_about_keys && record.acquires.iter().any(is_whole)).then(|| story.to_owned())
+    record.acquires.iter().filter(|_| is_about_keys).find_map(explain)
 }
 
 fn shape(plan: &Plan, record: &Record) -> Shape {
@@ -196,6 +229,17 @@ fn last_words(outputs: &[Output]) -> Option<&String> {
     broken.or_else(|| Some(&errors.rfind(|(_, operation, _)| *operation == "acquire")?.2.text))
 }
 
+/// Whether a majority still had a key of client 0 shortly before its pause ended.
+fn outlasts_pause(record: &Record, ended: Duration) -> bool {
+    let is_late = |it: &Kept| {
+        matches!(it.content, Content::Key { client: 0, .. })
+            && it.during.start + PIPE < ended
+            && it.during.end + record.ttl / 8 > ended
+    };
+    let keeps = |node: &usize| record.kept.iter().any(|it| it.node == *node && is_late(it));
+    (0..record.nodes).filter(keeps).count() >= record.majority()
+}
+
 /// Why the run proves little, if it does: a fault that did not strike, or a client that broke.
 fn unknown(
     scenario: &Scenario,
@@ -217,6 +261,14 @@ fn unknown(
             (0..record.clients).any(|client| fault.target.is_client(client) || is_link(client));
         if came.evidence.is_none() && is_used && !is_enough {
             return Some(format!("the fault did not happen in time ({fault})"));
+        }
+        if (fault.kind, fault.when, fault.target)
+            == (FaultKind::Pause, Cue::Granted, Target::Client(0))
+            && fault.for_ms > plan.shape.ttl_ms
+            && scenario.focus != Focus::Mixture
+            && came.ended.is_some_and(|ended| outlasts_pause(record, ended))
+        {
+            return Some("the pause of c0 ended before its key expired".to_owned());
         }
     }
     let hung = || judgement.findings.iter().filter(|finding| finding.problem == Problem::Hung);

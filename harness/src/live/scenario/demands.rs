@@ -171,6 +171,15 @@ mod tests {
     }
 
     #[test]
+    fn a_single_node_grants_no_lock_while_it_fails_and_is_killed_only_once() {
+        for name in ["node-down", "node-hung", "node-read-only", "restart-with-data"] {
+            let (scenario, plan) = (Scenario::named(name).expect("a scenario"), plan(name, 1, 1));
+            assert!(scenario.fits(1) && !scenario.under(&plan).goes_on, "{name}");
+            assert_eq!(plan.faults.len(), 1, "{name}");
+        }
+    }
+
+    #[test]
     fn the_faults_of_a_plan_count_and_not_the_name_of_its_scenario() {
         let calm = Scenario::named("calm").expect("a scenario");
         assert!(!calm.under(&plan("partition-majority", 1, 5)).goes_on);

@@ -48,6 +48,8 @@ pub struct Scenario {
     pub needs: &'static [Ability],
     /// How many nodes must be there at least.
     min_nodes: u8,
+    /// Whether it also fits a single node, for which its fault is an outage.
+    fits_one: bool,
     /// Whether the number of nodes has to be even.
     even: bool,
     /// Whether locks must be granted while the fault lasts, because a majority of nodes is well.
@@ -276,7 +278,7 @@ impl Scenario {
     /// out.
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {
-        self.nodes_of(nodes) >= self.min_nodes
+        self.nodes_of(nodes) >= self.min_nodes || self.fits_one && nodes == 1
     }
 
     /// Whether its plan has all that happens in it, so that the simulator can play it.

@@ -19,6 +19,7 @@ const CALM: Scenario = Scenario {
     breaks: Breaks::Nothing,
     needs: &[],
     min_nodes: 1,
+    fits_one: false,
     even: false,
     goes_on: true,
     is_outage: false,
@@ -54,6 +55,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::Process],
         timing: Timing::ShortHolds,
         min_nodes: 3,
+        fits_one: true,
         draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::Crash { keep: Keep::All })],
         ..CALM
     },
@@ -67,6 +69,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::Pause],
         timing: Timing::HungNodes,
         min_nodes: 3,
+        fits_one: true,
         draw: |stage, rng| {
             // For longer than any operation may take, so that a client that waits for this node is
             // seen to hang.
@@ -103,6 +106,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::Process, Ability::Command],
         timing: Timing::ShortHolds,
         min_nodes: 3,
+        fits_one: true,
         draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::ReadOnly)],
         ..CALM
     },
@@ -115,6 +119,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "a job continues although another client has the lock",
         first: First::Careless,
         min_nodes: 3,
+        fits_one: true,
         draw: |stage, _| {
             let kind = FaultKind::Cut { direction: Direction::Both };
             stage.majority(|node| stage.fault(Cue::Granted, Target::Link(0, node), kind))
@@ -144,6 +149,7 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "each client starts while it can reach only a minority of nodes; then all are back",
         notice: "two clients hold the lock at once, because each counts only the nodes that it found",
         min_nodes: 3,
+        fits_one: true,
         focus: Focus::Start,
         ..CALM
     },
@@ -267,6 +273,8 @@ pub const SCENARIOS: &[Scenario] = &[
             let mut faults = stage.at_grant(rng, FaultKind::Crash { keep: Keep::All });
             let last = Target::Node(stage.shape.nodes / 2);
             faults.extend(faults.last().map(|fault| Fault { target: last, ..*fault }));
+            // With one node, the last is the first.
+            faults.dedup();
             faults
         },
         ..CALM

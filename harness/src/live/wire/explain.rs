@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use super::{Token, Wire};
 use crate::history::{Answered, Asked, Event, Process, TokenName, What};
-use crate::live::observe::Seen;
+use crate::live::judge::PIPE;
+use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
-use crate::live::record::{Acquire, Content, End, client_of, nanos, small};
+use crate::live::record::{Acquire, Content, End, Record, client_of, nanos, small};
 
 impl Wire<'_> {
     /// Returns when a client deleted or prolonged the key of another, and a sentence about it.
-    pub(in crate::live) fn foreign_writes(&self) -> Vec<(Duration, String)> {
+    pub(in crate::live) fn foreign_writes(&self, record: &Record) -> Vec<(Duration, String)> {
         let seen = self.seen();
         let describe = |logged: &LoggedCommand| {
             let LoggedCommand { client, node, command, .. } = logged;
@@ -41,7 +42,46 @@ impl Wire<'_> {
             );
             (owner != *client).then_some((at, story))
         };
-        self.log.iter().filter_map(describe).collect()
+        let in_scripts = seen.iter().filter_map(|(.., it)| self.foreign_release(it, record));
+        self.log.iter().filter_map(describe).chain(in_scripts).collect()
+    }
+
+    /// Names the script that has deleted this key: the key went before its time, while the only
+    /// command for it was the release of another client.
+    fn foreign_release(&self, key: &Sighting, record: &Record) -> Option<(Duration, String)> {
+        let Sighting { node, key: resource, seen: Seen::Value { remaining, .. }, .. } = *key else {
+            return None;
+        };
+        let Content::Key { client: owner, .. } = self.content(&key.seen)? else { return None };
+        let is_next = |it: &&Sighting| (it.node, it.key) == (node, resource) && it.at > key.at;
+        let gone = self.sightings.iter().find(is_next).filter(|it| it.seen == Seen::Nobody)?;
+        let meets = |from: Option<Duration>, to: Option<Duration>| {
+            from.is_some_and(|it| it <= gone.until) && to.is_none_or(|it| it >= gone.since)
+        };
+        let mut faults = self.plan.faults.iter().zip(&record.faults);
+        if remaining.is_some_and(|left| key.at + left <= gone.until + PIPE)
+            || faults.any(|(fault, it)| fault.target.is_node(node) && meets(it.began, it.ended))
+        {
+            return None;
+        }
+        let mut commands = self.log.iter().filter(|it| {
+            it.node == node
+                && meets(it.at, it.answered)
+                && self.resource_of(&it.command) == Some(resource)
+        });
+        let LoggedCommand { client, command, seen, .. } = commands.next_back()?;
+        let latest =
+            record.acquires.iter().rfind(|it| it.client == *client && it.asked <= *seen)?;
+        let End::Granted(hold) = &latest.end else { return None };
+        let is_foreign = *client != owner && commands.all(|it| it.client == *client);
+        let story = format!(
+            "At {} ms, the release of c{client} ({}) deleted the key of c{owner} for r{resource} on \
+             n{node}. It has to compare the token first",
+            seen.as_millis(),
+            command.name()
+        );
+        (is_foreign && hold.given_up? <= *seen && unchecked(command).is_none())
+            .then_some((*seen, story))
     }
 
     /// Returns the events of nodes and messages.

@@ -1,20 +1,47 @@
 //! Mistakes that the commands of a client show, also if no delay has made them do harm.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use super::Wire;
 use super::explain::unchecked;
 use crate::check::Invariant;
 use crate::history::Asked;
 use crate::live::judge::{Finding, Problem};
+use crate::live::observe::Seen;
 use crate::live::proxy::LoggedCommand;
+use crate::live::record::Content;
 
 impl Wire<'_> {
     /// Returns the first case of each mistake.
     pub(in crate::live) fn mistakes(&self) -> Vec<Finding> {
         let mut findings = self.commands_without_token();
         findings.extend(self.shared_token());
+        findings.extend(self.long_ttl());
         findings
+    }
+
+    /// A key with too long a ttl blocks all clients once its holder crashes.
+    fn long_ttl(&self) -> Option<Finding> {
+        let ttl = self.plan.ttl();
+        self.sightings.iter().find_map(|it| {
+            let Seen::Value { remaining: Some(left), .. } = it.seen else { return None };
+            let Content::Key { client, .. } = self.content(&it.seen)? else { return None };
+            let cause = match left <= ttl + Duration::from_secs(1) {
+                true => "If the library knows only whole seconds, reply to init with \"ttl_step_ms\":1000",
+                false => "Check the unit of the ttl in acquire and extend",
+            };
+            (left > ttl + ttl / 2).then(|| Finding {
+                invariant: Invariant::NoGhost,
+                problem: Problem::KeyBeyondTtl,
+                at: it.until,
+                client: Some(client),
+                story: format!(
+                    "c{client} was asked for a ttl of {ttl:?}, but its key for r{} had {left:?} left. {cause}",
+                    it.key
+                ),
+            })
+        })
     }
 
     /// A network may delay any command until the key has expired and belongs to the next holder.

@@ -153,7 +153,7 @@ $("legend").innerHTML = legend.map(([inside, text]) => `<li>${swatch(inside)}<sp
 new ResizeObserver(() => story && moveTo(from, to)).observe(stage);
 
 const counted = (count, what) => `${count} ${what}${count === 1 ? "" : "s"}`;
-const headline = () => report.violation?.story ?? report.proven ?? "Nothing is violated.";
+const headline = () => report.violation?.story ?? report.proven?.split("\n\n")[0] ?? "Nothing is violated.";
 
 /** Shows a history, as `timeline_json` in Rust writes it. Can be called again with another one. */
 export function show(history) {
@@ -174,6 +174,10 @@ export function show(history) {
     report.seed && `seed ${report.seed}`,
     report.commit && `commit ${report.commit}`,
   ].filter(Boolean).join(" · ");
+  // In a rehearsal, the command's output follows the headline.
+  const output = report.proven?.split("\n\n").slice(1).join("\n\n");
+  $("output").hidden = !output;
+  $("output").lastChild.textContent = output;
   $("replay").textContent = report.replay;
   $("again").hidden = !report.replay;
   $("part").textContent = report.left_out

@@ -30,6 +30,10 @@ impl Nodes {
         urls.iter().enumerate().map(connect).collect::<Result<_, _>>().map(Self)
     }
 
+    pub(super) fn keep_first(&mut self) {
+        self.0.truncate(1);
+    }
+
     pub(super) fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }

@@ -11,7 +11,7 @@ use super::nodes::{Key, Nodes};
 /// The ttl of locks that must not end by themselves during an attempt.
 const LONG: Duration = Duration::from_secs(120);
 /// The ttl of locks that are to end by themselves.
-const SHORT: Duration = Duration::from_millis(500);
+const SHORT_MS: u32 = 500;
 /// How long a lock is waited for that is not given back.
 const BRIEF: Duration = Duration::from_millis(300);
 /// How often something is looked for.
@@ -65,6 +65,8 @@ pub(super) struct Trial<'a> {
     pub(super) patience: Duration,
     pub(super) nodes: Nodes,
     pub(super) hello: Option<Hello>,
+    /// [`SHORT_MS`], rounded up to the client's step once it has started.
+    pub(super) short: Duration,
 }
 
 impl From<(usize, redis::RedisError)> for Trouble {
@@ -93,6 +95,22 @@ impl From<AdapterError> for Trouble {
 
 fn wrong(seen: impl Into<String>, advice: impl Into<String>) -> Trouble {
     Trouble::Wrong { seen: seen.into(), advice: advice.into() }
+}
+
+fn check_ttl(keys: &[Key], ttl: Duration) -> Result<(), Trouble> {
+    let is_too_long = |key: &Key| match *key {
+        Key::Absent => false,
+        Key::Forever => true,
+        Key::For(remaining) => remaining > ttl,
+    };
+    if keys.iter().any(is_too_long) {
+        return Err(wrong(
+            "a key that lives for longer than ttl_ms, or for ever",
+            "let the library set the ttl that it is asked for, in milliseconds; if it knows only \
+             whole seconds, reply to init with \"ttl_step_ms\":1000",
+        ));
+    }
+    Ok(())
 }
 
 fn kept_or_note(notes: Vec<String>) -> Found {
@@ -154,6 +172,11 @@ impl Trial<'_> {
         let client = self.client().await?;
         let name = client.hello.name.clone();
         self.hello = Some(client.hello.clone());
+        let limits = client.adapter.limits;
+        self.short = Duration::from_millis(limits.round_up(SHORT_MS).into());
+        if limits.is_one_server {
+            self.nodes.keep_first();
+        }
         Ok(Found::Note(format!("it is {name}")))
     }
 
@@ -186,7 +209,9 @@ impl Trial<'_> {
         let mut client = self.client().await?;
         let resource = fresh();
         let key = client.hello.key_of(&resource);
-        let grant = client.take(&resource, LONG).await?;
+        // It is whole seconds only if the client has asked for that.
+        let ttl = LONG - self.short;
+        let grant = client.take(&resource, ttl).await?;
         let seen = self.nodes.look(&key)?;
         client.give_back(&grant.handle).await?;
         let held = seen.iter().filter(|key| **key != Key::Absent).count();
@@ -196,20 +221,14 @@ impl Trial<'_> {
                 "say in the reply to init which key the lock has on the nodes: \"key\":\"prefix:{resource}\"",
             ));
         }
-        let too_long = |key: &Key| match *key {
-            Key::Absent => false,
-            Key::Forever => true,
-            Key::For(remaining) => remaining > LONG,
-        };
-        if seen.iter().any(too_long) {
-            return Err(wrong(
-                "a key that lives for longer than ttl_ms, or for ever",
-                "let the library set the ttl that it is asked for, in milliseconds",
-            ));
-        }
+        check_ttl(&seen, ttl)?;
         let majority = self.nodes.majority();
         Ok(kept_or_note(match held < majority {
-            true => vec![format!("{held} of {} nodes have it, which is no majority", seen.len())],
+            true => vec![format!(
+                "{held} of {} nodes have it, which is no majority; if the library uses one server, \
+                 reply to init with \"one_server\":true",
+                seen.len()
+            )],
             false => vec![],
         }))
     }
@@ -322,6 +341,7 @@ impl Trial<'_> {
                 "return for how many milliseconds the lock is valid from now",
             ));
         }
+        check_ttl(&after, LONG)?;
         let grown = before.iter().zip(&after).filter(|(before, after)| match (before, after) {
             (Key::For(before), Key::For(after)) => after > before,
             (Key::Absent | Key::Forever | Key::For(_), _) => false,
@@ -345,10 +365,10 @@ impl Trial<'_> {
         self.require(Ability::Extend, "extend")?;
         let mut client = self.client().await?;
         let resource = fresh();
-        let grant = client.take(&resource, SHORT).await?;
+        let grant = client.take(&resource, self.short).await?;
         let key = client.hello.key_of(&resource);
         self.wait_for_expiry(&key).await?;
-        let answer = client.adapter.extend(&grant.handle, SHORT, self.patience).await?;
+        let answer = client.adapter.extend(&grant.handle, self.short, self.patience).await?;
         match answer.outcome {
             Err(_) => Ok(Found::Kept),
             Ok(_) => Err(wrong(
@@ -379,8 +399,8 @@ impl Trial<'_> {
             }
         }
         client.give_back(&grant.handle).await?;
-        let grant = client.take(&fresh(), SHORT).await?;
-        tokio::time::sleep(SHORT + BRIEF).await;
+        let grant = client.take(&fresh(), self.short).await?;
+        tokio::time::sleep(self.short + BRIEF).await;
         let answer = client.adapter.check(&grant.handle, self.patience).await?;
         match answer.outcome {
             Ok(Duration::ZERO) | Err(_) => Ok(Found::Kept),
@@ -418,7 +438,7 @@ impl Trial<'_> {
         let (mut holder, mut other) = (self.client().await?, self.client().await?);
         let resource = fresh();
         let key = holder.hello.key_of(&resource);
-        holder.take(&resource, SHORT).await?;
+        holder.take(&resource, self.short).await?;
         self.wait_for_expiry(&key).await?;
         let grant = other.take(&resource, LONG).await?;
         other.give_back(&grant.handle).await?;
@@ -430,10 +450,10 @@ impl Trial<'_> {
         let (mut old, mut new) = (self.client().await?, self.client().await?);
         let resource = fresh();
         let key = old.hello.key_of(&resource);
-        let expired = old.take(&resource, SHORT).await?.handle;
+        let expired = old.take(&resource, self.short).await?.handle;
         self.wait_for_expiry(&key).await?;
         let grant = new.take(&resource, LONG).await?;
-        let is_intact = |key: &Key| matches!(key, Key::For(left) if *left > SHORT);
+        let is_intact = |key: &Key| matches!(key, Key::For(left) if *left > self.short);
         let mut intact =
             || self.nodes.look(&key).map(|it| it.into_iter().filter(is_intact).count());
         let before = intact()?;
@@ -441,7 +461,7 @@ impl Trial<'_> {
             Found::Note(format!("{what} the key of another client: compare its token first"))
         };
         if old.hello.can(Ability::Extend) {
-            old.adapter.extend(&expired, SHORT, self.patience).await?;
+            old.adapter.extend(&expired, self.short, self.patience).await?;
             if intact()? < before {
                 return Ok(note("extend changes"));
             }
@@ -457,11 +477,11 @@ impl Trial<'_> {
     async fn tells_loss(&mut self) -> Attempt {
         self.require(Ability::LostEvent, "lost_event")?;
         let mut client = self.client().await?;
-        let grant = client.take(&fresh(), SHORT).await?;
+        let grant = client.take(&fresh(), self.short).await?;
         let taken = Instant::now();
         let advice =
             "write the event as soon as the library tells, or leave \"lost_event\" out of `caps`";
-        match tokio::time::timeout(SHORT + self.patience, client.adapter.lost()).await {
+        match tokio::time::timeout(self.short + self.patience, client.adapter.lost()).await {
             Ok(Some(loss)) if loss.handle == grant.handle => {
                 let late = loss.read.saturating_duration_since(taken + grant.valid);
                 Ok(kept_or_note(match late > BRIEF {
@@ -529,7 +549,7 @@ impl Trial<'_> {
             )
         };
         client.adapter.pause().map_err(not_stopped)?;
-        match client.adapter.acquire(&fresh(), SHORT, Duration::ZERO, STILL).await {
+        match client.adapter.acquire(&fresh(), self.short, Duration::ZERO, STILL).await {
             Err(AdapterError::Hung { .. }) => {}
             Err(error) => return Err(error.into()),
             Ok(_) => {
@@ -569,7 +589,7 @@ impl Trial<'_> {
             return Err(wrong(
                 format!(
                     "{left} nodes still have the key long after the ttl of {} ms",
-                    SHORT.as_millis()
+                    self.short.as_millis()
                 ),
                 "turn off what renews locks by itself: the harness asks for every extension",
             ));

@@ -1,0 +1,58 @@
+//! Passes the output of a command on, and keeps its end for the report.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::process::Child;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::live::LOOK_EVERY;
+use crate::live::adapter::redact;
+
+const MAX_BYTES: usize = 16 << 10;
+/// A process that has escaped from the harness may keep a pipe open for ever.
+const MAX_DRAIN: Duration = Duration::from_secs(2);
+
+/// The end of stdout and stderr. Each thread that copies one of them has a reference.
+#[derive(Default)]
+pub(super) struct Output(Arc<Mutex<VecDeque<u8>>>);
+
+impl Output {
+    pub(super) fn follow(&self, child: &mut Child) -> io::Result<()> {
+        child.stdout.take().map_or(Ok(()), |pipe| self.copy(pipe, io::stdout()))?;
+        child.stderr.take().map_or(Ok(()), |pipe| self.copy(pipe, io::stderr()))
+    }
+
+    /// Waits for the pipes to end, and returns the text without passwords.
+    pub(super) fn finish(self) -> String {
+        let deadline = Instant::now() + MAX_DRAIN;
+        while Arc::strong_count(&self.0) > 1 && Instant::now() < deadline {
+            thread::sleep(LOOK_EVERY);
+        }
+        let mut tail = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // A line that was cut may begin in the middle of a password.
+        let cut_lines = usize::from(tail.len() == MAX_BYTES);
+        let text = String::from_utf8_lossy(tail.make_contiguous());
+        text.lines().skip(cut_lines).map(|line| redact(line) + "\n").collect()
+    }
+
+    fn copy(
+        &self,
+        mut from: impl Read + Send + 'static,
+        mut to: impl Write + Send + 'static,
+    ) -> io::Result<()> {
+        let (tail, mut buffer) = (Arc::clone(&self.0), [0; 4096]);
+        let copy = move || {
+            while let Ok(length @ 1..) = from.read(&mut buffer) {
+                // The command goes on if nobody reads our output.
+                let _ = to.write_all(&buffer[..length]).and_then(|()| to.flush());
+                let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
+                tail.extend(&buffer[..length]);
+                let surplus = tail.len().saturating_sub(MAX_BYTES);
+                tail.drain(..surplus);
+            }
+        };
+        thread::Builder::new().name("output".into()).spawn(copy).map(drop)
+    }
+}
