@@ -78,6 +78,7 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1 -- target/debug/examples/fred_adapter") \
     (run "live --smoke --seed 1 -- target/debug/examples/blocking_adapter") \
     (run "live --smoke --seed 1 -- target/debug/examples/tokio_adapter") \
+    (run "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
     (run "live --random 10 --seed 1") \
     (run "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (run "scripted mixed-answers --adapter wasm") \

@@ -7,4 +7,4 @@ set -euo pipefail
 # would build most of them twice.
 cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch \
     --bin redlatch-conformance --example quick_start \
-    --example fred_adapter --example blocking_adapter --example tokio_adapter
+    --example fred_adapter --example blocking_adapter --example tokio_adapter --example request_adapter

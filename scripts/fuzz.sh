@@ -11,7 +11,7 @@ found=$root/target/fuzz/found
 # Our crates have no unsafe code, so the fuzzer does without the sanitizers that only nightly
 # compilers have.
 export RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$root/target/fuzz
-for target in resp address lease adapter; do
+for target in resp address lease adapter embed; do
     corpus=$root/target/fuzz/corpus/$target
     mkdir -p "$corpus" "$found/$target"
     "$tools/bin/cargo-fuzz" run --fuzz-dir tests/fuzz --sanitizer none "$target" "$corpus" "tests/fuzz/seeds/$target" -- \

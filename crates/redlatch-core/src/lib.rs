@@ -3,11 +3,56 @@
 #![deny(clippy::float_arithmetic)]
 //! The Redlock protocol as a pure state machine: no I/O, no clock, no randomness, no allocation.
 //!
-//! Redlock takes a lock on a majority of n independent Redis nodes. [`Lock`] decides which commands
-//! to send to which node, and what the answers mean. [`Session`] adds what a *driver* needs, which
-//! sends the commands and reads the clock. Everything that varies is an argument, so the code that
-//! runs in production also runs in a simulator, in a model checker, in a browser and on an edge
-//! worker. If the existing drivers do not fit your runtime, write your own: it is the loop below.
+//! Redlock takes a lock on a majority of n independent Redis nodes. Everything that varies is an
+//! argument here, so the code that runs in production also runs in a simulator and a model checker.
+//!
+//! # Embed it
+//!
+//! With the feature `alloc`, `embed::Client` is a whole lock client. You move bytes and read a
+//! clock:
+//!
+//! ```
+//! # #[cfg(feature = "alloc")] {
+//! use redlatch_core::embed::{Action, Client};
+//! use redlatch_core::{Config, Quorum, Ttl};
+//! # use {redlatch_core::{Instant, embed::ConnectionId as Id}, std::time::UNIX_EPOCH};
+//! # struct Net(Vec<Id>);
+//! # impl Net {
+//! #     fn connect(&mut self, _: Id, _: &str) {}
+//! #     fn send(&mut self, id: Id, _: &[u8]) { self.0.push(id) }
+//! #     fn close(&mut self, _: Id) {}
+//! #     fn receive_until(&mut self, _: Option<Instant>) -> Option<(Id, Result<Vec<u8>, String>)> {
+//! #         Some((self.0.pop().unwrap(), Ok(b"*1\r\n:1\r\n".to_vec())))
+//! #     }
+//! # }
+//! # let (nodes, mut net, now, random_bytes) = (["a:1"], Net(vec![]), || Instant::ZERO, || [7; 16]);
+//! # let application = |client: &mut Client| client.release(now());
+//!
+//! let config = Config::new(Quorum::of(nodes.len())?, Ttl::from_millis(30_000)?)?;
+//! let mut client = Client::new(&nodes, "report", config)?;
+//! client.acquire(now(), random_bytes(), UNIX_EPOCH.elapsed()?)?;
+//! while !client.is_over() {
+//!     while let Some(action) = client.poll_action() {
+//!         match action {
+//!             Action::Connect(id, address) => net.connect(id, &address),
+//!             Action::Send(id, bytes) => net.send(id, &bytes),
+//!             Action::Close(id) => net.close(id),
+//!         }
+//!     }
+//!     match net.receive_until(client.poll_timeout()) {
+//!         Some((id, Ok(bytes))) => client.handle_bytes(now(), id, &bytes),
+//!         Some((id, Err(why))) => client.handle_closed(now(), id, &why),
+//!         None => client.handle_timeout(now()),
+//!     }
+//!     application(&mut client); // reads `outcome` and `remaining`, and calls `release`
+//! }
+//! # }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! You have four duties: ask the nodes in parallel, drive the client until it is over, give it
+//! fresh random bytes, and read a clock that counts suspended time. The folder `examples` has three
+//! drivers to copy, and `docs/embedding.md` leads from one of them to a tested driver of your own.
 //!
 //! # What Redlock does not promise
 //!
@@ -18,54 +63,13 @@
 //! late writes in all three cases, if the resource rejects a fence lower than the highest it has
 //! seen. R15 says what the order of fences rests on.
 //!
-//! # Use your own transport
+//! # Without an allocator
 //!
-//! ```
-//! use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
-//! use redlatch_core::{Command, Config, Event, Instant, Quorum, Reply, Session, Ttl};
+//! [`Lock`] decides which commands to send to which node, and what the answers mean. [`Session`]
+//! adds explanations and the wait for late answers, and [`wire`] encodes commands and decodes
+//! replies. A driver on these has more to get right:
 //!
-//! // Yours: send `args` to the node as one Redis command, and bring back what it answers.
-//! fn send(node: usize, args: &[&[u8]]) -> Value<'static> {
-//!     Value::Array(&[Value::Int(1), Value::Int(0)])
-//! }
-//!
-//! // Yours: a clock that counts suspended time.
-//! fn now() -> Instant {
-//!     Instant::from_nanos(1)
-//! }
-//!
-//! let wire = Wire::new(Keys::new(&[b"report"])?, Dialect::SCRIPTS)?;
-//! let mut session = Session::new(Config::new(Quorum::of(3)?, Ttl::from_millis(30_000)?)?);
-//! session.acquire(now(), [0x42; 16], None)?; // 16 random bytes, never used again
-//! let lease = loop {
-//!     while let Some(Command { id, op, .. }) = session.poll_command() {
-//!         let mut buffer = [0; 256];
-//!         let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
-//!         let value = send(id.node().index(), args.as_slice());
-//!         match wire.decode(&op, &value) {
-//!             Answer::Reply(Reply::Unknown) => session.handle_failure(now(), id, "error", false),
-//!             Answer::Reply(reply) => session.handle_reply(now(), id, reply),
-//!             // Or send it again, in `Form::Text`.
-//!             Answer::ScriptMissing => session.handle_failure(now(), id, "no script", false),
-//!         }
-//!     }
-//!     match session.poll_event() {
-//!         Some(Event::Granted(lease)) => break lease,
-//!         Some(event) => panic!("{event:?}"),
-//!         None => session.handle_timeout(now()), // sleep until `session.poll_timeout()` first
-//!     }
-//! };
-//! assert!(now() < lease.valid_until);
-//! # assert_eq!(lease.fence, None);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! `examples/custom_transport.rs` is a complete driver for tokio, with renewal, loss and
-//! cancellation, and `examples/blocking_transport.rs` is one with threads. Copy either, and replace
-//! the function that talks to a node.
-//!
-//! # What a driver has to get right
-//!
+//! - **Send a script's text if a node lacks it.** [`wire::ScriptCall`] says how.
 //! - **Keep driving after the outcome.** Report [`Event::Granted`] or [`Event::Failed`] at once,
 //!   and go on in the background until [`Session::is_over`]: releases are repeated until a node
 //!   confirms them (R12), and a node that accepts a lock too late is asked to release it (R6). A
@@ -81,7 +85,7 @@
 //!   `valid_until` with the clock before each step that must not happen twice; timers fire a
 //!   millisecond late or more, so stop working a little earlier.
 //!
-//! # Waiting in the nodes' queues
+//! ## Waiting in the nodes' queues
 //!
 //! A session that is begun with [`Session::acquire_on`] has a place in the queues while it waits
 //! (R18). Its driver only sends commands: the session asks where it stands, within the limit of
@@ -94,11 +98,11 @@
 //! 3. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
 //!
-//! # Clients with other nodes
+//! ## Clients with other nodes
 //!
 //! To notice a holder whose list of nodes is not yours (R20), keep one [`NodeList`] for the client.
 //! Encode commands [with hints](wire::Wire::with_hints), and call [`Session::acquire_on`] and
-//! [`Session::handle_answer`] in place of `acquire` and `handle_reply`. The example does.
+//! [`Session::handle_answer`] in place of `acquire` and `handle_reply`.
 //!
 //! # Test your driver
 //!
@@ -141,7 +145,8 @@
 //!
 //! # Features
 //!
-//! None: the crate has no dependencies and no features, and is `no_std` without `alloc`.
+//! The crate has no dependencies, and is `no_std`. The feature `alloc`, which is off by default,
+//! adds the module `embed`. Nothing else allocates.
 //!
 //! # Non-features
 //!
@@ -150,6 +155,9 @@
 //! - Quorums below a majority: two of them need not meet.
 //! - Promised fairness: waiters in the nodes' queues get the lock in the order in which they came,
 //!   but one that misses its turn is passed; and a client that does not queue comes last.
+
+#[cfg(feature = "alloc")]
+extern crate alloc;
 
 mod agreement;
 mod attempt;
@@ -160,6 +168,8 @@ mod cleanup;
 mod clock;
 mod command;
 mod config;
+#[cfg(feature = "alloc")]
+pub mod embed;
 mod event;
 mod hold;
 #[doc(hidden)]

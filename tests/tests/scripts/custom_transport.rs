@@ -2,8 +2,7 @@
 
 use super::*;
 
-use std::net::SocketAddr;
-
+use redlatch_core::embed::{self, Client};
 use redlatch_core::{Cause, Config, Quorum, Renewal, Retry};
 use redlatch_tests::{Cluster, PATIENCE, eventually};
 
@@ -17,8 +16,8 @@ mod blocking;
 
 const RESOURCE: &str = "report";
 
-fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
-    cluster.iter().map(RedisServer::addr).collect()
+fn addresses(cluster: &Cluster) -> Vec<String> {
+    cluster.iter().map(RedisServer::url).collect()
 }
 
 fn config(nodes: usize) -> Config {
@@ -29,8 +28,12 @@ fn config(nodes: usize) -> Config {
         .with_renewal(Renewal::up_to(Duration::from_secs(3_600)))
 }
 
-async fn acquire(nodes: &[SocketAddr]) -> Result<example::Guard, example::Error> {
-    example::acquire(nodes, RESOURCE, config(nodes.len()), None).await
+fn client(nodes: &[String], config: Config) -> Client {
+    Client::new(nodes, RESOURCE, config).expect("a client")
+}
+
+async fn acquire(nodes: &[String]) -> Result<example::Guard, example::Error> {
+    example::acquire(client(nodes, config(nodes.len()))).await
 }
 
 async fn nothing_is_left(cluster: &Cluster) {
@@ -78,7 +81,10 @@ async fn an_acquire_that_is_dropped_leaves_nothing() {
     cluster.iter().for_each(RedisServer::pause);
     let nodes = addresses(&cluster);
     let pending = acquire(&nodes);
-    tokio::time::timeout(Duration::from_millis(1), pending).await.expect_err("no node answers");
+    tokio::time::timeout(Duration::from_millis(1), pending)
+        .await
+        .map(drop)
+        .expect_err("no node answers");
     cluster.iter().for_each(RedisServer::resume);
     nothing_is_left(&cluster).await;
 }
@@ -91,19 +97,18 @@ async fn a_lock_whose_keys_were_deleted_is_lost() {
         eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
         node.command(&["DEL", RESOURCE]);
     }
-    guard.lost().await;
-    assert!(guard.remaining().is_zero());
+    eventually("a renewal finds the loss", async || guard.remaining().is_zero()).await;
 }
 
 #[tokio::test]
 async fn the_blocking_driver_releases_a_guard_that_is_dropped() {
     let cluster = Cluster::start(3);
     let nodes = addresses(&cluster);
-    let guard = blocking::acquire(&nodes, RESOURCE, config(3), None).expect("a free lock");
+    let guard = blocking::acquire(client(&nodes, config(3))).expect("a free lock");
     let once = config(3).with_retry(Retry::never());
-    let error = blocking::acquire(&nodes, RESOURCE, once, None).expect_err("it is locked");
-    let error: &blocking::NotAcquired = error.downcast_ref().expect("a cause");
-    assert!(matches!(error.cause, Cause::Contended { .. }), "{error}");
+    let error = blocking::acquire(client(&nodes, once)).map(drop).expect_err("it is locked");
+    let error: &embed::Error = error.downcast_ref().expect("a cause");
+    assert!(matches!(error.cause(), Some(Cause::Contended { .. })), "{error}");
     drop(guard);
     nothing_is_left(&cluster).await;
 }
@@ -113,24 +118,13 @@ async fn the_blocking_driver_releases_a_guard_that_is_dropped() {
 async fn the_blocking_driver_loses_a_lock_whose_keys_were_deleted() {
     let cluster = Cluster::start(3);
     let nodes = addresses(&cluster);
-    let guard = blocking::acquire(&nodes, RESOURCE, config(3), None).expect("a free lock");
-    assert!(!guard.is_lost_within(Duration::ZERO));
+    let guard = blocking::acquire(client(&nodes, config(3))).expect("a free lock");
+    assert!(!guard.remaining().is_zero());
     for node in &cluster.iter().collect::<Vec<_>>()[..2] {
         eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
         node.command(&["DEL", RESOURCE]);
     }
-    assert!(guard.is_lost_within(Duration::from_secs(12)));
-}
-
-#[tokio::test]
-async fn both_drivers_refuse_settings_that_are_unsafe() {
-    let cluster = Cluster::start(3);
-    let nodes = addresses(&cluster);
-    for (config, guard, word) in [(config(5), None, "quorum"), (config(3), Some(ttl(1)), "guard")] {
-        let of_tokio = example::acquire(&nodes, RESOURCE, config, guard).await.map(drop);
-        let of_blocking = blocking::acquire(&nodes, RESOURCE, config, guard).map(drop);
-        for result in [of_tokio, of_blocking] {
-            assert!(result.expect_err(word).to_string().contains(word));
-        }
-    }
+    let expiry = tokio::time::Instant::now() + guard.remaining();
+    eventually("a renewal finds the loss", async || guard.remaining().is_zero()).await;
+    assert!(tokio::time::Instant::now() < expiry);
 }

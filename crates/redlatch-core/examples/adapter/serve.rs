@@ -1,28 +1,30 @@
-//! Speaks the protocol of `docs/adapters.md` for either driver. It adds no retry, timeout or check,
+//! Speaks the protocol of `docs/adapters.md` for any driver. It adds no retry, timeout or check,
 //! so that the harness judges the driver alone.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use redlatch_core::{Cause, Config, Fence, Loss, Quorum, Renewal, Retry, Ttl};
+use redlatch_core::embed::{self, Client};
+use redlatch_core::{Cause, Config, Loss, Quorum, Renewal, Retry, Ttl};
 use serde_json::{Value, json};
 
-use crate::driver::{self, Error, Guard, NotAcquired};
-use crate::{wait, wait_until_lost};
+use crate::driver::{Error, Guard};
 
-/// Answers each line of stdin, until the harness sends `quit` or goes away.
-pub(crate) fn serve(name: &str) -> Result<(), Error> {
-    let mut client = Client::default();
+/// Answers each line of stdin, until the harness sends `quit` or goes away. `acquire` also gets the
+/// URLs of the nodes. Of a `Guard`, this uses `fence` and `remaining`.
+pub(crate) fn serve(
+    acquire: impl Fn(Client, Vec<String>) -> Result<Guard, Error>,
+    release: impl Fn(Guard),
+) -> Result<(), Error> {
+    let mut adapter = Adapter::default();
     for line in std::io::stdin().lines() {
         let request: Value = serde_json::from_str(&line?)?;
         let result = match request["op"].as_str().unwrap_or_default() {
-            "init" => client.init(name, &request),
-            "acquire" | "acquire_renewed" => client.acquire(&request),
-            "check" => client.check(&request),
-            "release" => client.release(&request),
+            "init" => adapter.init(&request),
+            "acquire" | "acquire_renewed" => adapter.acquire(&request, &acquire),
+            "check" => adapter.check(&request),
+            "release" => adapter.take(&request).map(&release).map(|()| json!({})),
             "quit" => Ok(json!({})),
             _ => Err("this adapter does not know that op".into()),
         };
@@ -34,7 +36,7 @@ pub(crate) fn serve(name: &str) -> Result<(), Error> {
         println!("{reply}");
         // After the reply, so that the harness knows the handle before it reads of a loss.
         if let Some(handle) = reply["handle"].as_str() {
-            client.report_loss(handle);
+            adapter.report_loss(handle.to_owned());
         }
         if request["op"] == "quit" {
             break;
@@ -44,32 +46,45 @@ pub(crate) fn serve(name: &str) -> Result<(), Error> {
 }
 
 #[derive(Default)]
-struct Client {
-    nodes: Vec<SocketAddr>,
+struct Adapter {
+    nodes: Vec<String>,
     restart_guard: Option<Ttl>,
     node_timeout: Option<Duration>,
-    locks: BTreeMap<String, Arc<Lock>>,
+    guards: Guards,
 }
 
-struct Lock {
-    guard: Guard,
-    is_released: AtomicBool,
+/// The guard for each handle.
+#[derive(Clone, Default)]
+struct Guards(Arc<Mutex<BTreeMap<String, Guard>>>);
+
+impl Guards {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Guard>> {
+        self.0.lock().expect("no thread has panicked")
+    }
+
+    fn remaining(&self, handle: &str) -> Option<Duration> {
+        self.lock().get(handle).map(Guard::remaining)
+    }
 }
 
-impl Client {
-    fn init(&mut self, name: &str, request: &Value) -> Result<Value, Error> {
-        let address = |url: &Value| url.as_str()?.strip_prefix("redis://")?.parse().ok();
-        let nodes = request["nodes"].as_array().and_then(|urls| urls.iter().map(address).collect());
-        self.nodes = nodes.ok_or("this driver takes only URLs of the form redis://IP:PORT")?;
+impl Adapter {
+    fn init(&mut self, request: &Value) -> Result<Value, Error> {
+        self.nodes = serde_json::from_value(request["nodes"].clone())?;
         let options = &request["options"];
         if options["restart_guard"] == true {
             self.restart_guard = Some(Ttl::new(millis(options, "ttl_max_ms")?)?);
         }
         self.node_timeout = millis(options, "node_timeout_ms").ok();
-        Ok(json!({ "name": name, "caps": ["check", "fence", "lost_event", "guard", "cleanup"] }))
+        Ok(
+            json!({ "name": env!("CARGO_BIN_NAME"), "caps": ["check", "fence", "lost_event", "guard", "cleanup"] }),
+        )
     }
 
-    fn acquire(&mut self, request: &Value) -> Result<Value, Error> {
+    fn acquire(
+        &self,
+        request: &Value,
+        acquire: impl Fn(Client, Vec<String>) -> Result<Guard, Error>,
+    ) -> Result<Value, Error> {
         let resource = request["resource"].as_str().ok_or("the request has no resource")?;
         let ttl = Ttl::new(millis(request, "ttl_ms")?)?;
         let mut config = Config::new(Quorum::of(self.nodes.len())?, ttl)?
@@ -80,36 +95,36 @@ impl Client {
         if request["op"] == "acquire_renewed" {
             config = config.with_renewal(Renewal::up_to(Duration::from_secs(3_600)));
         }
-        let guard = wait(driver::acquire(&self.nodes, resource, config, self.restart_guard))?;
-        let handle = format!("h{}", request["id"]);
-        let (valid_ms, fence) = (guard.remaining().as_millis(), guard.fence.map(Fence::get));
-        self.locks.insert(handle.clone(), Arc::new(Lock { guard, is_released: false.into() }));
+        let mut client = Client::new(&self.nodes, resource, config)?;
+        if let Some(max_ttl) = self.restart_guard {
+            client = client.with_restart_guard(max_ttl)?;
+        }
+        let (guard, handle) = (acquire(client, self.nodes.clone())?, format!("h{}", request["id"]));
+        let (valid_ms, fence) = (guard.remaining().as_millis(), guard.fence);
+        self.guards.lock().insert(handle.clone(), guard);
         Ok(json!({ "handle": handle, "valid_ms": valid_ms, "fence": fence }))
     }
 
-    fn report_loss(&self, handle: &str) {
-        let Some(lock) = self.locks.get(handle).cloned() else { return };
-        let event = json!({ "event": "lost", "handle": handle });
+    fn report_loss(&self, handle: String) {
+        let guards = self.guards.clone();
         std::thread::spawn(move || {
-            wait_until_lost(&lock.guard);
-            if !lock.is_released.load(Ordering::SeqCst) {
-                println!("{event}");
+            while let Some(left) = guards.remaining(&handle) {
+                if left.is_zero() {
+                    return println!("{}", json!({ "event": "lost", "handle": handle }));
+                }
+                std::thread::park_timeout(left.min(Duration::from_millis(10)));
             }
         });
     }
 
     fn check(&self, request: &Value) -> Result<Value, Error> {
-        let lock = request["handle"].as_str().and_then(|handle| self.locks.get(handle));
-        let remaining = lock.map(|lock| lock.guard.remaining()).filter(|left| !left.is_zero());
-        Ok(json!({ "valid_ms": remaining.ok_or(Loss::Expired)?.as_millis() }))
+        let left = request["handle"].as_str().and_then(|handle| self.guards.remaining(handle));
+        Ok(json!({ "valid_ms": left.filter(|it| !it.is_zero()).ok_or(Loss::Expired)?.as_millis() }))
     }
 
-    fn release(&mut self, request: &Value) -> Result<Value, Error> {
-        let lock = request["handle"].as_str().and_then(|handle| self.locks.remove(handle));
-        let lock = lock.ok_or(Loss::Expired)?;
-        lock.is_released.store(true, Ordering::SeqCst);
-        wait(lock.guard.release());
-        Ok(json!({}))
+    fn take(&self, request: &Value) -> Result<Guard, Error> {
+        let guard = request["handle"].as_str().and_then(|handle| self.guards.lock().remove(handle));
+        Ok(guard.ok_or(Loss::Expired)?)
     }
 }
 
@@ -119,7 +134,7 @@ fn millis(object: &Value, field: &str) -> Result<Duration, Error> {
 }
 
 fn kind(error: &Error) -> &'static str {
-    match error.downcast_ref::<NotAcquired>().map(|error| error.cause) {
+    match error.downcast_ref::<embed::Error>().and_then(embed::Error::cause) {
         Some(Cause::Contended { .. }) => "contended",
         Some(Cause::NoQuorum | Cause::Quarantined { .. }) => "unavailable",
         Some(Cause::TooLate | Cause::DeadlineExceeded) => "timeout",

@@ -3,6 +3,7 @@
 mod bugs;
 mod contention;
 mod determinism;
+mod embed;
 mod model;
 mod planted;
 mod shipped;

@@ -1,0 +1,10 @@
+//! Puts the driver on requests under `redlatch-harness`. See `docs/embedding.md`.
+
+#[expect(dead_code, reason = "the driver has a `main` of its own")]
+#[path = "../request_transport.rs"]
+mod driver;
+mod serve;
+
+fn main() -> Result<(), driver::Error> {
+    serve::serve(driver::acquire, drop)
+}

@@ -1,0 +1,107 @@
+//! Errors that can be shown to a user as they are.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use super::Client;
+use super::node::Node;
+use crate::wire::diagnosis::Diagnosis;
+use crate::{Cause, Response};
+
+pub(super) const SILENT: &str = "no answer in time";
+const MAX_QUOTED_CHARS: usize = 300;
+/// So many hexadecimal digits in a row may be a part of a token.
+const MIN_SECRET_DIGITS: usize = 12;
+
+/// The reason why a lock was not acquired, or why a setting is invalid. It has no password and no
+/// token.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Error {
+    message: String,
+    cause: Option<Cause>,
+    is_denied: bool,
+}
+
+impl Error {
+    /// Returns why the acquire has failed; `None` for an invalid setting or call.
+    #[must_use]
+    pub const fn cause(&self) -> Option<Cause> {
+        self.cause
+    }
+
+    /// Whether too many nodes refuse the login or a right, so that another try will fail too.
+    #[must_use]
+    pub const fn is_denied(&self) -> bool {
+        self.is_denied
+    }
+
+    pub(super) fn invalid(why: impl fmt::Display) -> Self {
+        Self { message: why.to_string(), cause: None, is_denied: false }
+    }
+
+    pub(super) fn not_acquired(client: &Client, cause: Cause) -> Self {
+        let reason = match cause {
+            Cause::Contended { .. } if client.other_list.is_some() => {
+                "it is taken, and some client has another list of nodes; give all the same list"
+            }
+            Cause::Contended { .. } => "another client holds it",
+            Cause::NoQuorum => "too many nodes have failed",
+            Cause::TooLate => "the nodes took longer than the ttl allows",
+            Cause::Quarantined { .. } => "nodes have restarted, and do not vote yet",
+            Cause::DeadlineExceeded => "the wait ended before enough nodes accepted",
+            Cause::Cancelled => "the acquire was cancelled",
+        };
+        let mut message = format!("cannot lock {:?}: {reason}", client.resource);
+        let mut advice = Vec::new();
+        for (node, response) in client.nodes.iter().zip(client.session.explanation()) {
+            if let Response::Failed(Failure { text, diagnosis }) = response {
+                message.extend(["; ", &node.address, ": ", text]);
+                advice.extend(diagnosis.filter(|it| !advice.contains(it)));
+            } else if let Response::Overdue = response {
+                message.extend(["; ", &node.address, ": ", SILENT]);
+            }
+        }
+        message.extend(advice.into_iter().flat_map(|it| ["; ", it.advice()]));
+        Self { message, cause: Some(cause), is_denied: client.session.is_denied() }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// The message alone, because a `main` that returns an error prints this.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl core::error::Error for Error {}
+
+/// The error of one node or of its transport, without secrets.
+pub(super) struct Failure {
+    text: String,
+    diagnosis: Option<Diagnosis>,
+}
+
+impl Failure {
+    pub(super) fn new(error: &str, nodes: &[Node]) -> Self {
+        // A server quotes the arguments of a command that it does not know, and may cut them short.
+        let head = error.split(", with args").next().unwrap_or_default();
+        let passwords = nodes.iter().flat_map(Node::secrets);
+        let head = passwords.fold(String::from(head), |text, it| text.replace(&it, "***"));
+        let words =
+            head.trim().trim_end_matches('.').split_inclusive(|it: char| !it.is_ascii_hexdigit());
+        let words = words.flat_map(|word| {
+            let rest = word.trim_start_matches(|it: char| it.is_ascii_hexdigit());
+            if word.len() - rest.len() < MIN_SECRET_DIGITS { ["", word] } else { ["***", rest] }
+        });
+        let text = words.flat_map(str::chars).filter(|it| !it.is_control()).take(MAX_QUOTED_CHARS);
+        Self { text: text.collect(), diagnosis: Diagnosis::of(error.as_bytes()) }
+    }
+}

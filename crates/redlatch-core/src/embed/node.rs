@@ -1,0 +1,109 @@
+//! A node's address and login, from its URL.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::{Error, resp};
+use crate::wire::ScriptCall;
+
+#[derive(Clone)]
+pub(super) struct Node {
+    /// `host:port`, or a path.
+    pub(super) address: String,
+    /// The way to call scripts that has worked last.
+    pub(super) call: ScriptCall,
+    /// The user and the password are percent-encoded, and empty if the URL has none.
+    user: String,
+    password: String,
+    database: u32,
+}
+
+impl Node {
+    /// An error names a node by its place, because its URL may have a password.
+    pub(super) fn parse_all<'a>(urls: impl Iterator<Item = &'a str>) -> Result<Vec<Self>, Error> {
+        let mut nodes: Vec<Self> = Vec::new();
+        for (place, url) in (1..).zip(urls) {
+            let invalid = |why| Error::invalid(format!("node {place} {why}"));
+            let node = Self::parse(url.trim()).map_err(invalid)?;
+            if nodes.iter().any(|other| other.address.eq_ignore_ascii_case(&node.address)) {
+                return Err(invalid("is listed twice; each node must be a server of its own"));
+            }
+            nodes.push(node);
+        }
+        Ok(nodes)
+    }
+
+    fn parse(url: &str) -> Result<Self, &'static str> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+        let (login, rest) =
+            rest.rsplit_once('@').filter(|_| !rest.starts_with('/')).unwrap_or(("", rest));
+        let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let is_redis = matches!(scheme, "redis" | "rediss" | "valkey" | "valkeys");
+        // Any other path is that of a socket or a proxy.
+        let has_database =
+            |(host, _): &(&str, _)| is_redis || scheme.is_empty() && host.contains(':');
+        let (address, mut database) =
+            rest.split_once('/').filter(has_database).unwrap_or((rest, ""));
+        for option in query.split('&').filter(|it| !it.is_empty()) {
+            match option.split_once('=') {
+                Some(("db", value)) => database = value,
+                Some(("user", value)) => user = value,
+                Some(("pass", value)) => password = value,
+                _ => return Err("has an unknown option; there are db, user and pass"),
+            }
+        }
+        if address.is_empty() {
+            return Err("has no address; write redis://HOST:PORT");
+        }
+        let database = if database.is_empty() { Ok(0) } else { database.parse() };
+        let lacks_port = is_redis && (address.ends_with(']') || !address.contains(':'));
+        Ok(Self {
+            address: [address, if lacks_port { ":6379" } else { "" }].concat(),
+            call: ScriptCall::HASH,
+            user: user.into(),
+            password: password.into(),
+            database: database.map_err(|_| "has a database that is not a number")?,
+        })
+    }
+
+    /// Returns its name in a [`NodeList`](crate::NodeList).
+    pub(super) fn name(&self) -> String {
+        match self.database {
+            0 => self.address.clone(),
+            database => format!("{}/{database}", self.address),
+        }
+    }
+
+    /// Returns the commands with which a connection begins. Each is answered with `OK`.
+    pub(super) fn handshake(&self) -> Vec<Vec<u8>> {
+        let (user, password) = (decode(&self.user), decode(&self.password));
+        let login = match (user.is_empty(), password.is_empty()) {
+            (true, true) => None,
+            (true, false) => Some(resp::encode(&[b"AUTH".into(), password])),
+            (false, _) => Some(resp::encode(&[b"AUTH".into(), user, password])),
+        };
+        let select = resp::encode(&[b"SELECT".into(), self.database.to_string().into()]);
+        login.into_iter().chain((self.database != 0).then_some(select)).collect()
+    }
+
+    /// Returns the forms in which an error may quote the password.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = String> {
+        let decoded = String::from_utf8_lossy(&decode(&self.password)).into_owned();
+        [self.password.clone(), decoded].into_iter().filter(|it| !it.is_empty())
+    }
+}
+
+/// Undoes percent-encoding. A `%` without two digits stands for itself.
+fn decode(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let digits = part.get(..2).filter(|it| !it.starts_with('+'));
+        let byte = digits.and_then(|it| u8::from_str_radix(it, 16).ok());
+        bytes.push(byte.unwrap_or(b'%'));
+        bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));
+    }
+    bytes
+}

@@ -1,0 +1,322 @@
+//! The client of embedders, on byte streams to simulated nodes.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use redlatch_core::embed::{self, Action, ConnectionId};
+use redlatch_core::names::{JOIN, TURN};
+use redlatch_core::{Config, Event, Instant, Lease, Op, Reply, Standing, Token, Waiting};
+use redlatch_node::{
+    Cell, Command, Nonce, Notify, Readers, Value, WallMillis, correct_proposal, encode, resp,
+};
+use redlatch_simulator::check::{Invariant, Invariants};
+use redlatch_simulator::history::Asked;
+use redlatch_simulator::plan::{Plan, Profile};
+use redlatch_simulator::sim::Campaign;
+use redlatch_simulator::system::{Client, Environment, Input, Node, Outbox, Request, System};
+
+use crate::seeds;
+
+#[test]
+fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
+    for profile in Profile::ALL {
+        let report = Campaign::new(profile, seeds(1_000)).run(&Embedded { shifts: false }, |_| {});
+        assert_eq!(report.failures, [], "{profile}");
+    }
+}
+
+#[test]
+fn an_answer_that_is_taken_for_that_of_another_command_is_found() {
+    let checked = Invariants::NONE.with(Invariant::Witness);
+    let campaign = Campaign { checked, ..Campaign::new(Profile::Synchronous, 100) };
+    assert_ne!(campaign.run(&Embedded { shifts: true }, |_| {}).failures, []);
+}
+
+struct Embedded {
+    /// The planted bug: each acquire gets the answer to the one before it.
+    shifts: bool,
+}
+
+impl System for Embedded {
+    type Request = Sent;
+    type Client = Driver;
+    type Node = Server;
+
+    fn client(&self, config: &Config) -> Driver {
+        Driver {
+            config: *config,
+            shifts: self.shifts,
+            previous: None,
+            now: Instant::ZERO,
+            locks: Vec::new(),
+            opened: 0,
+            is_busy: false,
+            got_reply: false,
+        }
+    }
+
+    fn node(&self) -> Server {
+        Server::default()
+    }
+
+    fn environment(&self) -> Environment {
+        Environment { has_connections: true, ..Environment::CORRECT }
+    }
+
+    fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+        let mut plan = plan.clone();
+        (plan.shape.queues, plan.shape.fenced) = (true, true);
+        plan.shape.network.duplicate_permille = 0;
+        Cow::Owned(plan)
+    }
+}
+
+/// A command on a connection, and the hints of the node that has run it.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    connection: u32,
+    number: u32,
+    op: Op,
+    time: Option<WallMillis>,
+    standing: Option<Standing>,
+}
+
+impl Sent {
+    fn waiting(&self) -> Option<Waiting> {
+        let Op::Release { position, .. } = self.op else { return None };
+        position?.waiting()
+    }
+
+    fn answer(&self, reply: &Reply) -> Vec<u8> {
+        let value = match self.standing {
+            None => encode(&self.op, reply, self.time.filter(|_| self.asked() == Asked::Acquire)),
+            Some(Standing::Behind { ahead, remaining }) => Value::Array(
+                [1, ahead.into(), remaining.map_or(-1, |it| it.as_millis() as i64)]
+                    .map(Value::Int)
+                    .into(),
+            ),
+            Some(other) => Value::Array(
+                [1, if other == Standing::Turn { TURN } else { JOIN }, -1].map(Value::Int).into(),
+            ),
+        };
+        value.encode()
+    }
+}
+
+impl Request for Sent {
+    fn asked(&self) -> Asked {
+        match self.op {
+            Op::Acquire { .. } => Asked::Acquire,
+            Op::Seal { .. } => Asked::Seal,
+            Op::Extend { .. } => Asked::Extend,
+            Op::Release { .. } if self.waiting() == Some(Waiting::Peeks) => Asked::Connect,
+            Op::Release { .. } => Asked::Release,
+        }
+    }
+
+    fn token(&self) -> Token {
+        self.op.token()
+    }
+
+    fn connection(&self) -> u32 {
+        self.connection
+    }
+
+    fn with_correct_proposal(self, now: WallMillis) -> Self {
+        Self { op: correct_proposal(now, self.op), time: Some(now), ..self }
+    }
+
+    fn is_poll(&self) -> bool {
+        matches!(self.waiting(), Some(Waiting::Polls(_) | Waiting::Peeks))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Server(Cell);
+
+impl Node for Server {
+    type Request = Sent;
+
+    fn apply(&mut self, now: WallMillis, sent: &Sent, notify: Notify<'_>) -> Reply {
+        self.0.apply(now, &sent.op, notify)
+    }
+
+    fn add_hints(&self, now: WallMillis, sent: &mut Sent) {
+        sent.standing = Readers::<0>::default().standing(&self.0, now, &sent.op);
+    }
+
+    fn owner(&self, now: WallMillis) -> Option<Token> {
+        self.0.owner(now)
+    }
+
+    fn fence(&self) -> u64 {
+        self.0.fence
+    }
+
+    fn has_waiters(&self) -> bool {
+        Node::has_waiters(&self.0)
+    }
+
+    fn drop_key(&mut self) {
+        self.0.drop_key();
+    }
+
+    fn drop_all(&mut self) {
+        self.0.drop_all();
+    }
+}
+
+/// A process. Each acquire has a client, which goes on beside the next one until it is over.
+#[derive(Debug)]
+struct Driver {
+    config: Config,
+    shifts: bool,
+    previous: Option<Vec<u8>>,
+    now: Instant,
+    locks: Vec<Lock>,
+    opened: u32,
+    is_busy: bool,
+    got_reply: bool,
+}
+
+#[derive(Debug)]
+struct Lock {
+    client: embed::Client,
+    /// The simulator knows a lock by this. The client overwrites a part of it.
+    nonce: Nonce,
+    streams: Vec<Stream>,
+}
+
+#[derive(Debug)]
+struct Stream {
+    id: ConnectionId,
+    number: u32,
+    sent: u32,
+    answered: u32,
+}
+
+impl Lock {
+    fn restore(&self, token: &mut Token) {
+        *token = Token::new(self.nonce, token.attempt());
+    }
+
+    fn act(&mut self, action: Action, opened: &mut u32, out: &mut Outbox<Sent>) {
+        match action {
+            Action::Connect(id, _) => {
+                *opened += 1;
+                self.streams.push(Stream { id, number: *opened, sent: 0, answered: 0 });
+            }
+            Action::Send(id, bytes) => {
+                let args = resp::arguments(&bytes).expect("a command");
+                let Ok(Command::Op { mut op, .. }) = Command::parse(&args) else { panic!("no op") };
+                let (Op::Acquire { token, .. }
+                | Op::Seal { token, .. }
+                | Op::Extend { token, .. }
+                | Op::Release { token, .. }) = &mut op;
+                self.restore(token);
+                let stream = self.streams.iter_mut().find(|it| it.id == id).expect("it is open");
+                let (connection, number) = (stream.number, stream.sent);
+                out.send(id.node(), Sent { connection, number, op, time: None, standing: None });
+                stream.sent += 1;
+            }
+            Action::Close(id) => self.streams.retain(|it| it.id != id),
+        }
+    }
+}
+
+impl Driver {
+    /// Returns `None` if no client gets the reply.
+    fn answer(&mut self, sent: &Sent, reply: &Reply) -> Option<()> {
+        let lock = self
+            .locks
+            .iter_mut()
+            .find(|it| it.nonce == sent.token().nonce() && !it.client.is_over())?;
+        let stream = lock
+            .streams
+            .iter_mut()
+            .find(|it| it.number == sent.connection && it.answered <= sent.number)?;
+        if *reply == Reply::Unknown || stream.answered < sent.number {
+            lock.client.handle_closed(self.now, stream.id, "reset");
+            return None;
+        }
+        stream.answered += 1;
+        let mut bytes = sent.answer(reply);
+        if self.shifts && sent.asked() == Asked::Acquire {
+            bytes = self.previous.replace(bytes.clone()).unwrap_or(bytes);
+        }
+        bytes.chunks(7).for_each(|piece| lock.client.handle_bytes(self.now, stream.id, piece));
+        Some(())
+    }
+}
+
+impl Client for Driver {
+    type Request = Sent;
+
+    fn input(&mut self, now: Instant, input: Input<Sent>, out: &mut Outbox<Sent>) {
+        self.now = self.now.max(now);
+        let now = self.now;
+        match (input, self.locks.last_mut()) {
+            (Input::Acquire { nonce, proposal, .. }, last) => {
+                let nodes: Vec<_> =
+                    (0..self.config.quorum().nodes().len()).map(|it| format!("n{it}:1")).collect();
+                let new = || embed::Client::new(&nodes, "r", self.config);
+                let mut client =
+                    last.map_or_else(new, |it| it.client.for_resource("r")).expect("a client");
+                self.locks.retain(|lock| !lock.client.is_over());
+                let wall = Duration::from_micros(proposal.map_or(0, |it| it.fence().get()));
+                client.acquire(now, nonce, wall).expect("it is new");
+                self.locks.push(Lock { client, nonce, streams: Vec::new() });
+                self.is_busy = true;
+            }
+            (Input::Extend, Some(lock)) => lock.client.extend(now),
+            (Input::Release, Some(lock)) => lock.client.release(now),
+            (Input::Reply { request, reply, .. }, _) => {
+                self.got_reply = self.answer(&request, &reply).is_some()
+            }
+            _ => {}
+        }
+        for lock in &mut self.locks {
+            lock.client.handle_timeout(now);
+            while let Some(action) = lock.client.poll_action() {
+                lock.act(action, &mut self.opened, out);
+            }
+            while let Some(mut event) = lock.client.poll_event() {
+                if let Event::Granted(lease)
+                | Event::Extended(lease)
+                | Event::AtRisk { lease, .. }
+                | Event::Lost { lease, .. } = &mut event
+                {
+                    lock.restore(&mut lease.token);
+                }
+                self.is_busy = !matches!(
+                    event,
+                    Event::Failed { .. } | Event::Lost { .. } | Event::Released(_)
+                );
+                out.tell(event);
+            }
+        }
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        self.locks.iter().filter_map(|lock| lock.client.poll_timeout()).min()
+    }
+
+    fn lease(&self) -> Option<Lease> {
+        let lock = self.locks.last()?;
+        let mut lease = lock.client.lease()?;
+        lock.restore(&mut lease.token);
+        Some(lease)
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_busy
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.locks.iter().all(|lock| lock.client.is_over())
+    }
+
+    fn got_reply(&self) -> bool {
+        self.got_reply
+    }
+}
