@@ -349,8 +349,8 @@ const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs";
 /// Those of the native driver.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
-    recorder node notify holder engine lease health inspect guard client revoke mark once lead \
-    semaphore builder blocking fake renamed";
+    recorder node notify holder engine lease health inspect guard client recipes \
+    builder blocking fake deprecated";
 
 /// The first statement in `file`, a path from `src`, that uses a module above its own.
 fn upward_import(layers: &str, file: &Path, text: &str) -> Option<String> {

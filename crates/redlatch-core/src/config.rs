@@ -3,10 +3,10 @@
 use core::fmt;
 use core::time::Duration;
 
-use crate::backoff::Retry;
 use crate::lease::{Drift, Ttl};
 use crate::quorum::Quorum;
 use crate::renewal::Renewal;
+use crate::retry::Retry;
 use crate::time::nanos;
 
 /// The parameters of a [`Lock`](crate::Lock). One that exists is legal: a grant is possible with

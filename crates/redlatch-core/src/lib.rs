@@ -160,18 +160,12 @@
 extern crate alloc;
 
 mod agreement;
-mod attempt;
-mod backoff;
-mod budget;
-mod caution;
-mod cleanup;
 mod clock;
 mod command;
 mod config;
 #[cfg(feature = "alloc")]
 pub mod embed;
 mod event;
-mod hold;
 #[doc(hidden)]
 pub mod inspection;
 mod lease;
@@ -182,23 +176,19 @@ mod lock;
 #[doc(hidden)]
 pub mod names;
 mod node_list;
-mod pace;
 mod queue;
 mod quorum;
 #[doc(hidden)]
 pub mod recipes;
 mod renewal;
-mod responses;
-mod round;
+mod retry;
 mod session;
 #[doc(hidden)]
 pub mod settings;
 mod time;
-mod waiter;
 pub mod wire;
 
 pub use agreement::Agreement;
-pub use backoff::Retry;
 pub use clock::NodeClock;
 pub use command::{Command, CommandId, Hints, Op, Question, Reply};
 pub use config::{Config, ConfigError};
@@ -210,6 +200,7 @@ pub use queue::{QueuePosition, Standing, Waiting};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use recipes::once::Obstacle;
 pub use renewal::Renewal;
-pub use responses::Response;
+pub use retry::Retry;
 pub use session::Session;
+pub use session::responses::Response;
 pub use time::Instant;

@@ -1,14 +1,19 @@
 //! The state machine: one resource, one holder.
 
+pub(crate) mod attempt;
+mod cleanup;
+mod hold;
+mod round;
+
 use core::fmt;
 use core::time::Duration;
 
-use crate::attempt::{Attempt, Decision, Grant, Majority};
-use crate::cleanup::{Cleanup, Then, release};
+use self::attempt::{Attempt, Decision, Grant, Majority};
+use self::cleanup::{Cleanup, Then, release};
+use self::hold::Hold;
 use crate::command::{Command, CommandId, Kind, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, WrongPhase};
-use crate::hold::Hold;
 use crate::lease::{Fence, Lease, Proposal, Token, Ttl};
 use crate::queue::{Notifications, QueuePosition};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Tally};

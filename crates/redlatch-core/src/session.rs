@@ -1,21 +1,27 @@
 //! One lock from its acquire until nothing of it is left on any node.
 
+mod budget;
+mod grant_delay;
+mod pace;
+pub(crate) mod responses;
+mod waiter;
+
 use core::time::Duration;
 
-use crate::attempt::Grant;
-use crate::budget::Budget;
-use crate::caution::Caution;
+use self::budget::Budget;
+use self::grant_delay::GrantDelay;
+use self::responses::{Response, Responses};
+use self::waiter::Waiter;
 use crate::command::{Command, CommandId, Hints, Kind, Reply};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, Released, WrongPhase};
 use crate::lease::{Lease, Proposal, Token, Ttl};
 use crate::lock::Lock;
+use crate::lock::attempt::Grant;
 use crate::node_list::NodeList;
 use crate::queue::QueuePosition;
 use crate::quorum::{NodeId, NodeSet, Nodes, Quorum};
-use crate::responses::{Response, Responses};
 use crate::time::{Instant, nanos};
-use crate::waiter::Waiter;
 
 /// A [`Lock`] with everything that its driver would otherwise have to decide: what the nodes'
 /// answers say to people, when to give up because access is denied, and how long to wait for late
@@ -64,7 +70,7 @@ pub struct Session<E = ()> {
     /// Nodes that denied access with their latest answer.
     denied: NodeSet,
     budget: Budget,
-    caution: Caution,
+    grant_delay: GrantDelay,
     /// `None` for a driver that gives no hints.
     waiter: Option<Waiter>,
     /// How many commands were handed out and not answered yet.
@@ -119,7 +125,7 @@ impl<E> Session<E> {
             deletions: Deletions::before(Instant::ZERO),
             denied: NodeSet::EMPTY,
             budget: Budget::UNLIMITED,
-            caution: Caution::NONE,
+            grant_delay: GrantDelay::NONE,
             waiter: None,
             unanswered: 0,
             due: Instant::ZERO,
@@ -170,7 +176,7 @@ impl<E> Session<E> {
         self.is_at_risk = false;
         self.denied = NodeSet::EMPTY;
         self.budget.used = 0;
-        self.caution = Caution::NONE;
+        self.grant_delay = GrantDelay::NONE;
         self.last_cause = Cause::Cancelled;
         self.settle(now);
         Ok(())
@@ -192,8 +198,8 @@ impl<E> Session<E> {
     ) -> Result<(), WrongPhase> {
         list.mark(&mut nonce);
         self.acquire(now, nonce, proposal)?;
-        self.caution.awaited = list.suspect_nodes(now);
-        self.caution.first_wait_nanos = list.first_wait_nanos();
+        self.grant_delay.awaited = list.suspect_nodes(now);
+        self.grant_delay.first_wait_nanos = list.first_wait_nanos();
         self.waiter = Some(Waiter::new(self.now, &self.lock, &nonce, proposal));
         Ok(())
     }
@@ -304,16 +310,16 @@ impl<E> Session<E> {
             // R20: that client may have a majority of nodes that we do not ask. The veto comes
             // before the reply, which may be the last one that a deferred grant waits for.
             self.lock.set_grant(id.token, Grant::Vetoed);
-            self.caution.suspect = Some(suspect);
+            self.grant_delay.suspect = Some(suspect);
         }
-        self.caution.awaited = list.suspect_nodes(now);
+        self.grant_delay.awaited = list.suspect_nodes(now);
         // Before the reply, too: it may fail the attempt, and the lock joins the queues only if it
         // has a position by then.
         if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
             waiter.on_rejected(now, &mut self.lock, &id, &list.clock);
         }
         self.handle_reply(now, id, reply);
-        if let Some(suspect) = self.caution.suspect {
+        if let Some(suspect) = self.grant_delay.suspect {
             // Until all nodes have answered, the list may turn out to be harmless.
             let accepted = self.responses().filter(|it| matches!(it, Response::Accepted)).count();
             let is_pending = self.responses().any(|it| matches!(it, Response::Pending));
@@ -405,7 +411,9 @@ impl<E> Session<E> {
         self.due = self.due.max(command.deadline);
         // R20: the grant is deferred with the first command of an attempt, before any reply can
         // come. Later, a majority could have been granted already, or this could undo a veto.
-        if command.id.kind == Kind::Acquire && command.id.node.index() == 0 && self.caution.begin()
+        if command.id.kind == Kind::Acquire
+            && command.id.node.index() == 0
+            && self.grant_delay.begin()
         {
             self.lock.set_grant(command.id.token, Grant::Deferred);
         }
@@ -490,7 +498,7 @@ impl<E> Session<E> {
         // A deadline that has passed would wake the driver again and again.
         let answers = answers.filter(|at| self.unanswered > 0 && *at > self.now);
         let grant =
-            self.lock.deferred().map(|majority| self.caution.grant_at(&majority).max(self.now));
+            self.lock.deferred().map(|majority| self.grant_delay.grant_at(&majority).max(self.now));
         let waiter =
             self.waiter.as_ref().and_then(|waiter| waiter.timeout(&self.lock, &self.budget));
         answers.chain(lock).chain(grant).chain(waiter.map(|at| at.max(self.now))).min()
@@ -634,8 +642,8 @@ impl<E> Session<E> {
     fn settle(&mut self, now: Instant) {
         self.now = self.now.max(now);
         if let Some(majority) = self.lock.deferred() {
-            self.caution.note_majority(self.now);
-            if self.now >= self.caution.grant_at(&majority) {
+            self.grant_delay.note_majority(self.now);
+            if self.now >= self.grant_delay.grant_at(&majority) {
                 self.lock.allow_grant(self.now);
             }
         }

@@ -43,7 +43,7 @@ pub(crate) trait Host: Sized + 'static {
     /// Calls [`Driver::wake`] after this time, and not when it was to before.
     fn wake_after(driver: &Rc<Driver<Self>>, delay: Duration);
     /// The last thing that follows from an input.
-    fn rest(driver: &Rc<Driver<Self>>);
+    fn after_input(driver: &Rc<Driver<Self>>);
 }
 
 /// While a lock is held, how often to compare the clock: timers stand still while a machine is
@@ -130,7 +130,7 @@ impl<H: Host> Driver<H> {
             H::report(self, event);
         }
         self.sleep();
-        H::rest(self);
+        H::after_input(self);
     }
 
     fn sleep(self: &Rc<Self>) {

@@ -15,7 +15,7 @@ use crate::diagnostic::Diagnostic;
 use crate::engine::{ClientDialect, Engine};
 use crate::holder::{self, ClientNames};
 use crate::node::{
-    self, Address, Connector, Credentials, Endpoint, Listener, Node, Reporter, SharedSettings,
+    self, Address, Connector, Credentials, Endpoint, ListRegistry, Listener, Node, Reporter,
 };
 use crate::notify::Notifications;
 use crate::recorder::ClientMetrics;
@@ -356,7 +356,7 @@ impl Builder {
             Some(runtime) => Engine::start_on(runtime, inbox, messages),
             None => Engine::start(inbox, messages)?,
         };
-        let settings = SharedSettings {
+        let settings = ListRegistry {
             nodes: nodes.clone(),
             quorum,
             list: Mutex::new(list.with_first_wait(self.first_wait)),

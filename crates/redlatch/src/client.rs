@@ -21,7 +21,7 @@ use crate::health::{self, HealthReport};
 use crate::holder::ClientNames;
 use crate::inspect;
 use crate::lease::LeaseParts;
-use crate::node::{self, Node, SharedSettings, is_worth_repeating};
+use crate::node::{self, ListRegistry, Node, is_worth_repeating};
 use crate::notify::{Notifications, Waiter, client_of};
 use crate::recorder::{ClientMetrics, End, LockMetrics};
 
@@ -41,7 +41,7 @@ pub(crate) struct Inner {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     pub(crate) quorum: Quorum,
     pub(crate) dialect: ClientDialect,
-    pub(crate) settings: Arc<SharedSettings>,
+    pub(crate) settings: Arc<ListRegistry>,
     pub(crate) names: Arc<ClientNames>,
     pub(crate) key_prefix: Arc<[u8]>,
     /// The wall clocks of the nodes.

@@ -1,43 +1,37 @@
 //! Drives all locks of a client.
 //!
-//! The way of one lock:
-//!
 //! 1. `Redlatch::acquire` [adds](Engine::add) a [`ManagedLock`], and awaits its [`Caller`]. The
-//!    call waits in the [`backlog`] while the nodes have too much load, or behind a line of
-//!    waiters.
-//! 2. A turn of the [`locks`] hands the call to the lock's session, which decides everything.
-//!    [`ManagedLock::drain`] takes its commands, [`LockContext::encode`] makes bytes of them, and
-//!    the [`runner`] writes those, once for each node.
-//! 3. The task of each socket passes the answers to the runner's loop, as messages.
-//! 4. [`LockContext::decode`] makes replies of them for the session. In the next turn, `drain`
-//!    finds the grant, which the caller gets with the other [`results`] of that turn.
+//!    [`Scheduler`] delays the call while the nodes are busy, or behind other local waiters.
+//! 2. [`Scheduler::turn`] starts the lock's session. [`ManagedLock::drain`] takes its commands,
+//!    [`request`] encodes them, and [`unlock_and_flush`] writes them, once for each node.
+//! 3. The task of each socket passes the answers to the loop in [`run`], as messages.
+//! 4. [`Scheduler::handle`] gives each to its lock, which decodes it for the session and finds the
+//!    grant. The caller is woken when the mutex is unlocked.
 
-mod backlog;
 mod context;
 mod lock;
-mod locks;
-mod packed;
-mod renewal;
 mod request;
-mod results;
-mod runner;
+mod scheduler;
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use redlatch_core::{Lease, Ttl};
+use redlatch_core::{Instant, Lease, Ttl};
 use redlatch_types::{Error, Resources};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::context::{ClientDialect, LockContext, command, unexpected};
 pub(crate) use self::lock::{Acquire, LockSession, ManagedLock, Status};
-pub(crate) use self::results::Caller;
-pub(crate) use self::runner::Runner;
-use crate::clock;
+pub(crate) use self::request::Caller;
+use self::request::Outbox;
+use self::scheduler::Scheduler;
+use crate::node::Socket;
 use crate::node::inbox::{Inbox, LockId, Messages};
 use crate::recorder::End;
+use crate::{clock, sync};
 
 /// How long the thread continues after the client was dropped, to release its locks.
 const MAX_DRAIN: Duration = Duration::from_secs(10);
@@ -198,5 +192,232 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.runner.disown();
+    }
+}
+
+// The runner decides who takes the turns of the locks: a caller, or the loop.
+//
+// A caller takes the turn itself if the loop sleeps and little is going on, which saves it a
+// change of thread. Otherwise the loop does, which sends larger batches:
+//
+//            a caller needs it              the runtime ends
+//   Asleep ────────────────────▶ Awake ─────────────────────▶ Closed
+//     ▲      a message, a timer    │
+//     └────────────────────────────┘ after its turn
+
+/// How often to compare the clock while there are locks. Timers stop while the machine is
+/// suspended, so this is how late a loss can be reported after that. (`is_valid` is right at once.)
+const CLOCK_CHECK: Duration = Duration::from_millis(250);
+
+pub(crate) struct Runner {
+    handle: Handle,
+    /// The process that has the thread of the runtime.
+    process: u32,
+    state: Mutex<State>,
+    /// Wakes the loop.
+    wake: Notify,
+    /// Signals that no lock is active any more.
+    idle: Notify,
+    has_owner: AtomicBool,
+}
+
+/// Under one mutex, so that the loop cannot fall asleep between a caller's look at its activity and
+/// the caller's change, which then would have no turn.
+struct State {
+    locks: Scheduler,
+    activity: Activity,
+}
+
+/// The state of the loop.
+#[derive(Clone, Copy)]
+enum Activity {
+    Asleep {
+        until: Option<Instant>,
+    },
+    /// It is about to take a turn.
+    Awake,
+    Closed,
+}
+
+impl Runner {
+    /// Starts the loop on this runtime.
+    fn start(handle: Handle, inbox: Inbox, messages: Messages) -> Arc<Self> {
+        let outbox = Outbox::new(handle.clone(), inbox);
+        let state =
+            State { locks: Scheduler::new(outbox), activity: Activity::Asleep { until: None } };
+        let runner = Arc::new(Self {
+            handle,
+            process: std::process::id(),
+            state: Mutex::new(state),
+            wake: Notify::new(),
+            idle: Notify::new(),
+            has_owner: AtomicBool::new(true),
+        });
+        runner.handle.spawn(run(CloseOnDrop(runner.clone()), messages));
+        runner
+    }
+
+    /// Lets the loop end when its last lock is over.
+    fn disown(&self) {
+        self.has_owner.store(false, Ordering::SeqCst);
+        self.wake.notify_one();
+    }
+
+    /// Whether this is the child of the process that has made the client. No thread works here, and
+    /// the locks and connections are those of the parent.
+    fn is_forked(&self) -> bool {
+        self.process != std::process::id()
+    }
+
+    fn is_idle(&self) -> bool {
+        sync::lock(&self.state).locks.is_idle()
+    }
+
+    /// Changes the locks, and takes the next turn or leaves it to the loop. Returns `None` if the
+    /// runtime has ended.
+    fn change<T>(&self, change: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
+        // Before the mutex: a thread that the child lacks may have held it during the fork.
+        if self.is_forked() {
+            return None;
+        }
+        let mut state = sync::lock(&self.state);
+        let until = match state.activity {
+            Activity::Closed => return None,
+            Activity::Awake => return Some(change(&mut state.locks)),
+            Activity::Asleep { until } => until.unwrap_or(Instant::MAX),
+        };
+        let result = change(&mut state.locks);
+        let needs_loop = state.locks.is_busy() || {
+            let _context = self.handle.enter();
+            self.turn(&mut state.locks);
+            // The loop would sleep through a timer that this turn has set.
+            state.locks.next_timer().is_some_and(|at| at < until)
+        };
+        if needs_loop {
+            state.activity = Activity::Awake;
+        }
+        unlock_and_flush(state);
+        if needs_loop {
+            self.wake.notify_one();
+        }
+        Some(result)
+    }
+
+    /// Waits until no lock is active, but not longer than `within`.
+    async fn drain(&self, within: Duration) {
+        let until_idle = async {
+            loop {
+                let mut idle = std::pin::pin!(self.idle.notified());
+                // Registers before the check, so that no signal is missed in between.
+                idle.as_mut().enable();
+                if self.is_idle() {
+                    return;
+                }
+                idle.await;
+            }
+        };
+        // Either way there is nothing more to wait for.
+        drop(clock::timeout(within, until_idle).await);
+    }
+
+    /// Lets the holders of `resource` lose their locks, as if the machine had been suspended. Calls
+    /// `prepare` with the resources of each lock before. Returns the number of locks.
+    #[cfg(feature = "test-util")]
+    pub(crate) fn lose(
+        &self,
+        resource: &[u8],
+        mut prepare: impl FnMut(&redlatch_types::Resources),
+    ) -> usize {
+        let mut lost = 0;
+        self.change(|locks| {
+            let _context = self.handle.enter();
+            locks.change_all(|lock| {
+                if lock.holds(resource) {
+                    prepare(lock.resources());
+                    lock.wake_late();
+                    lost += 1;
+                }
+                false
+            });
+            // Not left to the loop: the caller expects the guards to show the loss at once.
+            self.turn(locks);
+        });
+        lost
+    }
+
+    fn turn(&self, locks: &mut Scheduler) {
+        locks.turn();
+        if locks.is_idle() {
+            self.idle.notify_waiters();
+        }
+    }
+}
+
+/// The loop. It ends when the engine is dropped and its last lock is released, or with the runtime.
+async fn run(owner: CloseOnDrop, mut messages: Messages) {
+    let runner = &owner.0;
+    let mut alarm = clock::Alarm::default();
+    let mut until = None;
+    loop {
+        let message = tokio::select! {
+            biased;
+            message = messages.recv() => message,
+            () = runner.wake.notified() => None,
+            () = alarm.ring(until) => None,
+        };
+        let was_used = message.is_some();
+        {
+            let mut state = sync::lock(&runner.state);
+            state.activity = Activity::Awake;
+            message.into_iter().for_each(|message| state.locks.handle(message));
+            while let Ok(message) = messages.try_recv() {
+                state.locks.handle(message);
+            }
+            // After the messages, so that an answer which is already here does not count as late.
+            state.locks.handle_timers(clock::now());
+            runner.turn(&mut state.locks);
+            unlock_and_flush(state);
+        }
+        // Tasks that this woke may have commands for the same write.
+        tokio::task::yield_now().await;
+        let mut state = sync::lock(&runner.state);
+        runner.turn(&mut state.locks);
+        until = next_wake(&state.locks, was_used);
+        state.activity = Activity::Asleep { until };
+        let is_over = state.locks.is_empty() && !runner.has_owner.load(Ordering::SeqCst);
+        unlock_and_flush(state);
+        if is_over {
+            return;
+        }
+    }
+}
+
+/// When the loop has to wake up. It goes on for a while if it `was_used`, because that is cheaper
+/// than waking it for the next lock.
+fn next_wake(locks: &Scheduler, was_used: bool) -> Option<Instant> {
+    let check = clock::now().saturating_add(CLOCK_CHECK);
+    let next = locks.next_timer().map_or(check, |at| check.min(at));
+    (was_used || !locks.is_empty()).then_some(next)
+}
+
+/// Wakes the callers of a turn, and writes its commands. That takes longer than the turn, so others
+/// need not wait for it.
+fn unlock_and_flush(mut state: MutexGuard<'_, State>) {
+    let (results, sockets) = state.locks.take_output();
+    drop(state);
+    drop(results);
+    sockets.iter().for_each(Socket::flush);
+}
+
+/// Closes the engine when the loop ends for any reason, or never begins, so that no caller waits
+/// for ever.
+struct CloseOnDrop(Arc<Runner>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        let mut state = sync::lock(&self.0.state);
+        state.activity = Activity::Closed;
+        state.locks.clear();
+        self.0.idle.notify_waiters();
     }
 }

@@ -13,7 +13,7 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
 use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, ServerInfo, SharedSettings};
+use crate::node::{Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo};
 
 /// How many timeouts of single questions the whole check of a node may take.
 const MAX_TIMEOUTS: u32 = 10;
@@ -80,7 +80,7 @@ struct Trial {
 pub(crate) async fn check(
     context: Arc<LockContext>,
     nonce: [u8; 16],
-    settings: Arc<SharedSettings>,
+    settings: Arc<ListRegistry>,
     config: Config,
 ) -> HealthReport {
     let (nodes, has_restart_guard) = (context.nodes.clone(), settings.has_restart_guard());

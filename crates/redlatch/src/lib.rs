@@ -78,6 +78,7 @@ mod client;
 mod clock;
 #[cfg(feature = "clock-faults")]
 pub mod clock_faults;
+mod deprecated;
 mod diagnostic;
 mod engine;
 pub mod environment;
@@ -87,18 +88,13 @@ mod guard;
 mod health;
 mod holder;
 mod inspect;
-mod lead;
 mod lease;
-mod mark;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod node;
 mod notify;
-mod once;
+mod recipes;
 mod recorder;
-mod renamed;
-mod revoke;
-mod semaphore;
 mod stream;
 mod sync;
 mod trace;
@@ -106,6 +102,8 @@ pub mod transport;
 
 pub use builder::Builder;
 pub use client::Redlatch;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use diagnostic::{Diagnostic, Problem, Property, Severity};
 pub use guard::{Guard, LeaseView};
 pub use health::{ClockReading, HealthReport, NodeHealth};
@@ -113,12 +111,10 @@ pub use lease::LeaseParts;
 pub use node::Credentials;
 #[cfg(fuzzing)]
 pub use node::fuzz_answers;
+pub use recipes::semaphore::Semaphore;
 pub use redlatch_core::{Drift, Loss, Obstacle, Token};
 #[doc(inline)]
 pub use redlatch_types::{
     Error, Found, Holder, Inspection, InvalidInput, LockState, NodeInspection, NodeState, Options,
     Outcome, Resources, Vote, Votes, redact,
 };
-#[doc(hidden)]
-pub use renamed::*;
-pub use semaphore::Semaphore;

@@ -3,7 +3,7 @@ import { ignore } from "./abort.js";
 import type { Context } from "./context.js";
 import { textOf } from "./core.js";
 import { ContendedError, quoted } from "./error.js";
-import { ask, contentOf, look } from "./look.js";
+import { ask, contentOf, look } from "./inspect.js";
 import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./constants.js";
 
 /** The digits at the start of a token that name its client. */

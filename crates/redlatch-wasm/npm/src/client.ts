@@ -16,7 +16,7 @@ import {
 import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
-import { FREE, type Sighting, agreement, contentOf, look } from "./look.js";
+import { FREE, type Sighting, agreement, contentOf, look } from "./inspect.js";
 import { type Adopted, LockLoop } from "./loop.js";
 import { Attempts } from "./loop/attempts.js";
 import type { VoteObserver } from "./loop/round.js";
@@ -34,7 +34,7 @@ import {
     shown,
 } from "./options.js";
 import { PerInvocation, type Platform, hasIsolatedRequests, systemPlatform } from "./runtime.js";
-import { peerOf } from "./scripts.js";
+import { peerOf } from "./peer.js";
 import { Window } from "./window.js";
 import {
     ASK_TIMEOUT,
@@ -389,7 +389,7 @@ export class Client {
             if (!acceptOtherNodes) {
                 for (const address of addresses) core.name(encode(address));
                 const view = new DataView(id.buffer);
-                view.setUint32(0, core.judge(this.#isHttp, view.getUint32(0)));
+                view.setUint32(0, core.set_node_list(this.#isHttp, view.getUint32(0)));
             }
             const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
             const ofHttp = sharesRequests ? PIPELINE_SLOTS : REQUEST_SLOTS;

@@ -2,7 +2,7 @@ import type { TimeSource } from "./clock.js";
 import type { Core } from "./core.js";
 import type { Notifications } from "./notify.js";
 import type { PerInvocation, Platform } from "./runtime.js";
-import type { Peer } from "./scripts.js";
+import type { Peer } from "./peer.js";
 import type { Window } from "./window.js";
 
 /** What all locks of a client share. @internal */

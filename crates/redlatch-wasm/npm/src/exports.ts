@@ -20,7 +20,7 @@ export {
     type Vote,
 } from "./error.js";
 export { type Holder, announce, holder } from "./holder.js";
-export { lead } from "./lead.js";
+export { lead } from "./recipes/lead.js";
 export { type Lease, adopt, handOver } from "./lease.js";
 export type { Lock } from "./lock.js";
 export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./node.js";
@@ -43,7 +43,7 @@ export {
     upstashFromEnv,
 } from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
-export { type Outcome, isDone, once, runOnce } from "./once.js";
+export { type Outcome, isDone, once, runOnce } from "./recipes/once.js";
 export type { ClientOptions, JobOptions, LockOptions } from "./options.js";
-export { revoke } from "./revoke.js";
-export { Semaphore } from "./semaphore.js";
+export { revoke } from "./recipes/revoke.js";
+export { Semaphore } from "./recipes/semaphore.js";

@@ -2,7 +2,7 @@
 import { type Client, namesOf } from "./client.js";
 import { nameKey, printable } from "./client-name.js";
 import { hex } from "./core.js";
-import { agreement, askAll, contentOf, look } from "./look.js";
+import { agreement, askAll, contentOf, look } from "./inspect.js";
 import { ASK_TIMEOUT, Content } from "./constants.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */

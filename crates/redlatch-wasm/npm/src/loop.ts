@@ -20,7 +20,7 @@ import {
 } from "./error.js";
 import { type EventName, publish } from "./events.js";
 import { register } from "./lists.js";
-import { nameAll } from "./look.js";
+import { nameAll } from "./inspect.js";
 import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
 import type { Attempts } from "./loop/attempts.js";
 import { proofOfLoss } from "./loop/check.js";
@@ -37,7 +37,7 @@ import {
 } from "./loop/votes.js";
 import type { Signal } from "./node.js";
 import { type Settings, number } from "./options.js";
-import type { Peer } from "./scripts.js";
+import type { Peer } from "./peer.js";
 import { ABOVE_GUARD, type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
 
 /** What one lock is about. @internal */
@@ -548,7 +548,7 @@ export class LockLoop {
     }
 
     /** Everything that follows from an input was done. */
-    rest(isQuiet: boolean, isOver: boolean): void {
+    after_input(isQuiet: boolean, isOver: boolean): void {
         this.#sender.round = undefined;
         const done = this.#onCleanedUp;
         if (isQuiet && done) {

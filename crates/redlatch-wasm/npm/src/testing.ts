@@ -2,10 +2,10 @@
 import type { Extras } from "./client.js";
 import { NodeError } from "./error.js";
 import { Redlatch } from "./index.js";
-import { READERS } from "./look.js";
+import { READERS } from "./inspect.js";
 import type { LockLoop } from "./loop.js";
 import type { Node, Reply } from "./node.js";
-import { nameOf } from "./once.js";
+import { nameOf } from "./recipes/once.js";
 import type { LockOptions } from "./options.js";
 import { DONE_MARK, RUN_SEPARATOR, TOKEN_DIGITS } from "./constants.js";
 

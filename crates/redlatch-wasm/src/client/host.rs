@@ -36,8 +36,8 @@ pub(super) struct Host {
     extenders: RefCell<Vec<Caller<Result<(), Error>>>>,
     releaser: Cell<Option<Caller<Result<(), Error>>>>,
     /// Those who wait for a loss, and for the end.
-    losers: RefCell<Vec<Caller<Loss>>>,
-    enders: RefCell<Vec<Caller<()>>>,
+    loss_waiters: RefCell<Vec<Caller<Loss>>>,
+    end_waiters: RefCell<Vec<Caller<()>>>,
     timer: Cell<Option<AbortHandle>>,
     /// For each node, the end of its latest command; and of one that its next command waits for.
     latest: RefCell<Ends>,
@@ -66,8 +66,8 @@ impl Host {
             acquirer: Cell::new(None),
             extenders: RefCell::default(),
             releaser: Cell::new(None),
-            losers: RefCell::default(),
-            enders: RefCell::default(),
+            loss_waiters: RefCell::default(),
+            end_waiters: RefCell::default(),
             timer: Cell::new(None),
             latest: RefCell::default(),
             after: RefCell::default(),
@@ -134,16 +134,16 @@ impl Host {
 
     pub(super) fn lost(&self) -> oneshot::Receiver<Loss> {
         let (caller, loss) = oneshot::channel();
-        let mut losers = self.losers.borrow_mut();
+        let mut loss_waiters = self.loss_waiters.borrow_mut();
         // Callers that are gone are forgotten, however often somebody asks.
-        losers.retain(|caller| !caller.is_canceled());
-        losers.push(caller);
+        loss_waiters.retain(|caller| !caller.is_canceled());
+        loss_waiters.push(caller);
         loss
     }
 
     pub(super) fn ended(&self) -> oneshot::Receiver<()> {
         let (caller, end) = oneshot::channel();
-        self.enders.borrow_mut().push(caller);
+        self.end_waiters.borrow_mut().push(caller);
         end
     }
 
@@ -216,7 +216,7 @@ impl Host {
         for caller in self.extenders.take() {
             respond(caller, Err(Error::Lost { resources: self.resources.clone(), loss }));
         }
-        for caller in self.losers.take() {
+        for caller in self.loss_waiters.take() {
             respond(caller, loss);
         }
     }
@@ -365,7 +365,7 @@ impl driver::Host for Host {
         }
     }
 
-    fn rest(driver: &Rc<Driver<Self>>) {
+    fn after_input(driver: &Rc<Driver<Self>>) {
         if driver.session().is_quiet()
             && let Some(error) = driver.host.failure.take()
             && let Some(caller) = driver.host.acquirer.take()
@@ -376,7 +376,7 @@ impl driver::Host for Host {
             if let Some(timer) = driver.host.timer.take() {
                 timer.abort();
             }
-            for caller in driver.host.enders.take() {
+            for caller in driver.host.end_waiters.take() {
                 respond(caller, ());
             }
         }

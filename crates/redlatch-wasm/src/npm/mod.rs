@@ -71,7 +71,7 @@ extern "C" {
     #[wasm_bindgen(method, js_name = wakeAfter)]
     fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method)]
-    fn rest(this: &Loop, is_quiet: bool, is_over: bool);
+    fn after_input(this: &Loop, is_quiet: bool, is_over: bool);
 }
 
 /// All locks of one client. JavaScript would collect an object for each lock late or never, so they
@@ -148,7 +148,7 @@ impl Core {
     ///
     /// Takes the first four random bytes of the client's id, and returns them after
     /// [`NodeList::mark`].
-    pub fn judge(&self, is_in_a_hurry: bool, id: u32) -> u32 {
+    pub fn set_node_list(&self, is_in_a_hurry: bool, id: u32) -> u32 {
         let mut list = NodeList::new(self.0.quorum, self.0.names.take().iter().map(|it| &**it));
         if is_in_a_hurry {
             list = list.with_first_wait(Duration::ZERO);
@@ -606,7 +606,7 @@ impl Host for Js {
         driver.host.this.wake_after(millis(delay));
     }
 
-    fn rest(driver: &Rc<Driver<Self>>) {
+    fn after_input(driver: &Rc<Driver<Self>>) {
         let session = driver.session();
         let (is_quiet, is_over) = (session.is_quiet(), session.is_over());
         drop(session);
@@ -614,7 +614,7 @@ impl Host for Js {
         if is_over {
             client.close(*number);
         }
-        this.rest(is_quiet, is_over);
+        this.after_input(is_quiet, is_over);
     }
 }
 

@@ -10,7 +10,7 @@ use redlatch_types::Resources;
 
 use crate::clock;
 use crate::node::script::args;
-use crate::node::{Node, NodeError, SharedSettings, value};
+use crate::node::{ListRegistry, Node, NodeError, value};
 use crate::sync::lock;
 
 /// The context that all commands of a lock share.
@@ -22,7 +22,7 @@ pub(crate) struct LockContext {
     /// Names the application to the restart guard.
     pub(crate) key_prefix: Arc<[u8]>,
     pub(crate) clock: Arc<Mutex<NodeClock>>,
-    pub(crate) settings: Arc<SharedSettings>,
+    pub(crate) settings: Arc<ListRegistry>,
 }
 
 impl LockContext {

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use redlatch_core::{
-    Cause, CommandId, Event, Instant, Lease, Loss, NodeId, Op, Proposal, Released, Reply, Response,
-    Session, Tally, Ttl,
+    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, Op, Proposal, Released, Reply,
+    Response, Session, Tally, Ttl,
 };
 use redlatch_types::{Error, Options, Resources, Votes};
 use tokio::sync::watch;
 
-use super::backlog::{self, Load};
 use super::context::LockContext;
-use super::renewal;
-use super::request::{Outbox, Outcome, Requests};
-use super::results::{Caller, Results, respond};
+use super::request::{Caller, Outbox, Outcome, Requests, Results, respond};
+use super::scheduler::{self, Load};
 use crate::clock;
 use crate::node::inbox::{LockId, Progress};
 use crate::node::{NodeError, NodeErrorKind};
@@ -150,7 +149,7 @@ impl ManagedLock {
         let shares = call.options.can_wait() && call.options.attempts().is_none();
         // Readers do not wait for each other.
         let line =
-            (shares && !call.options.is_shared()).then(|| backlog::line_of(self.resources()));
+            (shares && !call.options.is_shared()).then(|| scheduler::line_of(self.resources()));
         Self { call: Some(Call::Acquire(call)), line, acquirer: Some(acquirer), waiter, ..self }
     }
 
@@ -430,9 +429,9 @@ impl ManagedLock {
         }
         match event {
             Event::Granted(lease) => {
-                if active >= renewal::MIN_LOCKS {
+                if active >= MIN_LOCKS_TO_SPREAD {
                     let config = self.session.config();
-                    self.renew_at = renewal::first_renewal(config, clock::now(), &lease);
+                    self.renew_at = first_renewal(config, clock::now(), &lease);
                 }
                 self.end_wait();
                 // A caller that is gone has abandoned the lock as well.
@@ -528,5 +527,82 @@ impl ManagedLock {
     pub(crate) fn wake_late(&mut self) {
         let ttl = self.session.config().ttl().as_duration();
         self.handle_timeout(clock::now().saturating_add(ttl));
+    }
+}
+
+// Spreads renewals over time. Otherwise, locks that were acquired together would always be renewed
+// together.
+
+/// With fewer locks, renewing them together does not matter.
+pub(crate) const MIN_LOCKS_TO_SPREAD: usize = 16;
+/// Renewals happen at this many instants per renewal interval. Those at the same instant travel in
+/// one write per node.
+const SLOTS: u64 = 64;
+
+/// Returns when to renew a lease for the first time: at a random slot before the core would do it.
+/// From then on, the lease keeps its slot.
+pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
+    config.renewal()?;
+    // The core renews when a third of the validity is used up.
+    let interval = u64::try_from(config.validity().as_nanos() / 3).ok()?;
+    let slot = (interval / SLOTS).max(1);
+    // The locks of one client share the first half of their nonces. The end is random.
+    let [.., random] = lease.token.nonce();
+    // One slot less than there are, because the next multiple is up to a slot away.
+    let number = u64::from(random) % (SLOTS - 1);
+    let at = now.as_nanos().checked_add(number * slot)?.checked_next_multiple_of(slot)?;
+    (at < now.as_nanos() + interval).then(|| Instant::ZERO.saturating_add(Duration::from_nanos(at)))
+}
+
+#[cfg(test)]
+mod tests {
+    use redlatch_core::{Quorum, Renewal, Token, Ttl};
+
+    use super::*;
+
+    fn config() -> Config {
+        let ttl = Ttl::new(Duration::from_secs(10)).unwrap();
+        Config::new(Quorum::of(5).unwrap(), ttl).unwrap()
+    }
+
+    fn with_renewal() -> Config {
+        config().with_renewal(Renewal::up_to(Duration::from_secs(60)))
+    }
+
+    fn lease(number: u8) -> Lease {
+        let valid_until = Instant::ZERO.saturating_add(Duration::from_secs(10));
+        Lease { token: Token::new(u128::from(number).to_be_bytes(), 1), fence: None, valid_until }
+    }
+
+    #[test]
+    fn a_lock_without_renewal_is_not_renewed() {
+        assert_eq!(first_renewal(&config(), Instant::ZERO, &lease(1)), None);
+    }
+
+    #[test]
+    fn renewals_of_one_instant_are_spread_over_a_third_of_the_validity() {
+        let config = with_renewal();
+        let now = Instant::ZERO.saturating_add(Duration::from_millis(1234));
+        let mut times: Vec<_> = (0..=u8::MAX)
+            .filter_map(|number| first_renewal(&config, now, &lease(number)))
+            .map(|at| at.saturating_duration_since(now))
+            .collect();
+        times.sort_unstable();
+        let third = config.validity() / 3;
+        assert!(times.first() < Some(&(third / 32)) && times.last() > Some(&(third * 30 / 32)));
+        assert!(times.iter().all(|time| *time < third), "before the core renews");
+        times.dedup();
+        assert!((60..=64).contains(&times.len()), "{} instants", times.len());
+    }
+
+    #[test]
+    fn locks_of_different_instants_share_their_slots() {
+        let config = with_renewal();
+        let slot = config.validity().as_nanos() as u64 / 3 / SLOTS;
+        for micros in [0, 400, 50_000] {
+            let now = Instant::ZERO.saturating_add(Duration::from_micros(micros));
+            let at = first_renewal(&config, now, &lease(7)).unwrap();
+            assert_eq!(at.as_nanos() % slot, 0);
+        }
     }
 }

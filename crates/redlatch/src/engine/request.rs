@@ -10,18 +10,19 @@
 
 use std::sync::Arc;
 
-use redlatch_core::wire::{Answer, batch};
-use redlatch_core::{Command, CommandId, Hints, Op, Reply};
+use redlatch_core::wire::{Answer, Dialect, Form, batch};
+use redlatch_core::{Command, CommandId, Hints, Lease, Op, Reply};
+use redlatch_types::Error;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::context::{ClientDialect, LockContext, unexpected, without_queue};
-use super::packed::Packed;
-use super::results::Results;
 use crate::clock;
 use crate::node::inbox::{Inbox, LockId, Message, Progress};
+use crate::node::resp::{put_array, put_bulk};
 use crate::node::script::Call;
-use crate::node::{Connection, NodeError, NodeErrorKind, Recipient, Socket};
+use crate::node::{Connection, NodeError, NodeErrorKind, Parts, Recipient, Socket};
 
 /// How a command has ended.
 pub(crate) type Outcome = Result<(Reply, Hints), NodeError>;
@@ -316,5 +317,79 @@ impl Outbox {
         let inbox = self.inbox.clone();
         let task = async move { drop(inbox.send(Message::Request(lock, id, step.await))) };
         Some(Task(self.handle.spawn(task).abort_handle()))
+    }
+}
+
+// A command as the bytes for a socket. They are the same for all nodes of one dialect, so it is
+// encoded once, into buffers that are used again.
+
+#[derive(Default)]
+pub(crate) struct Packed {
+    of: Option<(LockId, Dialect, Op)>,
+    bytes: Vec<u8>,
+    parts: Parts,
+    /// For the numbers and keys of its arguments.
+    buffer: Vec<u8>,
+}
+
+impl Packed {
+    pub(super) fn set(
+        &mut self,
+        lock: LockId,
+        context: &LockContext,
+        dialect: Dialect,
+        op: Op,
+    ) -> Result<(), NodeError> {
+        if self.of == Some((lock, dialect, op)) {
+            return Ok(());
+        }
+        let wire = context.wire(dialect).map_err(NodeError::new)?;
+        self.buffer.resize(self.buffer.len().max(wire.buffer_len()), 0);
+        let args = wire.encode(&op, Form::Sha1, &mut self.buffer).map_err(NodeError::new)?;
+        let args = args.as_slice();
+        self.of = Some((lock, dialect, op));
+        self.bytes.clear();
+        put_array(&mut self.bytes, args.len());
+        args.iter().for_each(|arg| put_bulk(&mut self.bytes, arg));
+        self.parts.clear();
+        // A later attempt most likely finds the lock taken, which a batch does not answer.
+        if !matches!(op, Op::Acquire { token, .. } if token.attempt() > 1) {
+            self.parts.push(args);
+        }
+        Ok(())
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Returns its form in a batch, if it can be in one.
+    pub(super) fn parts(&self) -> Option<&Parts> {
+        Some(&self.parts).filter(|parts| !parts.is_empty())
+    }
+}
+
+// The results that callers get when a turn is over.
+
+/// Gets the result of a call.
+pub(crate) type Caller<T> = oneshot::Sender<Result<T, Error>>;
+
+/// Sends the result to a caller, which may be gone.
+pub(super) fn respond<T>(caller: Caller<T>, result: Result<T, Error>) {
+    let _gone = caller.send(result);
+}
+
+/// Grants and confirmed releases, which their callers get when this is dropped. A caller that was
+/// woken during the turn would find the engine's mutex taken, and go to sleep a second time.
+#[derive(Default)]
+pub(crate) struct Results {
+    pub(super) granted: Vec<(Caller<Lease>, Lease)>,
+    pub(super) released: Vec<Caller<()>>,
+}
+
+impl Drop for Results {
+    fn drop(&mut self) {
+        self.granted.drain(..).for_each(|(caller, lease)| respond(caller, Ok(lease)));
+        self.released.drain(..).for_each(|caller| respond(caller, Ok(())));
     }
 }

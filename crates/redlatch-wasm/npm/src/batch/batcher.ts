@@ -5,7 +5,7 @@ import { NodeError, nodeError } from "../error.js";
 import type { Lock } from "../lock.js";
 import type { Node, Reply } from "../node.js";
 import type { LockOptions } from "../options.js";
-import type { Peer } from "../scripts.js";
+import type { Peer } from "../peer.js";
 import { KINDS } from "./script.js";
 import { ShardCheck } from "./shards.js";
 

@@ -4,7 +4,7 @@
 // take the other locks on the servers where they belong.
 import { BATCH, MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES } from "../constants.js";
 import { textOf } from "../core.js";
-import { ask } from "../look.js";
+import { ask } from "../inspect.js";
 import type { Node } from "../node.js";
 import { BATCH_TEXT } from "./script.js";
 

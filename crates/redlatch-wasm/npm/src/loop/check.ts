@@ -1,7 +1,7 @@
 // Asks the nodes whether they still have a lock.
 import type { Context } from "../context.js";
 import type { Vote } from "../error.js";
-import { READERS, type Sighting, look, understood } from "../look.js";
+import { READERS, type Sighting, look, understood } from "../inspect.js";
 import { READER_DIGIT } from "../constants.js";
 
 /** Resolves to the votes if they prove that no majority has the token any more. */

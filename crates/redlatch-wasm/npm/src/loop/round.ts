@@ -3,7 +3,7 @@ import { type Timer, inBackground, inForeground } from "../clock.js";
 import { type NodeError, overdue } from "../error.js";
 import type { Signal } from "../node.js";
 import type { Platform } from "../runtime.js";
-import type { Peer } from "../scripts.js";
+import type { Peer } from "../peer.js";
 import type { Backlog } from "./backlog.js";
 import { type Vote as Answer, Op } from "../constants.js";
 

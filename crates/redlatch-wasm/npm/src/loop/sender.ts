@@ -3,7 +3,7 @@ import type { Context } from "../context.js";
 import { textOf } from "../core.js";
 import { type NodeError, nodeError, overdue, unexpected } from "../error.js";
 import type { Reply } from "../node.js";
-import type { Peer } from "../scripts.js";
+import type { Peer } from "../peer.js";
 import { Vote as Answer, Op, Shape } from "../constants.js";
 import { Round, type VoteObserver } from "./round.js";
 import { isDenied } from "./votes.js";

@@ -11,7 +11,7 @@ import {
     unexpected,
 } from "../error.js";
 import { warn } from "../events.js";
-import type { Peer } from "../scripts.js";
+import type { Peer } from "../peer.js";
 import { Vote as Answer, Failure, WRONG_TYPE } from "../constants.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {

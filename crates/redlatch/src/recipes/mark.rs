@@ -13,14 +13,15 @@ use redlatch_core::wire::{EXTEND, MARK, Script};
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::Error;
 
+use super::revoke;
 use crate::client::{Inner, Redlatch};
+use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
 use crate::inspect::ask;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
 use crate::recorder::End;
-use crate::{clock, revoke};
 
 impl Redlatch {
     /// Replaces the lock by the note that its job is done, for `keep`. Returns a diagnostic if too

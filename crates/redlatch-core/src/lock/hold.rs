@@ -1,13 +1,13 @@
 //! A lock that is held: the nodes' promises, and their extension.
 
-use crate::attempt::Attempt;
+use super::attempt::Attempt;
+use super::round::Round;
 use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::config::Config;
 use crate::event::{Event, Loss};
 use crate::lease::{Fence, Lease, Promises, Token, Ttl};
 use crate::quorum::{NodeSet, Tally, Verdict, Vote};
 use crate::renewal;
-use crate::round::Round;
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

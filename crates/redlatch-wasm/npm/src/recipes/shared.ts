@@ -1,19 +1,19 @@
 // What the recipes share.
-import { onAbort } from "./abort.js";
-import { wakeAfter } from "./clock.js";
-import type { Context } from "./context.js";
+import { onAbort } from "../abort.js";
+import { wakeAfter } from "../clock.js";
+import type { Context } from "../context.js";
 import {
     AcquireError,
     ContendedError,
     DeadlineExceededError,
     InvalidRequestError,
-} from "./error.js";
-import { type Sighting, look } from "./look.js";
-import { denialOf } from "./loop/votes.js";
-import type { Signal } from "./node.js";
-import type { LockOptions } from "./options.js";
-import type { Peer } from "./scripts.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "./constants.js";
+} from "../error.js";
+import { type Sighting, look } from "../inspect.js";
+import { denialOf } from "../loop/votes.js";
+import type { Signal } from "../node.js";
+import type { LockOptions } from "../options.js";
+import type { Peer } from "../peer.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../constants.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
 export const ALWAYS = 0x10_0000_0000_0000;

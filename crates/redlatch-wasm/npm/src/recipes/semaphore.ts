@@ -1,15 +1,15 @@
 // Lets a limited number of clients do something at the same time. `recipes/semaphore.rs` of the
 // core says how waiters keep their order.
-import { ignore, onAbort } from "./abort.js";
-import { type Client, type Extras, type Work, workOf } from "./client.js";
-import type { Context } from "./context.js";
-import { AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "./error.js";
-import { publish } from "./events.js";
-import type { Lock } from "./lock.js";
-import { ask, askAll } from "./look.js";
-import { type LockOptions, shown } from "./options.js";
-import { ALWAYS, failureOf, isContended, pause, refuseShared } from "./recipe.js";
-import type { Peer } from "./scripts.js";
+import { ignore, onAbort } from "../abort.js";
+import { type Client, type Extras, type Work, workOf } from "../client.js";
+import type { Context } from "../context.js";
+import { AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "../error.js";
+import { publish } from "../events.js";
+import type { Lock } from "../lock.js";
+import { ask, askAll } from "../inspect.js";
+import { type LockOptions, shown } from "../options.js";
+import { ALWAYS, failureOf, isContended, pause, refuseShared } from "./shared.js";
+import type { Peer } from "../peer.js";
 import {
     COUNT_RETENTION,
     Failure,
@@ -26,7 +26,7 @@ import {
     SPARE_PERMITS,
     TURN_TTL,
     WAIT,
-} from "./constants.js";
+} from "../constants.js";
 
 /**
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All

@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 
+use super::round::Round;
 use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::config::Config;
 use crate::event::Cause;
 use crate::lease::{Fence, Proposal, Token, sort};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict, Vote};
-use crate::round::Round;
 use crate::time::{Instant, nanos};
 
 /// Acquire commands to all nodes, and seals where their fence numbers differ.

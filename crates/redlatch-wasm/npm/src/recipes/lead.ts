@@ -1,9 +1,9 @@
 // Elects a leader.
-import { type Client, type Work, workOf } from "./client.js";
-import type { Lock } from "./lock.js";
-import type { LockOptions } from "./options.js";
-import { ALWAYS, failureOf, pause } from "./recipe.js";
-import { CAMPAIGN, Failure } from "./constants.js";
+import { type Client, type Work, workOf } from "../client.js";
+import type { Lock } from "../lock.js";
+import type { LockOptions } from "../options.js";
+import { ALWAYS, failureOf, pause } from "./shared.js";
+import { CAMPAIGN, Failure } from "../constants.js";
 
 /**
  * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until

@@ -11,13 +11,13 @@
 //!      └────────────────────┴─────────────────────────────────┘ `Turn`
 //! ```
 
-use crate::budget::Budget;
+use super::budget::Budget;
+use super::pace::Pace;
 use crate::clock::NodeClock;
 use crate::command::{Command, CommandId, Kind, Op};
 use crate::lease::Proposal;
 use crate::lock::{Lock, QueuedWait};
 use crate::names::{PLACE_MS, RESERVATION_MS};
-use crate::pace::Pace;
 use crate::queue::{QueuePosition, Standing, Waiting};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};

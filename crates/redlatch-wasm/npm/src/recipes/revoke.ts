@@ -1,12 +1,12 @@
 // Takes locks away from their holders, for operators.
-import { type Client, namesOf } from "./client.js";
-import type { Context } from "./context.js";
-import { hex } from "./core.js";
-import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "./error.js";
-import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "./look.js";
-import { isDenied } from "./loop/votes.js";
-import { keyIn, lookAt } from "./recipe.js";
-import type { Peer } from "./scripts.js";
+import { type Client, namesOf } from "../client.js";
+import type { Context } from "../context.js";
+import { hex } from "../core.js";
+import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "../error.js";
+import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "../inspect.js";
+import { isDenied } from "../loop/votes.js";
+import { keyIn, lookAt } from "./shared.js";
+import type { Peer } from "../peer.js";
 import {
     ANY_TEXT,
     ANY_TOKEN,
@@ -17,7 +17,7 @@ import {
     REPLACE,
     REVOKED_MARK,
     TOKEN_DIGITS,
-} from "./constants.js";
+} from "../constants.js";
 
 /** Enough time to release a lock. */
 const RELEASE_MS = 10_000;

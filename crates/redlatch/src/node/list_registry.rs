@@ -20,7 +20,7 @@ use crate::{clock, environment};
 
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(25);
 
-pub(crate) struct SharedSettings {
+pub(crate) struct ListRegistry {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     pub(crate) quorum: Quorum,
     pub(crate) list: Mutex<NodeList>,
@@ -47,7 +47,7 @@ struct Round {
     same_server: Option<(Arc<str>, Arc<str>)>,
 }
 
-impl SharedSettings {
+impl ListRegistry {
     pub(crate) const fn has_restart_guard(&self) -> bool {
         !self.restart_guard.is_zero()
     }

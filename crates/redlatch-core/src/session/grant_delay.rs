@@ -1,13 +1,13 @@
 //! Holds back a grant until the nodes have answered that may know of another holder (R20).
 
-use crate::attempt::Majority;
+use crate::lock::attempt::Majority;
 use crate::node_list::Digest;
 use crate::quorum::NodeSet;
 use crate::time::Instant;
 
 /// What the attempts of one acquire wait for beyond a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Caution {
+pub(crate) struct GrantDelay {
     /// Nodes that have shown a list to beware of. They get their full time.
     pub(crate) awaited: NodeSet,
     /// The least wait for all other nodes; 0 unless this is the client's first acquire.
@@ -18,7 +18,7 @@ pub(crate) struct Caution {
     won_at: Option<Instant>,
 }
 
-impl Caution {
+impl GrantDelay {
     pub(crate) const NONE: Self =
         Self { awaited: NodeSet::EMPTY, first_wait_nanos: 0, suspect: None, won_at: None };
 

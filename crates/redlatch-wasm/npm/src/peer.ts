@@ -2,7 +2,7 @@
 import { addBatches } from "./batch/none.js";
 import { type Core, decode, encode, hex } from "./core.js";
 import { RELEASE, SCRIPT_RECHECK } from "./constants.js";
-import { ask } from "./look.js";
+import { ask } from "./inspect.js";
 import { NodeError, nodeError } from "./error.js";
 import { Backlog } from "./loop/backlog.js";
 import type { Node, Reply, Signal } from "./node.js";

@@ -4,7 +4,7 @@ import type { Context } from "./context.js";
 import { decode, encode, textOf } from "./core.js";
 import { type NodeError, check, nodeError, overdue, unexpected } from "./error.js";
 import type { Reply, Signal } from "./node.js";
-import type { Peer } from "./scripts.js";
+import type { Peer } from "./peer.js";
 import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./constants.js";
 
 /** The value of a lock key that readers hold. */
