@@ -8,24 +8,20 @@ default:
     @"{{ just_executable() }}" --list --unsorted
 
 # Install what the tests need, or say exactly what is missing
-[group('test')]
 setup *WHAT:
     @scripts/setup.sh {{ WHAT }}
 
 # The core, both drivers, the command, the simulator and a run on real servers; sets the machine up first
-[group('test')]
 [no-exit-message]
 test:
     @python3 scripts/stages.py "{{ just_executable() }}"
 
 # One stage of `just test`, or one of its tests, e.g. `just stage live node-hung`
-[group('test')]
 [no-exit-message]
 stage STAGE TEST="":
     @python3 scripts/stages.py "{{ just_executable() }}" {{ quote(STAGE) }} {{ quote(TEST) }}
 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
-[group('test')]
 test-rest: setup fmt-check (npm-test "--prepare") \
     (beside "other-npm" "build-tests lint prove bare site") \
     (beside "other-tests" "clippy doc-check") \
@@ -52,27 +48,26 @@ built-site-test:
     node --test --test-reporter=spec docs/site/test.js
 
 # The protocol, its model and the client's test double: a green result in minutes, with nothing but Rust
-[group('test')]
 quick:
     cargo test --locked --quiet -p redlatch-core -p redlatch-node -p redlatch-types -p redlatch --features redlatch/test-util
 
 # Unit, integration and documentation tests alone, e.g. `just cargo-test -p redlatch`
-[group('test')]
+[group('one suite')]
 cargo-test *ARGS:
     @scripts/test.sh {{ ARGS }}
 
 # 20,000 seeds of each profile, the exhaustive models, the planted bugs
-[group('test')]
+[group('harness')]
 harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --seeds 150") \
     (run "sim --shared --seeds 5000") (run "model") (run "model --shared") (run "bugs")
 
 # The proof of docs/proof.md, for any number of nodes and clients: seconds
-[group('test')]
+[group('harness')]
 prove:
     target/tools/proof/bin/python harness/proof.py
 
 # The edge driver, the example drivers and random plans on real servers that fail, and a minute of stress
-[group('test')]
+[group('harness')]
 live: (run "stress --for 1m --seed 1 --clients 40") \
     (run "live --smoke --seed 1 --adapter wasm") \
     (run "live --smoke --seed 1 -- target/debug/examples/fred_adapter") \
@@ -90,21 +85,21 @@ live: (run "stress --for 1m --seed 1 --clients 40") \
     (accuracy "--sample")
 
 # Does the live harness find the bugs of other libraries, and spare correct clients? 15 minutes
-[group('test')]
+[group('harness')]
 accuracy *ARGS:
     scripts/commands.sh
     python3 harness/accuracy.py {{ ARGS }}
 
 # 200 clients, 50 resources, ten minutes of random faults on real servers, and nothing left behind, e.g. `just stress --seed 7`
-[group('test')]
+[group('harness')]
 stress *ARGS: (doubt "stress " + ARGS)
 
 # The simulator and real servers for hours, with new seeds each time, and a report below target/, e.g. `just soak --for 2h`
-[group('test')]
+[group('harness')]
 soak *ARGS: (doubt "soak " + ARGS)
 
 # One command of the harness as the tests build it, e.g. `just run "live --adapter rslock"`
-[group('test')]
+[group('harness')]
 run ARGS:
     @scripts/commands.sh
     target/debug/redlatch-harness {{ ARGS }}
@@ -117,85 +112,84 @@ scorecard: (run "scorecard --runs 3 --more-servers target/servers/redis/redis-se
     --artefacts target/redlatch-harness/scorecard-one-server")
 
 # The native driver on every server that the registries have, as a table
-[group('test')]
+[group('one suite')]
 compat:
     @scripts/compat.sh
 
 # One command of the harness in a release build, e.g. `just doubt "replay --seed 0x11"`
-[group('test')]
+[group('harness')]
 doubt ARGS:
     cargo run --locked --quiet --release -p redlatch-harness -- {{ ARGS }}
 
 # The properties of the core, as many times as usual: each factor of 100 is a few minutes
-[group('test')]
+[group('one suite')]
 properties FACTOR="100":
     PROPTEST_CASES=$((256 * {{ FACTOR }})) \
         cargo test --locked --quiet --release -p redlatch-core --test properties
 
 # What is too slow for every commit: larger models, a million seeds, each crate by itself, unused dependencies, a release
-[group('test')]
+[group('one suite')]
 nightly: properties alone unused fuzz release-test accuracy (doubt "sim --seeds 1000000") (doubt "model --nightly") (doubt "bugs") \
     (sim-npm "--seeds 100000") sim-npm-canary \
     (run "live --random 200") (run "live --random 200 --adapter wasm") (run "live --random 10 --backend containers") \
     (run "live --smoke --backend containers") (run "live --smoke --backend containers --adapter wasm")
 
 # Build each crate as crates.io gets it, and a release for this machine; install it, and run it in an empty container
-[group('test')]
+[group('one suite')]
 release-test: setup
     cargo publish --workspace --dry-run --locked --allow-dirty
     scripts/dist-test.sh quick
 
 # Feed random bytes to everything that reads those of others, for SECONDS each
-[group('test')]
+[group('one suite')]
 fuzz SECONDS="60":
     scripts/fuzz.sh {{ SECONDS }}
 
 # Changes the source of the core line by line and lists the changes that no test notices: an hour or two
-[group('test')]
+[group('one suite')]
 mutate *ARGS:
     scripts/mutate.sh {{ ARGS }}
 
 # The edge driver in Node and in Chromium, e.g. `just edge-test release` for tests with that in their name
-[group('test')]
+[group('one suite')]
 edge-test *FILTER:
     @scripts/edge-test.sh {{ FILTER }}
 
 # The npm package in every runtime, from its tarball, e.g. `just npm-test redlock.test.js`
-[group('test')]
+[group('one suite')]
 npm-test *ARGS:
     scripts/commands.sh
     scripts/worker-rs.sh
     node crates/redlatch-wasm/npm/scripts/test.js {{ ARGS }}
 
 # The npm package in virtual time, e.g. `just sim-npm --seeds 100000`, or `--seed 7` for the commands of one run
-[group('test')]
+[group('one suite')]
 sim-npm *ARGS:
     node crates/redlatch-wasm/npm/scripts/test.js --prepare
     @scripts/sim-npm.sh {{ ARGS }}
 
 # Does that simulation find the faults of release 0.1.1?
-[group('test')]
+[group('one suite')]
 sim-npm-canary:
     @scripts/sim-npm-canary.sh
 
 # One table of behaviour with all four clients, e.g. `just conformance --test-name-pattern=revoke`
-[group('test')]
+[group('one suite')]
 conformance *ARGS:
     scripts/conformance.sh {{ ARGS }}
 
 # Programs, files and clients of earlier releases against today's, e.g. `just promises -k Surface`
-[group('test')]
+[group('one suite')]
 promises *ARGS:
     scripts/commands.sh
     node crates/redlatch-wasm/npm/scripts/test.js --prepare
     python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}
 
 # Every page of the website in Chromium: errors, links, requests to other hosts, and whether it fits on a phone
-[group('test')]
+[group('one suite')]
 site-test: site built-site-test
 
 # Format, lints, documentation, the bare target; no test is run
-[group('check')]
 check: fmt-check lint clippy doc-check bare
 
 # Is everything formatted?
@@ -245,7 +239,6 @@ wasm:
     @scripts/wasm.sh
 
 # Start COUNT Redis servers on this machine until Ctrl-C
-[group('develop')]
 nodes COUNT="5":
     @scripts/nodes.sh {{ COUNT }}
 
@@ -268,7 +261,6 @@ example-worker-rs:
     node examples/worker-rs/start.js target/worker-rs/module
 
 # Format everything
-[group('develop')]
 fmt:
     cargo fmt --all
     cargo fmt --manifest-path examples/worker-rs/Cargo.toml
