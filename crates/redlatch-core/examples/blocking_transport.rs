@@ -79,8 +79,11 @@ impl Driver {
             client.handle_timeout(now());
             while let Some(action) = client.poll_action() {
                 match action {
+                    Action::Connect(id, _) if id.needs_tls() => {
+                        client.handle_closed(now(), id, "this driver has no TLS")
+                    }
                     Action::Connect(id, address) => drop(open.insert(id, self.open(id, address))),
-                    Action::Send(id, bytes) => drop(open[&id].send(bytes)),
+                    Action::Send(id, bytes) => drop(open.get(&id).map(|it| it.send(bytes))),
                     Action::Close(id) => drop(open.remove(&id)),
                 }
             }
@@ -103,15 +106,15 @@ impl Driver {
 
 /// The transport: one connection, until either side ends it. Replace this function by your own.
 fn talk(to: &str, outgoing: mpsc::Receiver<Vec<u8>>, receive: impl Fn(&[u8])) -> io::Result<()> {
-    let mut stream = TcpStream::connect(to)?;
+    let stream = Arc::new(TcpStream::connect(to)?);
     stream.set_nodelay(true)?;
-    let mut writer = stream.try_clone()?;
+    let writer = Arc::clone(&stream);
     thread::spawn(move || {
-        let _ = outgoing.iter().try_for_each(|bytes| writer.write_all(&bytes));
+        let _ = outgoing.iter().try_for_each(|bytes| (&*writer).write_all(&bytes));
         writer.shutdown(Shutdown::Both)
     });
     let mut buffer = [0; 1_024];
-    while let length @ 1.. = stream.read(&mut buffer)? {
+    while let length @ 1.. = (&*stream).read(&mut buffer)? {
         receive(&buffer[..length]);
     }
     Ok(())

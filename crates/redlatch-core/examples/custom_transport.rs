@@ -67,16 +67,20 @@ async fn run(shared: Shared) {
     let (mut changes, mut open) = (shared.subscribe(), BTreeMap::new());
     while !changes.borrow_and_update().is_over() {
         shared.send_if_modified(|client| {
-            let is_due = client.poll_timeout().is_some_and(|at| at <= now());
-            is_due.then(|| client.handle_timeout(now()));
+            let mut is_changed = client.poll_timeout().is_some_and(|at| at <= now());
+            is_changed.then(|| client.handle_timeout(now()));
             while let Some(action) = client.poll_action() {
+                is_changed = true;
                 match action {
+                    Action::Connect(id, _) if id.needs_tls() => {
+                        client.handle_closed(now(), id, "this driver has no TLS")
+                    }
                     Action::Connect(id, to) => drop(open.insert(id, connect(&shared, id, to))),
-                    Action::Send(id, bytes) => drop(open[&id].send(bytes)),
+                    Action::Send(id, bytes) => drop(open.get(&id).map(|it| it.send(bytes))),
                     Action::Close(id) => drop(open.remove(&id)),
                 }
             }
-            is_due || client.poll_event().is_some()
+            is_changed
         });
         // Timers stop while the machine is suspended, so no sleep is long.
         let at = shared.borrow().poll_timeout().unwrap_or(Instant::MAX);

@@ -64,6 +64,10 @@ fn unsafe_settings_are_refused() {
         (&["a:1", "redis://:sesame@A:1/2"], "twice"),
         (&["a:1", "redis://:sesame@b/two"], "database"),
         (&["a:1", ""], "no address"),
+        (&["a:1", "redis://me:sesame"], "invalid"),
+        (&["a:1", "redis+unix:///a&pass=sesame"], "invalid"),
+        (&["a:1", "redis://b?pass=x@sesame"], "ambiguous"),
+        (&["a:1", "redis://:sesame@b,redis://:sesame@c"], "one server"),
     ] {
         let error = Client::new(nodes, "report", config(2)).expect_err(word).to_string();
         assert!(error.contains(word) && !error.contains("sesame"), "{error}");

@@ -140,7 +140,8 @@ impl Client {
         let proposal = Proposal::from_unix_micros(micros).or(Proposal::from_unix_micros(1_000_000));
         let proposal = proposal.map_err(Error::invalid)?;
         self.session.acquire_on(now, &self.list, random, Some(proposal)).map_err(Error::invalid)?;
-        (self.began, self.outcome) = ((now, unix_time), None);
+        (self.began, self.outcome, self.other_list) = ((now, unix_time), None, None);
+        self.events.clear();
         self.advance(now);
         Ok(())
     }

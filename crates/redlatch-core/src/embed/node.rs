@@ -11,6 +11,7 @@ use crate::wire::ScriptCall;
 pub(super) struct Node {
     /// `host:port`, or a path.
     pub(super) address: String,
+    pub(super) needs_tls: bool,
     /// The way to call scripts that has worked last.
     pub(super) call: ScriptCall,
     /// The user and the password are percent-encoded, and empty if the URL has none.
@@ -36,8 +37,15 @@ impl Node {
 
     fn parse(url: &str) -> Result<Self, &'static str> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+        let scheme = &*scheme.to_ascii_lowercase();
+        if rest.contains("://") || scheme.ends_with("sentinel") || scheme.ends_with("cluster") {
+            return Err("must be the URL of one server");
+        }
         let (login, rest) =
             rest.rsplit_once('@').filter(|_| !rest.starts_with('/')).unwrap_or(("", rest));
+        if login.contains('?') {
+            return Err("is ambiguous; in a password, write %3F for ? and %40 for @");
+        }
         let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let is_redis = matches!(scheme, "redis" | "rediss" | "valkey" | "valkeys");
@@ -54,13 +62,14 @@ impl Node {
                 _ => return Err("has an unknown option; there are db, user and pass"),
             }
         }
-        if address.is_empty() {
-            return Err("has no address; write redis://HOST:PORT");
+        if !is_address(address) {
+            return Err("has no address, or an invalid one; write redis://USER:PASSWORD@HOST:PORT");
         }
         let database = if database.is_empty() { Ok(0) } else { database.parse() };
         let lacks_port = is_redis && (address.ends_with(']') || !address.contains(':'));
         Ok(Self {
             address: [address, if lacks_port { ":6379" } else { "" }].concat(),
+            needs_tls: matches!(scheme, "rediss" | "valkeys"),
             call: ScriptCall::HASH,
             user: user.into(),
             password: password.into(),
@@ -93,6 +102,14 @@ impl Node {
         let decoded = String::from_utf8_lossy(&decode(&self.password)).into_owned();
         [self.password.clone(), decoded].into_iter().filter(|it| !it.is_empty())
     }
+}
+
+/// Errors show the address, so it must not be the rest of a mistyped login.
+fn is_address(text: &str) -> bool {
+    let host = text.split('/').next().unwrap_or_default();
+    let port = host.rsplit(']').next().and_then(|it| it.split_once(':'));
+    let has_valid_port = port.is_none_or(|(_, port)| port.parse::<u16>().is_ok());
+    has_valid_port && !text.is_empty() && !text.starts_with(':') && !text.contains('=')
 }
 
 /// Undoes percent-encoding. A `%` without two digits stands for itself.

@@ -25,6 +25,7 @@ const MAX_UNANSWERED: usize = 128;
 pub struct ConnectionId {
     node: usize,
     number: u64,
+    needs_tls: bool,
 }
 
 impl ConnectionId {
@@ -33,12 +34,19 @@ impl ConnectionId {
     pub const fn node(self) -> usize {
         self.node
     }
+
+    /// Whether the node's URL is `rediss://`. A driver without TLS must fail the connection, or it
+    /// would send the password in clear text.
+    #[must_use]
+    pub const fn needs_tls(self) -> bool {
+        self.needs_tls
+    }
 }
 
 /// An order for the driver. None may block the others.
 #[derive(PartialEq, Eq)]
 pub enum Action {
-    /// Open a connection to this `host:port` or path. Whether it has TLS is up to the driver.
+    /// Open a connection to this `host:port` or path. See also [`ConnectionId::needs_tls`].
     Connect(ConnectionId, String),
     /// Write these bytes after the earlier ones, as soon as the connection is open.
     Send(ConnectionId, Vec<u8>),
@@ -128,8 +136,9 @@ impl Client {
     pub fn handle_closed(&mut self, now: Instant, id: ConnectionId, reason: &str) {
         let Some(place) = self.streams.open.iter().position(|it| it.id == id) else { return };
         self.streams.actions.push_back(Action::Close(id));
+        let is_denied = wire::is_denied(reason.as_bytes()) || reason.contains("DB index");
         for request in self.streams.open.remove(place).unanswered {
-            self.fail(now, request, reason, wire::is_denied(reason.as_bytes()));
+            self.fail(now, request, reason, is_denied);
         }
     }
 
@@ -152,7 +161,10 @@ impl Client {
         // The patience doubles with each connection, so that a slow node is not flooded with them.
         let doublings = self.connections(node).count().saturating_sub(1);
         let patience = self.session.config().node_timeout().saturating_mul(1 << doublings);
-        self.streams.open.iter().position(|it| {
+        // While a node hangs, each lock that has ended keeps its connections for a ttl. Two will do.
+        let is_last = doublings > 0 && self.outcome.is_some() && self.lease().is_none();
+        let patience = if is_last { Duration::MAX } else { patience };
+        self.streams.open.iter().rposition(|it| {
             let limit = if it.unanswered.is_empty() { MAX_IDLE } else { patience };
             it.id.node == node
                 && it.unanswered.len() < MAX_UNANSWERED
@@ -164,7 +176,8 @@ impl Client {
     fn connect(&mut self, node: usize) -> usize {
         let Streams { open, count, actions } = &mut self.streams;
         *count += 1;
-        let (id, handshake) = (ConnectionId { node, number: *count }, self.nodes[node].handshake());
+        let id = ConnectionId { node, number: *count, needs_tls: self.nodes[node].needs_tls };
+        let handshake = self.nodes[node].handshake();
         open.push(Connection {
             id,
             parser: Parser::default(),
