@@ -29,7 +29,9 @@ fi
 has redis-server || install_packages redis-server libfaketime
 if [ -x "$place/bin/redlatch-harness" ]; then exit; fi
 release=$(manifest repository)/releases/download/v$(manifest version)
-if REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release} REDLATCH_INSTALL_DIR=$place/bin sh install.sh redlatch-harness; then exit; fi
+# The runner names the folder of an action after its reference. Other commits differ from the release.
+[ "${PWD##*/}" != "v$(manifest version)" ] || export REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release}
+if [ -n "${REDLATCH_DOWNLOAD_URL:-}" ] && REDLATCH_INSTALL_DIR=$place/bin sh install.sh redlatch-harness; then exit; fi
 
 echo "There is no release to download, so the harness is built from its source."
 has cargo || fail "building the harness needs Rust $(manifest rust-version) or later; install it in an earlier step"

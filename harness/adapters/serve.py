@@ -54,7 +54,8 @@ def serve(name, caps, start, key="{resource}", **limits):
             args = [request["resource"], request["ttl_ms"], request["wait_ms"]]
             if op == "acquire_renewed" or "lost_event" in caps:
                 args.append(lambda: write({"event": "lost", "handle": handle}))
-            locks[handle], valid_ms, fence, *_ = *getattr(client, op)(*args), None
+            locks[handle], valid_ms, *more = getattr(client, op)(*args)
+            fence = more[0] if more else None
             return {"handle": handle, "valid_ms": max(0, valid_ms), "fence": fence}
         if op == "extend" and op in caps:
             return {"valid_ms": max(0, client.extend(held(request), request["ttl_ms"]))}

@@ -35,6 +35,7 @@ const NATIVE: [Ability; 5] =
     [Ability::Extend, Ability::Fence, Ability::LostEvent, Ability::Guard, Ability::Cleanup];
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(args_override_self = true)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Args {
     #[command(subcommand)]

@@ -149,7 +149,8 @@ impl Player for Rehearse<'_> {
 
 impl Rehearse<'_> {
     fn ended(&self, plan: Plan, rehearsed: Rehearsed) -> Ended {
-        let Rehearsed { status, has_used_nodes, rounds, keys, findings, output, case } = rehearsed;
+        let Rehearsed { status, has_used_nodes, rounds, keys, met, overlap, output, case } =
+            rehearsed;
         let timeout = humantime::format_duration(self.args.timeout);
         let (failure, story) = match status {
             None => (
@@ -171,23 +172,27 @@ impl Rehearse<'_> {
                 let (invariant, story) = (failure.to_owned(), story.clone());
                 CaseResult::Violated { invariant, story, replay: replay.clone() }
             }
+            None if keys.is_empty() && rounds > 0 && plan.shape.nodes == 1 => unknown(
+                "took no lock. If the fault kept it from connecting, it has to try for longer",
+            ),
             None if keys.is_empty() => unknown("took no lock: it sent neither SET NX nor a script"),
             None if rounds == 0 && !plan.faults.is_empty() => unknown(why_missed(&plan)),
             None => CaseResult::Valid,
         };
         let story = if let CaseResult::Unknown { why } = &result { why.clone() } else { story };
         let names = keys.iter().enumerate().map(|(index, key)| format!(" r{index} is {key:?}."));
-        let about: String = findings.iter().map(|it| format!(" {it}")).chain(names).collect();
+        let about: String =
+            met.iter().chain(&overlap).map(|it| format!(" {it}")).chain(names).collect();
         let proven = Some(format!("In {}, {story}.{about}\n\n{output}", plan.scenario));
+        let mut lines = Vec::new();
+        if result != CaseResult::Valid || overlap.is_some() {
+            lines.push(format!("{story}.{about}"));
+        }
         let folder = format!("rehearse-{}-{:#x}", plan.scenario, plan.seed);
         Ended {
             failures: failure.filter(|_| has_used_nodes).into_iter().collect(),
             counts: format!("the fault struck {}", count(rounds, "time")),
-            lines: if result == CaseResult::Valid {
-                Vec::new()
-            } else {
-                [vec![story], findings].concat()
-            },
+            lines,
             artefacts: Some((folder, Case { replay: replay.clone(), proven, ..case })),
             plan,
             result,

@@ -54,8 +54,10 @@ pub struct Rehearsed {
     pub rounds: usize,
     /// The keys of the resources in the timeline.
     pub keys: Vec<String>,
-    /// Sentences about the lock that a fault met, and about two holders.
-    pub findings: Vec<String>,
+    /// A sentence about the first lock that a fault met.
+    pub met: Option<String>,
+    /// A sentence about the first two workers that held a lock at once.
+    pub overlap: Option<String>,
     /// The end of the command's output.
     pub output: String,
     pub case: Case,
@@ -116,7 +118,7 @@ pub fn rehearse(
     let ((keys, mut sightings), traffic) = (keys.stop(), traffic.borrow().clone());
     sightings.retain_mut(|sighting| rounds.place(sighting));
     let log = cluster.log().without_batches();
-    let holders = Holders::of(&sightings, &log.commands, traffic.majority(), recorder.now());
+    let holders = Holders::of(&keys, &sightings, &log.commands, traffic.majority(), recorder.now());
     let nodes = plan.shape.nodes;
     let describe = |it: &Fault| crate::report::Fault::new(it.target, it.kind, 1, nodes);
     let shape = Shape {
@@ -138,10 +140,10 @@ pub fn rehearse(
     };
     let met =
         rounds.met.map(|key| format!("The fault first struck while {:?} was held.", key.name));
-    let (findings, output) = (met.into_iter().chain(holders.overlap).collect(), output.finish());
+    let (overlap, output) = (holders.overlap, output.finish());
     let is_met = rounds.faults.iter().any(|fault| traffic.has_used(fault.target));
     let (has_used_nodes, rounds) = (traffic.is_used(), if is_met { rounds.struck } else { 0 });
-    Ok(Rehearsed { status, has_used_nodes, rounds, keys, findings, output, case })
+    Ok(Rehearsed { status, has_used_nodes, rounds, keys, met, overlap, output, case })
 }
 
 /// Runs the command, and calls `look` again and again meanwhile.

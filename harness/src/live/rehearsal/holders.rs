@@ -47,6 +47,7 @@ struct Token<'a> {
 
 impl Holders {
     pub(super) fn of(
+        keys: &[String],
         sightings: &[Sighting],
         log: &[LoggedCommand],
         majority: usize,
@@ -66,7 +67,14 @@ impl Holders {
             let field = token.value.split(|byte| *byte == b' ').next().unwrap_or_default();
             let own =
                 commands.get(token.value).or(commands.get(field)).map_or(&[][..], Vec::as_slice);
-            names.insert((token.resource, token.value), holders.add(&token, own, majority));
+            // A token may be the id of a job, which other commands have too.
+            let key = keys[token.resource].as_bytes();
+            let own: Vec<_> = own
+                .iter()
+                .copied()
+                .filter(|it| it.command.args().iter().any(|arg| arg == key))
+                .collect();
+            names.insert((token.resource, token.value), holders.add(&token, &own, majority));
         }
         for Sighting { node, key, until: at, seen, .. } in sightings {
             let (owner, left) = match seen {
