@@ -347,7 +347,7 @@ function describe(story, details) {
       keys[place] = now;
       const key = `its key${story.resources > 1 ? ` of r${resource}` : ""}`;
       if (!owner) return `${key} is gone`;
-      return owner.endsWith("/0") ? `${key} is kept for ${waiter(owner)}, who waits` : `${key} is ${owner}${until(end)}`;
+      return owner.endsWith("/0") ? `${key} is kept for ${waiter(owner)}, who waits` : `${key} is ${owner}${end ? until(end) : ""}`;
     },
     fence: () => "",
     calls: (event) => `notifies ${waiter(event.token)} that the lock is free`,
