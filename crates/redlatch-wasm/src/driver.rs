@@ -36,13 +36,13 @@ pub(crate) trait Host: Sized + 'static {
     fn warn(&self, other: OtherList);
     /// A node showed its wall clock in the answer to `command`.
     fn observe(&self, command: &Command, node_millis: u64);
-    /// Sends a command. What comes back goes to [`Driver::answer`] or [`Driver::fail`].
+    /// Sends a command, and passes the result to [`Driver::answer`] or [`Driver::fail`].
     fn send(driver: &Rc<Driver<Self>>, command: Command);
-    /// Tells the application.
+    /// Reports an event to the application.
     fn report(driver: &Rc<Driver<Self>>, event: Event);
-    /// Calls [`Driver::wake`] after this time, and not when it was to before.
+    /// Calls [`Driver::wake`] after `delay`, replacing any earlier timer.
     fn wake_after(driver: &Rc<Driver<Self>>, delay: Duration);
-    /// The last thing that follows from an input.
+    /// Runs after all commands and events of an input have been processed.
     fn after_input(driver: &Rc<Driver<Self>>);
 }
 
@@ -62,7 +62,8 @@ impl<H: Host> Driver<H> {
         self.session.borrow_mut()
     }
 
-    /// Until when the lock is held, and now. Once it was over, it stays over (R11).
+    /// Returns the end of the lease and the current time, if the lock is held. A lease that has
+    /// ended never becomes valid again (R11).
     pub(crate) fn held_until(self: &Rc<Self>) -> Option<(Instant, Instant)> {
         let now = self.host.now();
         let until = self.session().lease()?.valid_until;
@@ -110,7 +111,7 @@ impl<H: Host> Driver<H> {
         self.run();
     }
 
-    /// Does what is due.
+    /// Handles the timeouts that are due.
     pub(crate) fn wake(self: &Rc<Self>) {
         self.wakes_at.set(Instant::MAX);
         let now = self.host.now();
@@ -118,7 +119,7 @@ impl<H: Host> Driver<H> {
         self.run();
     }
 
-    /// Carries out what follows from an input.
+    /// Sends the session's commands, reports its events, and sets the next timer.
     pub(crate) fn run(self: &Rc<Self>) {
         // Not `while let`, which would hold the borrow.
         loop {

@@ -1,6 +1,6 @@
 import type { Signal } from "./node.js";
 
-/** Who waits for each signal. */
+/** The callbacks that wait for each signal. */
 const waiting = new WeakMap<Signal, { readonly callbacks: Set<() => void>; stop(): void }>();
 
 /**
@@ -23,7 +23,7 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
         waiting.set(signal, all);
     }
     const { callbacks, stop } = all;
-    // A function of its own: the same callback may wait twice.
+    // Wrap the callback, because the same one may be registered twice.
     const each = (): void => callback();
     callbacks.add(each);
     return () => {

@@ -18,7 +18,7 @@ export function printable(name: string): string {
     return name.replace(/\p{Cc}/gu, " ");
 }
 
-/** Returns the same error with the name of the holder, if a node says that quickly. */
+/** Adds the holder's name to the error, if a node returns the name quickly. */
 export async function withHolder(
     context: Context,
     names: readonly string[],

@@ -85,7 +85,7 @@ export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 
 /** @internal */
 export interface Extras extends Request {
-    /** Names for messages, where they are not those that are locked. */
+    /** The names to show in messages, if they differ from the locked names. */
     readonly label?: readonly string[];
     readonly cleansUpFirst?: boolean;
     readonly observer?: VoteObserver;
@@ -93,7 +93,7 @@ export interface Extras extends Request {
     readonly isRetry?: boolean;
     /** Until when the call may wait for a slot, by the steady clock. */
     readonly beginBy?: number;
-    /** For how long an outage may keep it from a slot, if that is not the `wait` of this lock. */
+    /** How long the call waits for a slot during an outage, if that differs from its `wait`. */
     readonly maxOutage?: number;
     /** Called with the first attempt, and with the time of outage that has passed before it. */
     readonly onAttempt?: (outage: number) => void;
@@ -106,7 +106,7 @@ type NamedNode = Node & { readonly name: string };
 /** @internal */
 export type ModuleLoader = () => WebAssembly.Module | Promise<WebAssembly.Module>;
 
-/** What the builds of this package for different runtimes share. */
+/** The base class of the client, shared by the builds for all runtimes. */
 export class Client {
     /** Set in the test double, which knows which resources are not worth a wait. @internal */
     declare readonly fake?: { isHopeless(names: readonly string[]): boolean };
@@ -213,8 +213,8 @@ export class Client {
         const done = onAbort(signal, () => controller.abort(signal?.reason));
         if (signal?.aborted) controller.abort(signal.reason);
         lock.onLost((loss) => controller.abort(loss));
-        // A process that was stopped for longer than the lock lasts may look at the signal before
-        // any timer fires. Its own prototype: the global class may be another one, as in the edge
+        // A process that was paused beyond the lease may read the signal before any timer fires.
+        // Use the signal's own prototype, because the global class may differ, as in the edge
         // runtime of Next.js.
         const prototype: object = Object.getPrototypeOf(own);
         Object.defineProperty(own, "aborted", {
@@ -222,7 +222,7 @@ export class Client {
         });
         try {
             const output = await work(own as Signal, lock);
-            // It may have kept the thread, so that no timer could fire.
+            // The work may have blocked the thread, so that no timer could fire.
             const { loss } = lock;
             if (loss) throw loss;
             return output;
@@ -255,7 +255,8 @@ export class Client {
         try {
             return new Lock(names, await this.acquireLoop(names, ttl, options, extras), options);
         } catch (error) {
-            // Only a call that has waited has the time, and over HTTP none has the requests.
+            // Looking up the holder's name costs time and requests, so do it only for a call that
+            // has waited, and never over HTTP.
             const hasWaited =
                 options.wait !== 0 && options.maxAttempts !== 1 && !extras.isSingleAttempt;
             if (!(error instanceof ContendedError) || !hasWaited || extras.isRetry || this.#isHttp)
@@ -279,7 +280,7 @@ export class Client {
         const key = names.join("\0");
         let wait = settings[Setting.Wait] ?? WAIT;
         const canWait = wait > 0 && !hasIsolatedRequests();
-        // The default is that of the core.
+        // This copies the core's default, and ignores the longer default of HTTP nodes.
         const timeout = options.nodeTimeout ?? Math.min(Math.max(ttl / 10, 50), 500);
         const patience = timeOfAttempts(options, timeout);
         const windows = extras.isRetry ? context.retryWindow : context.firstWindow;
@@ -290,7 +291,7 @@ export class Client {
             extras.beginBy,
             signal,
         );
-        // A call that counts its attempts makes them itself. Readers need no line.
+        // Readers and calls with `maxAttempts` skip the local line and ask the nodes directly.
         let isFirst = canWait && !maxAttempts && !shared && admission.window !== undefined;
         if (isFirst && !this.#lines.tryEnter(key)) {
             admission.window?.leave();
@@ -337,8 +338,9 @@ export class Client {
     }
 
     /**
-     * The next call joins the queues at once. If the lock has none, that call best asks just after
-     * the release; but not always, or clients elsewhere would never find the lock free.
+     * Lets the next local call proceed. If the lock has queues on the nodes, that call joins them
+     * immediately. Otherwise it waits for the release, except on every eighth handover, so that
+     * other clients have a chance to find the lock free.
      */
     #leaveLine(key: string, loop: LockLoop): void {
         const lines = this.#lines;
@@ -395,7 +397,8 @@ export class Client {
             const ofHttp = sharesRequests ? PIPELINE_SLOTS : REQUEST_SLOTS;
             const newWindow = (): Window => new Window(clock, this.#isHttp ? ofHttp : SOCKET_SLOTS);
             this.#context = {
-                // Where each request has a client, it would cost each of them two rounds.
+                // If each request creates a client, registering would cost every request two
+                // rounds.
                 registers: !(acceptOtherNodes || this.#isHttp || hasIsolatedRequests()),
                 hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
                 restartGuard: restartGuard ?? 0,

@@ -12,7 +12,7 @@ export const systemTime: TimeSource = {
     performance: () => performance.now(),
 };
 
-/** What `setTimeout` takes at most; more would be 1 ms. */
+/** The longest delay that `setTimeout` accepts. It treats longer delays as 1 ms. */
 const TIMEOUT_MAX_MS = 2 ** 31 - 1;
 
 /** @internal */
@@ -23,7 +23,7 @@ export function wakeAfter(ms: number, wake: () => void): Timer {
     return setTimeout(wake, Math.min(Math.max(ms, 0), TIMEOUT_MAX_MS));
 }
 
-/** The timer keeps no process alive, where the runtime knows the difference. @internal */
+/** Stops the timer from keeping the process alive, if the runtime supports that. @internal */
 export function inBackground(timer: Timer): void {
     (timer as { unref?: () => void }).unref?.();
 }

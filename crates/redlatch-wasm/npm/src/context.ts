@@ -14,14 +14,14 @@ export interface Context {
     firstRound?: (string | undefined)[] | undefined;
     /** Whether two nodes have one address, and are not known to be different servers. */
     hasTwins: boolean;
-    /** 0 without one. */
+    /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
     /** The default for jobs that run once. */
     readonly recoverAfter: number | undefined;
     /** Objects of the module that `once` uses again, because Workers collect them late or never. */
     readonly idleContests: Core[];
     readonly isPlain: boolean | undefined;
-    /** For each resource, the lock that this client has got on it last, until that is over. */
+    /** This client's latest lock on each resource, until that lock ends. */
     readonly latestGrants: Map<string, { readonly isHeld: boolean }>;
     /** The name that was announced. */
     name?: string;
@@ -36,6 +36,6 @@ export interface Context {
     readonly firstWindow: PerInvocation<Window>;
     readonly retryWindow: PerInvocation<Window>;
     readonly keyPrefix: string;
-    /** What the tokens of this client begin with. */
+    /** The client's id, which is the prefix of all its tokens. */
     readonly id: Uint8Array;
 }

@@ -1,6 +1,6 @@
 import { Problem } from "./constants.js";
 
-/** What one node answered. */
+/** One node's response. */
 export interface Vote {
     /** The node's name. */
     readonly node: string;
@@ -20,7 +20,7 @@ export interface Vote {
 /** The base class of all errors of locks. */
 export class RedlatchError extends Error {
     override readonly name: string = "RedlatchError";
-    /** What each node answered last, in the order of the nodes; empty if none was asked. */
+    /** Each node's latest response, in node order. Empty if no node was asked. */
     declare readonly votes: readonly Vote[];
 
     constructor(message: string, votes: readonly Vote[] = []) {
@@ -33,7 +33,7 @@ export class RedlatchError extends Error {
     }
 }
 
-/** The lock cannot be asked for in this way; no node was asked. */
+/** The request is invalid; no node was asked. */
 export class InvalidRequestError extends RedlatchError {
     override readonly name = "InvalidRequestError";
 }
@@ -42,8 +42,8 @@ export class InvalidRequestError extends RedlatchError {
 export class AcquireError extends RedlatchError {
     override readonly name: string = "AcquireError";
     /**
-     * Set if so many nodes refuse the client's login, or a right that it needs, that the others are
-     * no majority. Unlike an outage, that lasts until a setting is changed.
+     * Set if so many nodes reject the client's login or permissions that the rest cannot form a
+     * majority. Unlike an outage, this lasts until a setting is changed.
      */
     declare readonly isDenied?: true;
 }
@@ -197,8 +197,8 @@ export function unexpected(): NodeError {
 }
 
 /**
- * Waits for `work`. Its error gets the stack of the caller, because the timer or the socket that
- * made it has none of use.
+ * Waits for `work`, and gives its error the caller's stack trace. The original trace shows only a
+ * timer or a socket.
  *
  * @internal
  */
@@ -215,10 +215,7 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
     }
 }
 
-/**
- * What is not here cannot happen: the number of nodes is checked before, and a nonce has its
- * length.
- */
+/** The message for each problem. `check` uses its `reason` for problems that are not listed. */
 const problems: { readonly [problem: number]: string } = {
     [Problem.Ttl]: "the ttl must be 1 ms to 100 years, in whole ms",
     [Problem.Drift]: "`drift` must be at most 0.5",
@@ -253,10 +250,10 @@ export function quoted(names: readonly string[]): string {
     return `\`${names.join("`, `")}\``;
 }
 
-/** Longer texts of proxies are pages for people. */
+/** The maximum length of an error text. Proxies may return whole web pages. */
 const MAX_TEXT = 200;
 
-/** Makes an error that can be shown of whatever a transport threw. @internal */
+/** Converts any value that a transport threw into an error that is safe to show. @internal */
 export function nodeError(error: unknown, secrets: readonly string[] = []): NodeError {
     if (error instanceof NodeError) return error;
     const { message, code, cause } = (error ?? {}) as {
@@ -291,8 +288,8 @@ export function codeOf(text: string): string | undefined {
 }
 
 /**
- * Servers repeat arguments of commands that they reject, clients attach the whole command, and lock
- * tokens are hexadecimal.
+ * Removes secrets and hexadecimal lock tokens from an error text. Servers repeat the arguments of
+ * rejected commands, and clients attach the whole command.
  */
 function redact(text: string, secrets: readonly string[]): string {
     for (const secret of secrets) {

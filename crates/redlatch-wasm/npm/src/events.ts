@@ -20,7 +20,7 @@ export function warn(text: string): void {
     }
 }
 
-/** What can be listened to, on the channel `redlatch:` and this name. */
+/** The name of an event. Its channel is `redlatch:` followed by this name. */
 export type EventName =
     "acquired" | "contended" | "at-risk" | "lost" | "released" | "not-marked" | "other-permits";
 

@@ -14,7 +14,9 @@ declare module "*/core_deflated.js" {
     const deflated: string;
     export default deflated;
 }
-/** What is used of it, where no types of Node are there. */
+/**
+ * The part of `events` that this package uses, declared here so that Node's types are not needed.
+ */
 declare module "events" {
     export class EventEmitter {
         on(event: string | symbol, listener: (...args: any[]) => void): this;

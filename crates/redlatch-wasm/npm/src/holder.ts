@@ -9,8 +9,8 @@ import { ASK_TIMEOUT, Content } from "./constants.js";
 const NAME_RETENTION_S = 2_592_000;
 
 /**
- * Tells others the name of this client, who see it in `holder` and `redlatch status` when the
- * client holds a lock. The nodes keep it for 30 days.
+ * Publishes this client's name, which `holder` and `redlatch status` show while the client holds a
+ * lock. The nodes keep the name for 30 days.
  */
 export async function announce(redlatch: Client, name: string): Promise<void> {
     const context = await redlatch.ready();

@@ -1,5 +1,5 @@
-// The build puts the module for the runtime in its place: see src/module. First, because gzip
-// dislikes it between JavaScript.
+// The build replaces this import with the runtime's loader from src/module. It comes first, because
+// gzip compresses worse with the wasm module in the middle of the JavaScript.
 import { loadModule } from "./module/inlined.js";
 import { Client } from "./client.js";
 import type { Node } from "./node.js";

@@ -10,7 +10,7 @@ import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./constan
 /** The value of a lock key that readers hold. */
 export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");
 
-/** Names the resources of the next lock, or of the next look at one. */
+/** Passes resource names to the wasm module for the next `open` or `look`. */
 export function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
     for (const name of names) core.name(encode(keyPrefix + name));
 }
@@ -39,8 +39,8 @@ export function lookCommand(
 }
 
 /**
- * Asks all nodes who holds the lock, until the answers are enough after that of one node, or all
- * have had their time. @internal
+ * Asks all nodes who holds the lock. Resolves when `isEnough` returns true, or when every node has
+ * answered or timed out. @internal
  */
 export function look(
     context: Context,
@@ -59,7 +59,7 @@ export function look(
         const end = (): void => {
             isOver = true;
             resolve(answers);
-            // The nodes that have not answered are given up in time, which keeps no process alive.
+            // The timer still aborts the pending requests, but must not keep the process alive.
             inBackground(timer);
         };
         const timer = wakeAfter(nodeTimeout, () => {
@@ -84,8 +84,8 @@ export function look(
 }
 
 /**
- * Returns a node that has the key on which a majority agrees, for as long as the majority. Negative
- * without such a node: {@link FREE}, or the nodes do not agree. @internal
+ * Returns the index of a node whose key has the majority's token and remaining time. Returns
+ * {@link FREE} if the lock is free, or another negative number if the nodes disagree. @internal
  */
 export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
     const holders = answers.map((answer) => answer?.holder);

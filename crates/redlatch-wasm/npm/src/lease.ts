@@ -1,4 +1,4 @@
-// A lock on its way to another invocation or process, in the forms of the command's lease files.
+// Hands a lock to another invocation or process, in the formats of the CLI's lease files.
 import { type Client, namesOf } from "./client.js";
 import { InvalidRequestError, LostError } from "./error.js";
 import { Lock } from "./lock.js";

@@ -112,7 +112,8 @@ function ask(
             answers[index] = await (command &&
                 node
                     .send(command, options, isInUse)
-                    // A user without this script or its key may still ask which server it is.
+                    // A Redis user without access to this script or its key may still run
+                    // `INFO server`.
                     .catch(() =>
                         isInUse || options.signal.aborted
                             ? ""

@@ -40,7 +40,7 @@ import { type Settings, number } from "./options.js";
 import type { Peer } from "./peer.js";
 import { ABOVE_GUARD, type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
 
-/** What one lock is about. @internal */
+/** The options of one lock's event loop. @internal */
 export interface LoopOptions {
     readonly resources: readonly string[];
     /**
@@ -83,7 +83,7 @@ export class LockLoop {
     /** 0 if the lock has none. */
     fence = 0;
     token = "";
-    /** Without a look at the clock. */
+    /** Whether the lock was held when last checked. Reading this does not check the clock. */
     isHeld = false;
     readonly ttl: number;
     /** That ttl, or the longest duration of an extension. */
@@ -105,7 +105,7 @@ export class LockLoop {
     /** Absent for a lease that was taken over. */
     #attempts: Attempts | undefined;
     #afterHold: (() => void) | undefined;
-    /** What the nodes said to what the next event is about. */
+    /** The nodes' responses, collected for the next event. */
     #votes: Vote[] = [];
     #acquiring: Promised | undefined;
     #extensions: Promised[] = [];
@@ -140,8 +140,8 @@ export class LockLoop {
     }
 
     /**
-     * Acquires the lock. When it rejects, nothing is held. With `since`, it waits in the queues as
-     * one that came then.
+     * Acquires the lock. If this rejects, nothing is held. With `since`, the call waits in the
+     * nodes' queues with that arrival time.
      */
     acquire(
         attempts: Attempts,
@@ -353,7 +353,7 @@ export class LockLoop {
         for (const name of this.#options.resources) this.#context.latestGrants.set(name, this);
     }
 
-    /** The module has nothing of this lock any more. */
+    /** Drops the lock's state after the wasm module has closed the lock. */
     #close(): void {
         const { latestGrants } = this.#context;
         this.#sender.close();
@@ -395,7 +395,7 @@ export class LockLoop {
             extension.reject((error ??= this.notHeld()));
     }
 
-    /** The application waits for nothing any more. */
+    /** Moves the remaining work to the background, once the application no longer waits for it. */
     #enterBackground(): void {
         if (this.#isBackground) return;
         this.#isBackground = true;
@@ -404,8 +404,9 @@ export class LockLoop {
     }
 
     /**
-     * Prepares for a caller that goes away, which cancels all that `waitUntil` has not got. A lock
-     * that is not renewed may be left to expire on purpose, so it prolongs no request in advance.
+     * Registers the lock with `waitUntil`, because the runtime cancels all other work when the
+     * caller disconnects. A lock that is not renewed may be left to expire on purpose, so by
+     * default it is not registered in advance.
      */
     #outliveCaller(signal: Signal | undefined): void {
         if (this.#sender.lock === undefined) return;
@@ -426,7 +427,7 @@ export class LockLoop {
         if (this.#timer) (this.isAwaited ? inForeground : inBackground)(this.#timer);
     }
 
-    // What follows is called by the driver.
+    // The wasm driver calls the methods below.
 
     arg(text: Uint8Array, isFirst: boolean): void {
         // A new array: a command that waits for its turn still refers to the old one.
@@ -547,7 +548,7 @@ export class LockLoop {
         watchTimer(this, ms);
     }
 
-    /** Everything that follows from an input was done. */
+    /** Runs after the driver has processed all commands and events of an input. */
     after_input(isQuiet: boolean, isOver: boolean): void {
         this.#sender.round = undefined;
         const done = this.#onCleanedUp;
@@ -592,7 +593,7 @@ export class LockLoop {
         this.#attempts?.end();
         const done = (): void => this.#acquiring?.reject(error);
         const { cleansUpFirst, waitUntil } = this.#options;
-        // A function may be frozen as soon as it has answered, before its requests are sent.
+        // A serverless function may be frozen once it responds, before its releases are sent.
         const mayLeaveKeys = this.#context.isHttp && !waitUntil && error.votes.some(mayHaveKey);
         if (cleansUpFirst || mayLeaveKeys) {
             this.#onCleanedUp = done;

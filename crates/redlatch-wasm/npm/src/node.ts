@@ -15,8 +15,8 @@ declare global {
 export type Signal = "aborted" extends keyof AbortSignal ? AbortSignal : AbortSignalLike;
 
 /**
- * What a node answers to a command: null, an integer, a string, or an array of these. An error of
- * the node is none: it is thrown.
+ * A node's reply to a command: null, an integer, a string, or an array of these. Error replies are
+ * thrown instead.
  */
 export type Reply = null | number | bigint | string | readonly Reply[];
 
@@ -43,7 +43,7 @@ export interface Node {
     readonly isHttp?: boolean | undefined;
     /** Whether it sends commands in pipelines. @internal */
     readonly sharesRequests?: boolean | undefined;
-    /** What an error adds if the node did not answer in time. @internal */
+    /** A hint that is added to timeout errors. @internal */
     readonly timeoutHint?: string | undefined;
     /**
      * Sends one command and resolves to its reply. Rejects if the node answers with an error, the

@@ -6,7 +6,10 @@ import { NOTIFY_CHANNEL } from "./constants.js";
 
 /** How long connections stay open when no lock waits. Some clients keep their process alive. */
 const MAX_UNUSED_MS = 1000;
-/** How long subscribing may take, and the longest pause after a failure: some users never may. */
+/**
+ * The timeout for subscribing, and the longest pause after a failure. Some Redis users are never
+ * allowed to subscribe.
+ */
 const PATIENCE_MS = 5000;
 const MIN_PAUSE_MS = 20;
 

@@ -156,7 +156,7 @@ export function checkOptions(options: object, known: readonly string[]): void {
         );
 }
 
-/** What a lock is asked for with, besides its options. @internal */
+/** The internal parameters of an acquire, in addition to the user's options. @internal */
 export interface Request {
     readonly isSingleAttempt?: boolean;
     readonly isRenewed?: boolean;
@@ -232,9 +232,7 @@ export function number(
     return value;
 }
 
-/**
- * A value that somebody gave instead of another one, so that the difference can be seen. @internal
- */
+/** Formats an invalid argument for an error message. @internal */
 export function shown(value: unknown): string {
     if (typeof value === "string") return `the text ${JSON.stringify(value)}`;
     return typeof value === "bigint" ? `the BigInt ${value}n` : String(value);

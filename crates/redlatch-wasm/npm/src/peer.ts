@@ -15,7 +15,10 @@ export interface Peer extends Node {
     readonly backlog: Backlog;
     /** The error of its late answers. One serves all: thousands of locks can be late at once. */
     overdue?: NodeError;
-    /** Never throws, and leaves `args` as they are. Tries no other way unless it `isWanted`. */
+    /**
+     * Sends a command without modifying `args` or throwing synchronously. Stops trying other ways
+     * to call a script once `isWanted` returns false.
+     */
     send(
         args: readonly string[],
         options: { signal: Signal },
@@ -77,7 +80,8 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
                     if (call !== first) {
                         remembered = core.script_remembered(call);
                         recheckAt ||= performance.now() + SCRIPT_RECHECK;
-                        // It differs from the call only if the text has replaced a missing hash.
+                        // The low byte of `call` differs from `remembered` only if the script's
+                        // text was sent because the node lacked its hash.
                         loaded = (call & 0xff) === remembered ? undefined : new Set();
                     }
                     loaded?.add(sha1);

@@ -18,7 +18,7 @@ export type RedisClient = IoredisLike & { quit(): Promise<unknown> };
 /** A cluster of ioredis 4, whose declarations leave `call` out. */
 type Cluster4 = { evalsha: unknown; quit(): Promise<unknown> };
 
-/** What the clients said to one attempt. */
+/** The clients' votes on one attempt. */
 export type ExecutionStats = {
     readonly membershipSize: number;
     readonly quorumSize: number;
@@ -60,7 +60,7 @@ export class ResourceLockedError extends Error {
     override readonly name = "ResourceLockedError";
 }
 
-/** An operation did not come about. Its `cause` tells why, as the errors of `redlatch` do. */
+/** An operation failed. Its `cause` is the underlying `redlatch` error. */
 export class ExecutionError extends Error {
     override readonly name = "ExecutionError";
     declare readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
@@ -87,7 +87,7 @@ export class ExecutionError extends Error {
 export class Lock {
     declare readonly redlock: Redlock;
     declare readonly resources: string[];
-    /** What the servers store. It is enough to release the lock, so keep it secret. */
+    /** The token that the servers store. It is enough to release the lock, so keep it secret. */
     declare readonly value: string;
     declare readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;
     /** Until when the lock is held, as `Date.now` counts; 0 once it was released or extended. */
@@ -119,9 +119,9 @@ export class Lock {
 /** Attempts of one kind, in order. */
 type Kind = "acquire" | "extend" | "release";
 
-/** What is behind a lock, and behind those that replace it. */
+/** The state shared by a `Lock` and the locks that replace it when it is extended. */
 interface Hold {
-    /** Another one, when the lock is to have another duration. */
+    /** The lock's event loop, which is replaced when the duration changes. */
     loop: LockLoop;
     duration: number;
     isReleased: boolean;
@@ -130,7 +130,7 @@ interface Hold {
 
 const QUORUM_MESSAGE = "The operation was unable to achieve a quorum during its retry window.";
 
-/** Long enough for what node-redlock does without end. */
+/** The duration that stands for node-redlock's unlimited waits and renewals. */
 const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
 /** A hundred years, the longest ttl. */
 const MAX_DURATION_MS = 36_525 * 86_400_000;
@@ -220,8 +220,8 @@ export default class Redlock extends EventEmitter {
         const hold = this.#hold(context, existing, duration, merged);
         hold.statistics.begin("extend");
         for (let tries = 0; ; ) {
-            // Another extension may have taken the lock over, which it does once; it is as good if
-            // it is for as long.
+            // A concurrent extension may have replaced the loop. Replace it again only if its
+            // duration is too short.
             if (hold.duration < duration) this.#hold(context, existing, duration, merged);
             const { loop } = hold;
             try {
@@ -298,7 +298,7 @@ export default class Redlock extends EventEmitter {
             output = await routine(signal);
         } finally {
             lock.expiration = 0;
-            // What the routine came to is more important than whether the release is confirmed.
+            // An unconfirmed release must not hide the routine's result.
             await loop.release().catch(() => {});
         }
         // The routine may have kept timers from firing, or the release may have found the loss.
@@ -344,13 +344,14 @@ export default class Redlock extends EventEmitter {
     }
 
     /**
-     * What is behind a lock: taken over, if it was made elsewhere or is to have another duration.
+     * Returns a lock's state. Adopts the lease if the lock was created elsewhere or needs another
+     * duration.
      */
     #hold(context: Context, lock: Lock, duration: number, settings: Settings): Hold {
         const known = this.#holds.get(lock);
         if (known?.duration === duration) return known;
         const remaining = known?.loop.remaining() ?? Math.max(lock.expiration - Date.now(), 0);
-        // What is over stays with the loop that knows why.
+        // A lock that has ended keeps its loop, which knows why it ended.
         if (remaining === 0 && known) return known;
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
         const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_DURATION_MS);
@@ -371,12 +372,12 @@ export default class Redlock extends EventEmitter {
     }
 }
 
-/** As node-redlock, it rejects when no key is left of what it did. */
+/** As in node-redlock, a failed acquire rejects only after it has released its keys. */
 function extras(resources: readonly string[], observer: VoteObserver): Extras {
     return { label: resources, cleansUpFirst: true, observer };
 }
 
-/** With less of a duration no lock can be had. */
+/** The minimum ttl of an adopted lock. A shorter one could leave no validity. */
 const ADOPTED_MIN_MS = 10;
 
 /** Collects the votes on one lock, as node-redlock does, and emits errors. */
@@ -409,7 +410,7 @@ class Statistics implements VoteObserver {
         );
     }
 
-    /** Not in the midst of a lock's own work: what a listener throws is the application's. */
+    /** Emits an error in a microtask, so that a listener that throws cannot interrupt the lock. */
     #tell(error: Error): void {
         queueMicrotask(() => this.#redlock.emit("error", error));
     }
@@ -452,7 +453,7 @@ class Statistics implements VoteObserver {
     }
 }
 
-/** What the commands of the protocol are to node-redlock. */
+/** Maps a protocol command to its node-redlock operation. */
 function kindOf(op: Op): Kind | undefined {
     switch (op) {
         case Op.Acquire:
@@ -504,9 +505,7 @@ function checkDuration(duration: number): void {
  */
 const SLOT = "{redlock}\0";
 
-/**
- * What is sent for an argument: a name, or the key of its queue, as if it had never been prefixed.
- */
+/** Removes the `SLOT` prefix from a resource name or from its queue key. */
 function bare(arg: string): string {
     if (arg.startsWith(SLOT)) return arg.slice(SLOT.length);
     if (!arg.startsWith(QUEUE + SLOT)) return arg;
@@ -514,12 +513,12 @@ function bare(arg: string): string {
     return QUEUE + (hashTag(name) === undefined ? `{${name}}` : name);
 }
 
-/** What a cluster hashes of a name that has it. */
+/** Returns the Redis Cluster hash tag of a name, if it has one. */
 function hashTag(name: string): string | undefined {
     return /^[^{]*\{([^}]+)\}/.exec(name)?.[1];
 }
 
-/** Whether it is the key of a queue that would be that of another name once it is bare. */
+/** Whether `arg` is a queue key that would collide with another resource's without `SLOT`. */
 function isShared(arg: string): boolean {
     if (!arg.startsWith(QUEUE + SLOT)) return false;
     const name = arg.slice(QUEUE.length + SLOT.length);
@@ -534,9 +533,9 @@ function keysOf(resources: readonly string[]): string[] {
 }
 
 /**
- * Without the queues, if it is a release: where a client puts a prefix before every key, theirs
- * would be others, and in another slot than the locks. Waiters in them are not notified, and poll.
- * There are all or none.
+ * Removes the queue keys from a release, which takes all of them or none. A client's key prefix
+ * would rename them and move them to another slot than the locks. Waiters in those queues are not
+ * notified, and poll.
  */
 function unqueued(args: readonly string[]): string[] {
     const kept = args.filter((arg) => !arg.startsWith(QUEUE));

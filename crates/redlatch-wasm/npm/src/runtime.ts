@@ -36,8 +36,8 @@ export async function endOfTurn(): Promise<void> {
 }
 
 /**
- * A queue of which each invocation has its own, because an invocation that ends leaves it stuck.
- * Runtimes that do not isolate requests have one. @internal
+ * Keeps a separate queue for each invocation, because an invocation that ends would leave a shared
+ * queue stuck. Runtimes that do not isolate requests have a single queue. @internal
  */
 export class PerInvocation<T extends { readonly isIdle: boolean }> {
     readonly #create: () => T;

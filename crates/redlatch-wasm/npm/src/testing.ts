@@ -17,7 +17,7 @@ export class FakeRedlatch extends Redlatch {
             this.#node.isDown || names.some((name) => this.#node.get(name) === STRANGER),
     };
     readonly #node: MemoryNode;
-    /** The latest lock on each resource. */
+    /** The locks on each resource that may still be held. */
     readonly #locks = new Map<string, LockLoop[]>();
 
     constructor() {

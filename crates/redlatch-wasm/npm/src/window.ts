@@ -36,7 +36,7 @@ export class Window {
     /** It stays open: a new iterator would pass over the places of all deleted waiters. */
     readonly #order = this.#waiters.values();
     #timer: Timer | undefined;
-    /** It has `votes` once it counts. */
+    /** The current outage. It has `votes` once a later attempt has confirmed it. */
     #outage:
         | { readonly since: number; readonly noticedAt: number; votes?: readonly Vote[] }
         | undefined;

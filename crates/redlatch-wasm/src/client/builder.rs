@@ -54,7 +54,7 @@ pub struct Builder {
     nodes: Vec<Peer>,
     is_http: bool,
     shares_requests: bool,
-    /// What each node says of its settings.
+    /// The result of checking each node's settings.
     checks: Vec<Result<Option<String>, &'static str>>,
     releases_in_background: bool,
     is_plain: bool,

@@ -28,7 +28,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Begins with what the session has to do first.
+    /// Creates a guard and sends the session's first commands.
     pub(super) fn new(driver: Rc<Driver<Host>>) -> Self {
         driver.host.keep_alive();
         driver.run();

@@ -1,4 +1,4 @@
-//! What a lock of a program in Rust does for the event loop.
+//! Connects one lock of the Rust client to the event loop.
 
 use std::boxed::Box;
 use std::cell::{Cell, RefCell};
@@ -35,11 +35,12 @@ pub(super) struct Host {
     acquirer: Cell<Option<Caller<Result<(), Error>>>>,
     extenders: RefCell<Vec<Caller<Result<(), Error>>>>,
     releaser: Cell<Option<Caller<Result<(), Error>>>>,
-    /// Those who wait for a loss, and for the end.
+    /// The callers that wait for the lock to be lost, and for it to end.
     loss_waiters: RefCell<Vec<Caller<Loss>>>,
     end_waiters: RefCell<Vec<Caller<()>>>,
     timer: Cell<Option<AbortHandle>>,
-    /// For each node, the end of its latest command; and of one that its next command waits for.
+    /// For each node, `latest` completes when its latest command ends, and `after` delays its next
+    /// command.
     latest: RefCell<Ends>,
     after: RefCell<Ends>,
     /// The latest command in its encoded form. It is the same for all nodes.
@@ -135,7 +136,7 @@ impl Host {
     pub(super) fn lost(&self) -> oneshot::Receiver<Loss> {
         let (caller, loss) = oneshot::channel();
         let mut loss_waiters = self.loss_waiters.borrow_mut();
-        // Callers that are gone are forgotten, however often somebody asks.
+        // Remove cancelled waiters, so that repeated calls do not grow the list.
         loss_waiters.retain(|caller| !caller.is_canceled());
         loss_waiters.push(caller);
         loss

@@ -104,7 +104,7 @@ impl Inner {
 
 async fn ask(node: &Peer, args: Vec<Vec<u8>>, within: Duration) -> Vec<u8> {
     let answer = match node.send(args, within).await {
-        // A user without this script or its key may still ask which server it is.
+        // A Redis user without access to this script or its key may still run `INFO server`.
         Err(error) if error.is_denied() => {
             node.send(["INFO", "server"].map(Vec::from).into(), within).await
         }

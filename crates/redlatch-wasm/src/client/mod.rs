@@ -132,8 +132,8 @@ impl Redlatch {
         self.start_in(slot, resources, &options, other_requests).await
     }
 
-    /// Refuses an invalid call, and then waits for a slot, at most until `begin_by` of the steady
-    /// clock. An outage ends that with the wait of the `options`.
+    /// Validates the call, then waits for a slot until `begin_by` on the steady clock. During an
+    /// outage, it waits no longer than the `options` allow.
     async fn admit(
         &self,
         window: &PerInvocation<Window>,

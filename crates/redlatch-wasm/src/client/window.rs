@@ -24,7 +24,7 @@ pub(super) struct Window {
 pub(super) struct Slot {
     window: Rc<Window>,
     taken_at: Duration,
-    /// Until its caller has it: the number of sweeps before it was offered.
+    /// The sweep count when the slot was offered, or `None` once the caller has taken it.
     offered_after: Option<u64>,
     /// For how much of the wait for it the nodes were out.
     pub(super) outage: Duration,
@@ -58,7 +58,7 @@ struct Waiter {
 struct Outage {
     since: Duration,
     noticed_at: Duration,
-    /// Set once it counts.
+    /// Set once a later attempt has confirmed the outage.
     votes: Option<Votes>,
 }
 

@@ -28,8 +28,8 @@ use crate::invocation::{self, PerInvocation, steady};
 #[derive(Clone)]
 pub struct Upstash {
     proxy: Proxy,
-    /// Without this first line of a script, Upstash locks the whole database while it runs. Redis
-    /// rejects the line.
+    /// Whether scripts begin with `LOCK_KEYS_ONLY`. Without that line, Upstash locks the whole
+    /// database while a script runs. Redis rejects the line.
     locks_keys_only: bool,
     is_batched: bool,
     pipelines: Rc<PerInvocation<Pipeline>>,
@@ -232,7 +232,7 @@ fn error(json: &JsValue) -> Option<String> {
     get(json, "error").as_string()
 }
 
-/// What is in `{"result": …}`. Members that we do not know do not matter.
+/// Extracts the value from `{"result": …}`, ignoring unknown members.
 fn result(json: &JsValue) -> Result<Value, NodeError> {
     match error(json) {
         Some(error) => Err(NodeError::new(error)),

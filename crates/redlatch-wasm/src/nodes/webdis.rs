@@ -113,8 +113,8 @@ fn reply(json: &JsValue, name: &str) -> Result<Value, NodeError> {
     }
 }
 
-/// Every byte that Webdis could misread: `/` divides, `?` ends, `+` is a space, `.txt` at the end
-/// is a format, and more.
+/// Escapes every byte that Webdis could misread. For example, `/` separates arguments, `?` ends
+/// them, `+` is a space, and a final `.txt` selects a format.
 fn escape(arg: &[u8]) -> String {
     let mut escaped = String::with_capacity(arg.len() * 2);
     for byte in arg {

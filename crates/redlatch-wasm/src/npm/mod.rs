@@ -35,7 +35,8 @@ use crate::driver::{Driver, Host, Question, Target};
 #[cfg(target_arch = "wasm32")]
 static ALLOCATOR: talc::wasm::WasmDynamicTalc = talc::wasm::new_wasm_dynamic_allocator();
 
-/// A panic is a bug; it ends as `RuntimeError: unreachable`. Words for it would double the size.
+/// A panic is a bug, and ends as `RuntimeError: unreachable`. Panic messages would double the
+/// module's size.
 #[cfg(target_arch = "wasm32")]
 #[panic_handler]
 fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
@@ -58,7 +59,7 @@ extern "C" {
     fn arg(this: &Loop, text: &[u8], is_first: bool);
     #[wasm_bindgen(method)]
     fn send(this: &Loop, id: u32, node: usize, op: u32, timeout: f64);
-    /// The response of the next node to what the next event is about.
+    /// Passes one node's response for the next event. Calls are made in node order.
     #[wasm_bindgen(method)]
     fn response(this: &Loop, vote: u32, remaining: f64, failure: &JsValue);
     #[wasm_bindgen(method)]
@@ -92,8 +93,8 @@ struct Client {
     locks: RefCell<Vec<Option<Rc<Driver<Js>>>>>,
     /// Numbers of locks that are over.
     free: RefCell<Vec<usize>>,
-    /// A call of `once` that has to wait gets a client for this, which the garbage collector frees
-    /// even if its request is cancelled.
+    /// The state of a `once` call. Each contest uses a separate client, which the garbage collector
+    /// frees even if the request is cancelled.
     contest: RefCell<Option<once::Contest>>,
 }
 
@@ -109,7 +110,7 @@ struct Js {
     told: Cell<Option<redlatch_core::Op>>,
 }
 
-/// JavaScript has counted the nodes before.
+/// The fallback for an invalid node count, which JavaScript has already ruled out.
 const ONE: Quorum = match Quorum::of(1) {
     Ok(one) => one,
     Err(_) => unreachable!(),
@@ -138,13 +139,13 @@ impl Core {
         }))
     }
 
-    /// Adds a name to those of the next lock, or of the next look at one.
+    /// Adds a string for the next `open`, `look`, `set_node_list`, `same_server` or `compare`.
     pub fn name(&self, name: &[u8]) {
         self.0.names.borrow_mut().push(name.to_vec());
     }
 
-    /// Judges holders by their lists, and checks the servers. The addresses of the nodes were
-    /// named. The first lock waits for all nodes unless it `is_in_a_hurry`.
+    /// Stores the node list. Pass each node's address to `name` first. The first lock waits for all
+    /// nodes unless `is_in_a_hurry` is set.
     ///
     /// Takes the first four random bytes of the client's id, and returns them after
     /// [`NodeList::mark`].
@@ -164,9 +165,9 @@ impl Core {
         self.0.list.borrow().needs_server_check()
     }
 
-    /// Returns two nodes that are one server, as bits, or 0. The answers of the nodes to a
-    /// [`Comparison`] or to `INFO server` were named. They can only end a doubt if they
-    /// `are_conclusive`.
+    /// Returns a bit mask of two nodes that are the same server, or 0. Pass each node's answer to a
+    /// [`Comparison`] or to `INFO server` to `name` first. The answers rule out a duplicate only if
+    /// `are_conclusive` is set.
     pub fn same_server(&self, are_conclusive: bool) -> u32 {
         let same = lists::same_server(&self.0.names.take());
         if are_conclusive || same.is_some() {
@@ -208,7 +209,7 @@ impl Core {
         }
         let now = self.0.now();
         let mut session = driver.session();
-        // JavaScript knows the phase, so it needs no word of a wrong one.
+        // JavaScript tracks the phase, so wrong-phase errors are ignored.
         match input {
             _ if input == Input::Listen as u32 => {
                 session.handle_listening(now, self.0.nodes(number))

@@ -1,5 +1,4 @@
-//! Numbers that stand for something, on both sides. The build makes the same enums in TypeScript of
-//! this file.
+//! Enums shared by Rust and TypeScript. The build generates the TypeScript ones from this file.
 
 use redlatch_core::{Op as Command, Response, Waiting};
 
@@ -55,7 +54,7 @@ impl Op {
     }
 }
 
-/// What one node answered, as [`Response`].
+/// One node's response, as [`Response`].
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Vote {
@@ -134,7 +133,7 @@ pub(super) enum StepKind {
     Fail,
 }
 
-/// How far the answers to a look at a run have got.
+/// Whether enough nodes have answered to decide the job's state.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {

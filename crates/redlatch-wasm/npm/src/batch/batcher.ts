@@ -9,7 +9,10 @@ import type { Peer } from "../peer.js";
 import { KINDS } from "./script.js";
 import { ShardCheck } from "./shards.js";
 
-/** So many commands go out at once until the node has passed a check, which they do not start. */
+/**
+ * Until the node has passed its shard check, this many commands of a burst are sent immediately.
+ * They do not start a check.
+ */
 const UNCHECKED = 8;
 /** `EVALSHA`, the hash, and the number of keys. */
 const HEAD = 3;
@@ -56,7 +59,7 @@ class Batcher {
     readonly #node: Node;
     readonly #sendAlone: Peer["send"];
     readonly #check: ShardCheck;
-    /** How many commands that a batch can have were ready at this moment. */
+    /** The number of batchable commands in the current burst. */
     #ready = 0;
     #members: Member[] = [];
     /** The tokens of acquires that wait for a batch, until their locks send another command. */
@@ -78,7 +81,7 @@ class Batcher {
                 this.flush();
             });
         }
-        // A single caller waits for nothing.
+        // The first commands of a burst are sent immediately, so a single caller is never delayed.
         if (kind && this.#ready > (this.#check.hasPassed ? 1 : UNCHECKED)) {
             if (this.#members.length === MAX_LEN) this.flush();
             if (kind.sha1 === ACQUIRE) this.#acquiring.add(tokenOf(args));
@@ -101,7 +104,10 @@ class Batcher {
         else for (const member of members) this.#settle(member, undefined, false);
     }
 
-    /** If the deadline in `options` ends the batch, the others go on alone with their own. */
+    /**
+     * Sends a batch. If the deadline in `options` ends it, each command is resent separately with
+     * its own deadline.
+     */
     async #run(members: readonly Member[], options: Options): Promise<void> {
         let answers: Reply = null;
         let mayHaveRun = true;
@@ -121,7 +127,7 @@ class Batcher {
         }
     }
 
-    /** Passes the `reply` on. Without one, the command goes alone. */
+    /** Resolves a command with its `reply`, or sends it separately if there is no reply. */
     #settle(
         { kind, args, options, resolve }: Member,
         reply: Reply | undefined,

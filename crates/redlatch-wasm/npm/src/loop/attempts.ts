@@ -63,7 +63,7 @@ export class Attempts {
         else proceed(admission);
     }
 
-    /** The module sets no further timer before this one has reached it. */
+    /** Delivers a delayed timer now. The module sets no new timer until it receives this one. */
     #wakeWithoutSlot(): void {
         if (this.#heldBack) queueMicrotask(this.#heldBack);
         this.#heldBack = undefined;

@@ -22,8 +22,8 @@ export interface VoteRecorder {
 }
 
 /**
- * The timeout of a release passes in this many timers, one after the other. However long the
- * process is busy, that costs one of them, and it can read the answers during the others.
+ * A release's timeout is split into this many consecutive timers. A blocked event loop uses up only
+ * one of them, which leaves time to read the answers.
  */
 const RELEASE_STEPS = 8;
 
@@ -59,8 +59,8 @@ export class Round {
     readonly op: Op;
     readonly recorder: VoteRecorder | undefined;
     /**
-     * What transports are given. The deadline is waited for only if one looks at the signal: not
-     * every transport does.
+     * The options for `Node.send`. Unless the round is a release or has a recorder, its timer
+     * starts only when a transport reads the signal.
      */
     readonly options: { readonly signal: Signal };
     /** How many nodes have answered a release by deleting the key. */

@@ -16,7 +16,7 @@ const NO_KEY = [0];
 interface SentRelease {
     readonly args: string[];
     readonly reply: Promise<Reply>;
-    /** Those of the node at that time. */
+    /** The node's `retries` when the release was sent. */
     readonly retries: number;
 }
 

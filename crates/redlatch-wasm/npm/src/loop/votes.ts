@@ -49,7 +49,7 @@ function diagnose(core: Core, { code = "", message }: NodeError): [Failure, stri
     return [code === "HTTP_403" && !advice ? Failure.Denied : failure, advice];
 }
 
-/** Whether a node would answer the same again. @internal */
+/** Whether the error is a denial, which a retry would not fix. @internal */
 export function isDenied(core: Core, error: NodeError): boolean {
     return diagnose(core, error)[0] !== Failure.Outage;
 }
@@ -107,14 +107,15 @@ export function deadlineExceeded(
     return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
 }
 
-/** Warns of a client with `count` nodes that has a lock on the `common` ones, which are bits. */
+/** Warns that a client with `count` nodes holds a lock on the nodes in the bit mask `common`. */
 export function warnOfOtherList(context: Context, count: number, common: number): void {
     const nodes = context.nodes.filter((_, index) => (common >> index) & 1);
     const text =
         `redlatch: a client with another list of nodes (${count} in all) has a lock of this client on ` +
         `${nodes.map(({ name }) => name).join(", ")}, so both could hold it. Give all clients of a lock ` +
         "the same nodes under the same addresses";
-    // Not in the midst of the driver's work: the application may have replaced the function.
+    // Defer the warning until the driver returns: the application may have replaced the function
+    // that prints it.
     queueMicrotask(() => warn(text));
 }
 

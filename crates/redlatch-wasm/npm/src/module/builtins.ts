@@ -1,4 +1,4 @@
-// What the build for Node takes from Node's own modules, in place of imports and globals.
+// Node's built-in modules, which the Node build uses in place of imports and globals.
 //
 // A bundle that is an ES module has no `require`, and older versions of Bun and Deno have no
 // `getBuiltinModule`. Jest's environment jsdom lacks `TextEncoder` and `crypto.subtle`.

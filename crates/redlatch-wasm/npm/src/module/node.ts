@@ -3,7 +3,10 @@ import { compile } from "./compile.js";
 
 let module: WebAssembly.Module | undefined;
 
-/** Not deflated, because Node takes 4 ms to load what inflates, and 40 ms to start its streams. */
+/**
+ * Compiles the module once. It is stored uncompressed, because Node takes 4 ms to load the
+ * decompressor and 40 ms to start its streams.
+ */
 export function loadModule(): WebAssembly.Module {
     module ??= compile(bytes);
     return module;

@@ -5,13 +5,13 @@ import { corkOf } from "./cork.js";
 import { detourOf, duplicateOf, firstKey, isReadOnly, sleep } from "./detour.js";
 import { watchLogin } from "./login.js";
 
-/** What this package uses of a client, or a cluster, of ioredis. */
+/** The part of an ioredis client or cluster that this package uses. */
 export interface IoredisLike {
     call(command: string, ...args: any[]): Promise<unknown>;
     readonly options?: object;
 }
 
-/** What a client is asked about. A cluster has its clients' options in its own. */
+/** The ioredis options that this package reads. A cluster nests them in `redisOptions`. */
 interface Options {
     host?: string;
     port?: number;
@@ -20,7 +20,7 @@ interface Options {
     /** Decides where the client connects, whatever the host is. */
     Connector?: unknown;
     sentinels?: readonly { host?: string; port?: number }[] | null;
-    /** What the sentinels call the primary. */
+    /** The primary's name in Sentinel. */
     name?: string;
     keyPrefix?: unknown;
     stringNumbers?: boolean;
@@ -48,7 +48,7 @@ export function hasKeyPrefix(client: IoredisLike): boolean {
     return Boolean(keyPrefix || redisOptions?.keyPrefix);
 }
 
-/** A node by a client that may have a prefix for keys. @internal */
+/** Creates a node from an ioredis client, even if the client has a key prefix. @internal */
 export function commands(client: IoredisLike, name?: string): Node {
     const options: Options = client.options ?? {};
     const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
@@ -190,12 +190,12 @@ function onEnd({ signal }: Subscription, close: () => unknown): void {
     else signal.addEventListener("abort", quietly);
 }
 
-/** What this package uses of a client of node-redis. */
+/** The part of a node-redis client that this package uses. */
 export interface NodeRedisLike {
     sendCommand(args: string[], options?: any): Promise<unknown>;
 }
 
-/** A node by a connected client of node-redis that the application has already. */
+/** Creates a node from a connected node-redis client. */
 export function nodeRedis(client: NodeRedisLike, name?: string): Node {
     const refusal = watchLogin(client);
     const explain = (error: Error): never => {
@@ -227,7 +227,7 @@ export function nodeRedis(client: NodeRedisLike, name?: string): Node {
 function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<Reply> {
     // The empty mapping replaces that of the application, which may turn numbers into strings.
     const options = { abortSignal, typeMapping: {} };
-    // A cluster wants to know the first key, and both whether the command only reads.
+    // A cluster needs the first key. Cluster and Sentinel clients both need a read-only flag.
     if ("masters" in client) return client.sendCommand(firstKey(args), false, args, options);
     if ("getSentinelNode" in client) return client.sendCommand(false, args, options);
     return client.sendCommand(args, options);
@@ -258,13 +258,13 @@ function nodeRedisAddress(client: any): string | undefined {
 /** For clients that have no option to keep a connection in use. */
 const PING_HINT = "if idle connections get dropped, send a PING every 30 s";
 
-/** What this package uses of a `RedisClient` of Bun. */
+/** The part of Bun's `RedisClient` that this package uses. */
 export interface BunRedisLike {
     send(command: string, args: string[]): Promise<unknown>;
 }
 
 /**
- * A node by a `RedisClient` of Bun. The client hides its `url`, so pass that as well: see
+ * Creates a node from Bun's `RedisClient`. The client hides its `url`, so pass that as well: see
  * {@link Node.address}.
  */
 export function bunRedis(
@@ -284,12 +284,12 @@ export function bunRedis(
     };
 }
 
-/** What this package uses of a `GlideClient`. */
+/** The part of a `GlideClient` that this package uses. */
 export interface GlideLike {
     customCommand(args: string[]): Promise<unknown>;
 }
 
-/** A node by a `GlideClient` of Valkey GLIDE, and the configuration that it was created with. */
+/** Creates a node from a Valkey `GlideClient` and the configuration that it was created with. */
 export function glide(client: GlideLike, configuration: object, name?: string): Node {
     const { addresses, databaseId }: { addresses?: Server[]; databaseId?: number } =
         configuration ?? {};

@@ -6,10 +6,13 @@
  * even if a signal ends the process in the same tick.
  */
 const UNCORKED = 8;
-/** After a moment with more arguments than that many acquires have, no write goes out at once. */
+/**
+ * After a burst with more arguments than `UNCORKED` acquires have, all writes are buffered for
+ * `BUSY_MS`.
+ */
 const BUSY_WORDS = 112;
 const BUSY_MS = 50;
-/** The node begins to work on so many commands while the next are written. */
+/** Flush after this many commands, so that the node can work while the rest are written. */
 const MAX_CORKED = 256;
 
 interface Corkable {

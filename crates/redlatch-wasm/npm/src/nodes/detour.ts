@@ -154,7 +154,7 @@ class Detour {
             (reply) => {
                 if (isClient) this.#owed -= 1;
                 this.#answeredAt = performance.now();
-                // An outage says nothing about the distance.
+                // An answer that an outage has delayed does not measure the round trip.
                 const took = this.#answeredAt - sentAt;
                 if (took < IDLE_MS && command.copies === 1) this.#roundTrip = took;
                 // The other copy may have run first. Then a release finds no key, which the lock

@@ -1,7 +1,7 @@
 import { InvalidRequestError, NodeError, codeOf, nodeError } from "../error.js";
 import type { Signal } from "../node.js";
 
-/** What this package reads of a `Response`. */
+/** The part of a `Response` that this package reads. */
 export interface ResponseLike {
     readonly status: number;
     readonly body?: unknown;
@@ -47,7 +47,8 @@ export interface HttpProxy {
 }
 
 /**
- * Posts, and understands nothing but 200 with JSON in it. Whatever fails says so without secrets.
+ * Creates a proxy client that posts requests and accepts only JSON with status 200. Its errors
+ * contain no secrets.
  *
  * @internal
  */
@@ -89,7 +90,7 @@ export function httpProxy(
                 if (response.status !== 200) {
                     const error = errorOf(json);
                     const text = `HTTP ${response.status}${error === undefined ? "" : `: ${error}`}`;
-                    // What the node says counts, whatever status a proxy gives it.
+                    // The node's error code takes precedence over the proxy's HTTP status.
                     throw Object.assign(new Error(text), {
                         code: codeOf(error ?? "") ?? `HTTP_${response.status}`,
                     });

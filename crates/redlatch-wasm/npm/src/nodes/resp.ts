@@ -34,8 +34,8 @@ export interface RespOptions {
 }
 
 /**
- * A node by connections that the application opens, one for each command: on workers, connections
- * cannot be shared between requests.
+ * Creates a node that opens a connection for each command, because Workers cannot share connections
+ * between requests.
  */
 export function resp(options: RespOptions | RespOptions["connect"]): Node {
     const { connect, user, password, name, address }: RespOptions =

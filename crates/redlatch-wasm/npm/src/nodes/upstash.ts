@@ -109,7 +109,7 @@ function errorOf(json: unknown): string | undefined {
     return typeof error === "string" ? error : undefined;
 }
 
-/** What is in `{"result": …}`. Members that we do not know are none of our business. */
+/** Extracts the value from `{"result": …}`, ignoring unknown members. */
 function result(json: unknown, secrets: readonly string[]): Reply {
     const error = errorOf(json);
     if (error !== undefined) throw answeredError(error, secrets);

@@ -52,8 +52,8 @@ export function webdis(options: WebdisOptions): Node {
 }
 
 /**
- * Every byte that Webdis could misread: `/` divides, `?` ends, `+` is a space, `.txt` at the end is
- * a format, and more is not worth knowing.
+ * Escapes every byte that Webdis could misread. For example, `/` separates arguments, `?` ends
+ * them, `+` is a space, and a final `.txt` selects a format.
  */
 function escapeBytes(text: string): string {
     return encodeURIComponent(text).replace(

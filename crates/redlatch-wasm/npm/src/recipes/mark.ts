@@ -137,7 +137,8 @@ class Mark {
         try {
             return `${await run(MARK)}` === "1";
         } catch (error) {
-            // The user may not send it, and the node has only the scripts of an earlier release.
+            // The Redis user may not send this script, and the node has only the scripts of an
+            // earlier version.
             if (!isDenied(context.core, nodeError(error))) throw error;
         }
         await run(EXTEND);

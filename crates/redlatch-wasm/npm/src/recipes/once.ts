@@ -163,7 +163,7 @@ async function compete(
     const beginBy = clock.performance() + (keep + options.wait) / 2;
     let [step, after, detail] = [StepKind.Attempt, 0, 0];
     const listener = { event: (...next: [StepKind, number]) => ([step, after] = next) };
-    // A winner needs none.
+    // The contest is created only after a failed attempt.
     let contest: Core | undefined;
     let lastError: AcquireError | undefined;
     for (; ; detail = contest.contest_step(listener, 256 * Math.random())) {
@@ -227,7 +227,10 @@ async function withContest<T>(
     }
 }
 
-/** Looks at a run on these nodes, until the contest has got so far or all have had their time. */
+/**
+ * Reads a run's key on these nodes, until the contest reaches `goal` or every node has answered or
+ * timed out.
+ */
 async function lookFor(
     goal: Progress,
     context: Context,

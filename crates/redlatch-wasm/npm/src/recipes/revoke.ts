@@ -83,7 +83,7 @@ export async function revoke(
             lease,
             { isInternal: true },
         );
-        // A minority may have had it.
+        // Ignore a loss: only a minority of the nodes may have had the lock.
         await loop.release().catch((error) => loop.loss ?? Promise.reject(error));
     }
     return true;
@@ -101,7 +101,8 @@ export async function replace(
     try {
         return `${await ask(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
     } catch (error) {
-        // The user may not send it, and the node has only the scripts of an earlier release.
+        // The Redis user may not send this script, and the node has only the scripts of an earlier
+        // version.
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
     const { holder, remaining } = (await lookAt(context, node, name)) ?? {};

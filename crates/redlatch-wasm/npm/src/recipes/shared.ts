@@ -1,4 +1,4 @@
-// What the recipes share.
+// Helpers that the recipes share.
 import { onAbort } from "../abort.js";
 import { wakeAfter } from "../clock.js";
 import type { Context } from "../context.js";

@@ -94,7 +94,8 @@ impl Mark {
         let run =
             |it: Script| ask(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl]);
         match run(MARK).await {
-            // The user may not send it, and the node has only the scripts of an earlier release.
+            // The Redis user may not send this script, and the node has only the scripts of an
+            // earlier version.
             Err(error) if error.is_denied() => run(EXTEND).await?,
             answer => return Ok(answer?.lend(Replacement::is_accepted)),
         };

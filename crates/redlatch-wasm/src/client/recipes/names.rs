@@ -1,4 +1,4 @@
-//! Tells others the name of a client.
+//! Publishes the name of a client.
 
 use redlatch_core::Token;
 use redlatch_core::wire::CLIENT_NAME_RETENTION;
@@ -8,9 +8,9 @@ use std::string::ToString as _;
 use crate::client::Redlatch;
 
 impl Redlatch {
-    /// Tells others the name of this client, who see it in [`inspect`](Self::inspect) and `redlatch
-    /// status` when the client holds a lock. The nodes keep it for a day, so a program that runs
-    /// for longer calls this again.
+    /// Publishes this client's name, which [`inspect`](Self::inspect) and `redlatch status` show
+    /// while the client holds a lock. The nodes keep the name for a day, so a program that runs for
+    /// longer calls this again.
     ///
     /// # Errors
     /// [`Error::System`] if there are no random bytes for the id of the client.

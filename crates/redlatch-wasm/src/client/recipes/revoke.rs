@@ -93,7 +93,7 @@ impl Redlatch {
             let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
             let released = Guard::new(Driver::new(host, target, session)).release().await;
-            // A minority may have had it.
+            // Ignore a loss: only a minority of the nodes may have had the lock.
             released.or_else(|error| error.loss().map(drop).ok_or(error))?;
         }
         Ok(is_revoked)
@@ -101,7 +101,7 @@ impl Redlatch {
 }
 
 impl Inner {
-    /// What a node has at these names: the worst, if it has several things.
+    /// Returns the content of these keys on one node. If they differ, returns the worst.
     async fn look_at(&self, node: usize, resources: &Resources) -> Result<Content, NodeError> {
         let mut worst = Content::Free;
         for name in resources.names() {
@@ -122,8 +122,8 @@ impl Inner {
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
             is_replaced |= match self.ask(node, replacement.encode(&key, owned)).await {
-                // The user may not send it, and the node has only the scripts of an earlier
-                // release.
+                // The Redis user may not send this script, and the node has only the scripts of an
+                // earlier version.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
                     replacement.applies_to(&self.look(node, &self.key(name)?).await?)
