@@ -3,10 +3,10 @@
 /// True time, in nanoseconds since the run began. No client and no node can read it.
 pub type TrueTime = u64;
 
-/// A whole, as a fixed-point number with 32 bits after the point.
+/// The number 1 in fixed point, with 32 fractional bits.
 const ONE: u64 = 1 << 32;
 
-/// A clock: linear in true time, with another line from every change on.
+/// A clock that is piecewise linear in true time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     since: TrueTime,
@@ -14,7 +14,7 @@ pub struct Clock {
     reading: u64,
     /// Nanoseconds of reading per nanosecond of true time, 32 bits after the point.
     rate: u64,
-    /// The reverse; 0 for a clock that stands still.
+    /// The reciprocal of `rate`; 0 for a stopped clock.
     inverse: u64,
 }
 

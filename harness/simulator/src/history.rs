@@ -149,14 +149,14 @@ pub(crate) fn answer_of(reply: &Reply) -> (Answered, u64) {
 pub enum What {
     /// A worker asked for the lock.
     Acquire {
-        /// The lock's.
+        /// The resource to lock.
         resource: u8,
         /// The number of the acquire, from 1.
         acquire: u32,
     },
     /// It was granted.
     Granted {
-        /// The holder's.
+        /// The holder's token.
         token: TokenName,
         /// Its fence; 0 for none.
         fence: u64,
@@ -171,7 +171,7 @@ pub enum What {
     Extend,
     /// The belief lasts longer now.
     Extended {
-        /// The holder's.
+        /// The holder's token.
         token: TokenName,
         /// Until when, as things stand, the client believes.
         until: TrueTime,
@@ -230,7 +230,7 @@ pub enum What {
     },
     /// A node's key changed.
     Key {
-        /// The key's.
+        /// The resource of the key.
         resource: u8,
         /// Whose it is now.
         owner: Option<TokenName>,
@@ -239,21 +239,21 @@ pub enum What {
     },
     /// A node's fence number changed.
     Fence {
-        /// The number's.
+        /// The resource of the fence.
         resource: u8,
         /// The number.
         fence: u64,
     },
     /// A node notifies a waiter, for which it reserves the key.
     Calls {
-        /// The waiter's.
+        /// The waiter's token.
         token: TokenName,
     },
     /// The notification reached the client.
     Notified {
         /// The node.
         node: u8,
-        /// The waiter's.
+        /// The waiter's token.
         token: TokenName,
     },
     /// A node is kept from voting.
@@ -284,7 +284,7 @@ pub enum What {
     },
     /// A worker's read reached the resource.
     Read {
-        /// Whose.
+        /// The client that read.
         client: u8,
         /// With which fence; 0 for none.
         fence: u64,
@@ -295,7 +295,7 @@ pub enum What {
     },
     /// A worker's write reached the resource.
     Written {
-        /// Whose.
+        /// The client that wrote.
         client: u8,
         /// With which fence; 0 for none.
         fence: u64,
@@ -431,9 +431,9 @@ const fn name(token: TokenName) -> u64 {
 pub struct Event {
     /// When, in nanoseconds of true time.
     pub time: TrueTime,
-    /// Who, or whom.
+    /// The process that acted or was affected.
     pub process: Process,
-    /// What.
+    /// The content of the event.
     pub what: What,
 }
 
@@ -470,8 +470,8 @@ impl History {
         }
     }
 
-    /// Takes what is no event, but how things are at the beginning, such as a clock: it is kept
-    /// where events are, and does not count in the hash.
+    /// Records initial state, such as a clock. It is stored with the events, but does not affect
+    /// the hash.
     pub fn note_state(&mut self, time: TrueTime, process: Process, what: What) {
         if self.recording {
             self.events.push(Event { time, process, what });

@@ -1,6 +1,6 @@
 //! The rules of safety, for simulated and for real runs.
 //!
-//! What differs between them is the evidence. The simulator's [checker](crate::check) sees each
+//! The two kinds of run differ in their evidence. The simulator's [checker](crate::check) sees each
 //! node and clock. Real clients are seen from outside, through a [`Lock`] with a [`Tolerance`].
 //! Both pass what they see to the same rules, so the simulator's planted bugs also test the judge
 //! of real runs.

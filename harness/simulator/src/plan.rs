@@ -5,9 +5,9 @@
 //! drawn from a seed ([`Plan::draw`]) or by proptest (`plans`, feature `proptest`), printed by
 //! `Display`, and stored as JSON with a version. Equal plans give equal runs.
 //!
-//! What the plan does not say is a hash of the seed and of the identity of what happens: the fate
+//! Every choice that the plan leaves open is a hash of the seed and the event's identity: the fate
 //! of the second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan
-//! can be shrunk by deleting what does not matter, and a replay survives changes elsewhere.
+//! can be shrunk by deleting irrelevant parts, and a replay survives changes elsewhere.
 
 mod assume;
 mod draw;

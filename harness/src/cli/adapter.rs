@@ -43,7 +43,7 @@ pub(crate) struct Where {
 }
 
 impl Where {
-    /// As words of a command.
+    /// Formats these flags as command-line arguments.
     pub(crate) fn words(&self) -> String {
         let words = |folder: &PathBuf| format!(" --adapters {}", quote(folder));
         self.adapters.as_ref().map(words).unwrap_or_default()
@@ -87,14 +87,14 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// All of them.
+/// Returns all adapters that come with the harness.
 pub(crate) fn known(at: &Where) -> Result<Vec<AdapterCommand>, Error> {
     let folder = at.adapters.clone().or_else(folder);
     let folder = folder.ok_or("cannot find harness/adapters; set the folder with --adapters")?;
     Ok(adapters(&folder)?)
 }
 
-/// The one with this name.
+/// Returns the adapter with this name.
 pub(crate) fn named(name: &str, at: &Where) -> Result<AdapterCommand, Error> {
     let known = known(at)?;
     let names = known.iter().map(|it| it.name.clone()).collect::<Vec<_>>().join(", ");

@@ -83,18 +83,18 @@ pub(crate) fn outcome(tier: &str, name: &str, elapsed: Duration, told: CaseResul
     Outcome { tier: tier.to_owned(), name: name.to_owned(), elapsed, told, attachments: Vec::new() }
 }
 
-/// Each line two blanks further to the right.
+/// Indents each line by two spaces.
 pub(crate) fn indented(text: &str) -> String {
     text.lines().map(|line| format!("  {line}\n")).collect()
 }
 
-/// A name as a part of a path.
+/// Converts a name into a path component.
 pub(crate) fn folder(name: &str) -> String {
     let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
 }
 
-/// The case of a story of the model.
+/// Builds a report case from a trace of the model.
 pub(crate) fn of_story(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
     let time = story.steps.len() as u64 * STEP;
     let violation =

@@ -17,7 +17,7 @@ const RANDOM: &str = "random";
 pub(crate) const UNKNOWN: &str = "unknown";
 /// The command of a rehearsal has not exited with 0.
 pub(crate) const COMMAND_FAILS: &str = "command fails";
-/// It was stopped at its deadline.
+/// The command of a rehearsal was stopped at its deadline.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
 /// One mistake shows as either of these, depending on whether another client asks at that moment.
 const NO_EXCLUSION: [&str; 2] = ["two holders", "holder without a majority"];

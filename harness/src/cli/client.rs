@@ -22,7 +22,7 @@ impl Client {
     pub(crate) fn command(&self) -> Result<AdapterCommand, Error> {
         match (&self.adapter, self.command.as_slice()) {
             (None, []) => native(),
-            // It needs no folder of adapters.
+            // The native adapter needs no folder of adapters.
             (Some(name), _) if name == "native" => native(),
             (Some(name), _) => {
                 let adapter = adapter::named(name, &self.at)?;
@@ -33,7 +33,7 @@ impl Client {
         }
     }
 
-    /// As the last words of a command.
+    /// Formats these flags as the last arguments of a command line.
     pub(crate) fn words(&self) -> String {
         match (&self.adapter, self.command.as_slice()) {
             (Some(name), _) => format!("{} --adapter {name}", self.at.words()),

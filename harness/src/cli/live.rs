@@ -98,12 +98,12 @@ enum Workload {
 }
 
 impl Args {
-    /// The same, with the plan in this file.
+    /// Returns these arguments with the plan in this file.
     pub(crate) fn of_plan(self, plan: &Path) -> Self {
         Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
 
-    /// The same, with the nodes and times that this client can use.
+    /// Returns these arguments with the nodes and times that this client can use.
     fn fitted_to(&self, adapter: &AdapterCommand) -> Result<Self, Error> {
         let mut args = Self { limits: self.nodes.limits_of(adapter)?, ..self.clone() };
         if args.limits.is_one_server && args.plan.is_none() {
@@ -366,8 +366,8 @@ pub(crate) fn name(run: &Run) -> String {
     format!("live-{}-{client}-{:#x}", run.plan.scenario, run.plan.seed)
 }
 
-/// Describes the findings, one line for each problem and invariant: a lock that is wrong is so
-/// again and again.
+/// Describes the findings, one line for each problem and invariant, because a broken lock repeats
+/// the same violation many times.
 fn lines(run: &Run) -> Vec<String> {
     let line = |findings: &[Finding], aside: &str| {
         let mut lines: Vec<(&Finding, usize)> = Vec::new();

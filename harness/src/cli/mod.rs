@@ -8,7 +8,7 @@ macro_rules! say {
         drop(writeln!(std::io::stdout(), $($words)*));
     }};
 }
-/// As `print!`, likewise.
+/// As `print!`, but does not fail when stdout is closed.
 macro_rules! tell {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -124,7 +124,7 @@ impl Verdict {
     }
 }
 
-/// Runs what the arguments ask for. An error is told, and nothing is known then.
+/// Runs the subcommand. On an error, prints it and exits with the verdict `Unknown`.
 pub(crate) fn main() -> ExitCode {
     match execute(Cli::parse()) {
         Ok(verdict) => verdict.into(),
@@ -216,7 +216,7 @@ pub(crate) fn heading(what: &str) -> String {
     }
 }
 
-/// A bar on a terminal, nothing elsewhere.
+/// Creates a progress bar, which is shown only on a terminal.
 pub(crate) fn progress(length: u64, unit: &str) -> Result<ProgressBar, Error> {
     let bar = match io::stdout().is_terminal() {
         true => ProgressBar::new(length),
@@ -227,7 +227,7 @@ pub(crate) fn progress(length: u64, unit: &str) -> Result<ProgressBar, Error> {
     Ok(bar)
 }
 
-/// Something that turns on a terminal while `what` goes on, nothing elsewhere.
+/// Creates a spinner labelled `what`, which is shown only on a terminal.
 pub(crate) fn spinner(what: &str) -> Result<ProgressBar, Error> {
     let bar = match io::stdout().is_terminal() {
         true => ProgressBar::new_spinner(),

@@ -141,7 +141,7 @@ impl Nodes {
         }
     }
 
-    /// As words of a command, without what may have a password in it.
+    /// Formats these flags as command-line arguments, except those that may contain a password.
     pub(crate) fn words(&self) -> String {
         let server = self.server.as_ref().map(|server| format!(" --server {}", quote(server)));
         let server = server.unwrap_or_default();

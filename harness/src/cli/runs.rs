@@ -247,7 +247,7 @@ impl<'a> Runs<'a> {
         Ok(())
     }
 
-    /// Takes the failures off a run that the baseline accepts.
+    /// Removes the failures that the baseline accepts from a run.
     fn compare(&self, mut ended: Ended) -> Ended {
         let (names, scenario) = (ended.names(), ended.plan.scenario.clone());
         if self.reports.baseline.is_none() || names.is_empty() {

@@ -24,7 +24,7 @@ use super::artefacts::folder as as_folder;
 use super::nodes::Nodes;
 use super::{Error, Verdict, commit, heading, read};
 
-/// Adapters that are no libraries.
+/// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
 /// How many more runs a cell gets in which something was seen only once.
 const MORE: u64 = 2;
@@ -199,7 +199,7 @@ impl Server<'_> {
 struct Table<'a> {
     args: &'a Args,
     card: Scorecard,
-    /// How much the picture of a cell tells, of those that are there.
+    /// How informative each cell's current timeline is.
     pictures: HashMap<(usize, usize), usize>,
     trouble: Option<Error>,
 }
@@ -252,7 +252,7 @@ impl Table<'_> {
             }
         }
         match (&run.unknown, words.is_empty()) {
-            // What was found was found, whatever else did not come about.
+            // Findings count even if the rest of the run was inconclusive.
             (None, _) | (_, false) => {
                 cell.runs += 1;
                 cell.unknown = None;
@@ -335,7 +335,7 @@ fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
     Ok(())
 }
 
-/// With links that work from where the page is.
+/// Returns the scorecard with links relative to the page.
 fn linked_from(card: &Scorecard, page: &Path) -> Scorecard {
     let mut card = card.clone();
     let base = page.parent().and_then(|folder| folder.canonicalize().ok());

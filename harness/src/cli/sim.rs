@@ -186,7 +186,7 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// Tells of the first seed that failed, and writes its artefacts.
+/// Reports the first seed that failed, and writes its artefacts.
 fn explain<S: System>(args: &Args, report: &Report, system: &S) -> Result<CaseResult, Error> {
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;

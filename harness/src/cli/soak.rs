@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let rounds = u32::try_from(args.lasts.as_secs() / ROUND.as_secs())?.max(1);
     let round = args.lasts / rounds;
     let start = Instant::now();
-    // Before the page changes the tree.
+    // Read the commit first: writing the page makes the tree dirty.
     let commit = commit();
     for _ in 0..rounds {
         for profile in Profile::ALL {
@@ -159,7 +159,7 @@ impl Covered {
                 let adapter = &job.setup.adapter.name;
                 let run = match came {
                     Ok(run) if run.unknown.is_none() || !run.violations.is_empty() => run,
-                    // It proves nothing.
+                    // This run proves nothing.
                     Ok(_) => return,
                     Err(error) => return say!("{adapter}, {}: {error}", job.plan.scenario),
                 };

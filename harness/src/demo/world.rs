@@ -208,7 +208,7 @@ impl World {
                 state.keys.push((now, node, token, now + left));
             }
             if is_quarantined != was_quarantined {
-                // Until when is known only when it is over.
+                // The end of a quarantine is known only once it is over.
                 let until = if is_quarantined { now + 2 * TTL.as_nanos() as u64 } else { now };
                 self.note(&mut state, Process::Node(node), What::Quarantined { until });
             }

@@ -69,9 +69,9 @@ pub(super) struct World {
     /// How many commands it has run.
     commands: u64,
     started: Instant,
-    /// This machine's wall clock then, in nanoseconds.
+    /// This machine's wall clock at `started`, in nanoseconds.
     origin: u64,
-    /// As a function of the time since `started`.
+    /// The node's clock, as a function of the time since `started`.
     clock: Clock,
     /// The data on disk, written at the end of each second, and the second in which `data` is.
     synced: redlatch_node::Node,
@@ -83,7 +83,7 @@ pub(super) struct World {
 /// A node at one instant.
 #[derive(Clone, Copy, Debug)]
 pub struct Snapshot<'a> {
-    /// Its data; that of a node that is down is what it had.
+    /// The node's data. If the node is down, this is the data that it last had.
     pub data: &'a redlatch_node::Node,
     /// The time on its wall clock.
     pub now: WallMillis,
@@ -170,7 +170,7 @@ impl World {
         (!is_mute).then(|| reply.encode())
     }
 
-    /// The reply to what only `redlatch doctor` asks.
+    /// Answers the commands that only `redlatch doctor` sends.
     fn report(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {

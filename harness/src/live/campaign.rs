@@ -17,14 +17,14 @@ const MAX_DOUBLINGS: u32 = 4;
 /// A run to be made.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// With what.
+    /// The backend and the client.
     pub setup: Arc<Setup>,
-    /// What.
+    /// The plan to run.
     pub plan: Plan,
 }
 
-/// Makes all runs, up to `jobs` at the same time, and tells of each as it ends; those that would
-/// begin after `until` are not made. Returns how many were not.
+/// Runs up to `jobs` plans at a time, and reports each run as it ends. Skips runs that would begin
+/// after `until`, and returns how many it skipped.
 pub fn campaign(
     todo: Vec<Job>,
     jobs: usize,
@@ -84,7 +84,7 @@ fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<Run, RunErr
         if (is_unknown || is_late) && stall > scale.of(PIPE) && doublings < MAX_DOUBLINGS {
             (scale, doublings) = (scale.doubled(), doublings + 1);
         } else if is_unknown && !has_missed {
-            // Real machines do not come to the same point at the same time twice.
+            // Timing varies on real machines, so another run may hit the right moment.
             has_missed = true;
         } else {
             return (scale, Ok(run));

@@ -24,7 +24,7 @@ pub(super) struct Cues {
     is_armed: AtomicBool,
     /// How many faults wait for client 0 to ask.
     asking_faults: usize,
-    /// Whether some wait for it to be granted what it asked for.
+    /// Whether any fault waits for client 0 to get the lock.
     waits_for_grant: bool,
     /// How many other clients still use the first resource, or wait for it.
     others: watch::Sender<usize>,
@@ -58,7 +58,7 @@ impl Cues {
         }
     }
 
-    /// All given: nobody waits for anything.
+    /// Creates cues that have all been signalled, so nothing waits for them.
     pub(super) fn given() -> Self {
         Self {
             scale: Scale::ONE,
@@ -111,7 +111,7 @@ impl Cues {
         timeout(self.scale.of(MAX_CUE), asking.wait_for(|asking| *asking)).await.is_ok()
     }
 
-    /// A fault that waited for that has begun.
+    /// Records the start of a fault that waited for client 0 to ask.
     pub(super) fn begin(&self) {
         self.begun.send_modify(|begun| *begun += 1);
     }
@@ -127,18 +127,18 @@ impl Cues {
         self.is_armed.load(Ordering::Relaxed) && !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Client 0 is about to ask: it lets the faults begin first that wait for that. Whether they
-    /// meet it this time.
+    /// Signals that client 0 is about to acquire, and lets the waiting faults begin first. Returns
+    /// whether they affect this acquire.
     pub(super) async fn about_to_ask(&self) -> bool {
         if !self.is_reserved() {
             return false;
         }
         let mut others = self.others.subscribe();
-        // A client that hangs shows that elsewhere.
+        // Another check reports a client that hangs.
         drop(timeout(self.scale.of(MAX_CUE), others.wait_for(|others| *others == 0)).await);
         self.asking.send_replace(true);
         let mut begun = self.begun.subscribe();
-        // A fault that does not come shows nothing, which its record tells.
+        // If a fault does not begin, its record shows that.
         drop(
             timeout(self.scale.of(MAX_CUE), begun.wait_for(|begun| *begun >= self.asking_faults))
                 .await,

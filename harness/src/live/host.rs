@@ -1,5 +1,4 @@
-//! A thread with a runtime, so that what is on it works on while a test or its runtime stands
-//! still.
+//! A runtime on a separate thread, whose tasks keep running while a test or its runtime is blocked.
 
 use std::io;
 use std::sync::Arc;
@@ -28,9 +27,9 @@ impl Host {
         let (stop, is_stopped) = oneshot::channel::<()>();
         let (end, ended) = mpsc::channel::<()>();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // The sender is dropped to say so, which is an error here.
+            // Dropping the sender is the stop signal, so an error is expected.
             let _ = runtime.block_on(is_stopped);
-            // Its tasks, and with them all their sockets.
+            // Drops all tasks, which closes their sockets.
             drop(runtime);
             drop(end);
         })?;
@@ -38,11 +37,11 @@ impl Host {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Its end is that of the thread.
+        // The task ends with the thread.
         drop(self.handle.spawn(task));
     }
 
-    /// Does something there and waits for it, from any thread.
+    /// Runs work on the host's thread and waits for the result. Any thread may call this.
     #[cfg(feature = "containers")]
     pub(crate) fn run<T: Send + 'static>(
         &self,

@@ -18,9 +18,9 @@ use super::workload::Order;
 use crate::history::{Process, What};
 use crate::plan::{Direction, FaultKind, Keep, Target, Tier};
 
-/// Between two tries of what may not be possible yet.
+/// The delay between retries.
 const AGAIN: Duration = Duration::from_millis(2);
-/// How long a key is tried to be occupied, and a command is waited for that a fault is to meet.
+/// How long to try to occupy a key, or to wait for the command that a fault targets.
 const MAX_MEET: Duration = Duration::from_secs(2);
 /// The value that the other program writes into a key.
 pub(super) const FOREIGN: &str = "the-key-of-another-program";
@@ -32,7 +32,7 @@ const LEAVE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.
                      else return 0 end";
 /// Commands by which locks are taken, where their keys are not known.
 const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
-/// Between two times that scripts are forgotten.
+/// The interval between flushes of the script cache.
 const FORGET_EVERY: Duration = Duration::from_millis(10);
 
 /// The targets of faults.
@@ -230,7 +230,7 @@ impl<'a> Injection<'a> {
         }
     }
 
-    /// Does something to a node, which blocks, on another thread.
+    /// Runs a blocking operation on a node, on another thread.
     async fn on_node<T: Send + 'static>(
         &self,
         node: usize,
@@ -254,7 +254,7 @@ impl<'a> Injection<'a> {
         done.map_err(|error| failed(name, &error))?.map_err(|error| failed(name, &error))
     }
 
-    /// Does something to each node that tells how many keys went with it.
+    /// Runs an operation on each node. The operation returns how many keys it removed.
     async fn on_first_key(
         &self,
         what: &str,
@@ -366,7 +366,7 @@ impl<'a> Injection<'a> {
         for (node, before) in self.nodes.iter().zip(before) {
             let ahead = move |node: &(dyn Node + 'static)| {
                 let ahead = ahead_ms(node)?;
-                // It stays where it is: a clock that is set right jumps.
+                // Keep the offset: correcting the clock would make it jump.
                 let gained = began.elapsed().as_millis() as i64 * i64::from(ppm) / 1_000_000;
                 node.set_clock(before + gained, 0).map(|()| ahead)
             };
@@ -381,8 +381,8 @@ impl<'a> Injection<'a> {
         Ok(struck)
     }
 
-    /// The last node follows the first from the beginning. It stops to when client 0 is about to
-    /// ask, and takes the address over when that was granted.
+    /// Fails over to the last node, which replicates the first from the start. Replication stops
+    /// when client 0 is about to acquire, and the replica takes over the address after the grant.
     async fn fail_over(&self) -> Struck {
         let (replica, database) = (self.field.nodes.len() - 1, self.field.database);
         self.on_node(replica, |replica| replica.command(&["REPLICAOF", "NO", "ONE"])).await?;
@@ -491,7 +491,7 @@ impl<'a> Injection<'a> {
         sleep(self.lasts).await;
         let struck = release(&rules);
         if then == Then::Hang {
-            // What was lost makes the connection useless; in the end somebody notices.
+            // Lost data makes the connection useless, which one end eventually notices.
             for link in &self.links {
                 self.on_link(*link, Link::reset_all).await?;
             }

@@ -1,9 +1,8 @@
 //! Finds violations in a [`Record`].
 //!
-//! It is conservative: whatever a busy machine may have delayed speaks for the client. A grant
-//! counts from when its line was read, and until [`PIPE`] before the client said that it ends; of
-//! what nodes were seen to keep, only what they surely kept counts; and nothing shorter than
-//! [`SHORTEST`] does.
+//! The judge is conservative: any delay that a busy machine may have caused counts in the client's
+//! favour. A grant lasts from when its line was read until [`PIPE`] before its reported end. A key
+//! counts only while the node certainly stored it. Intervals shorter than [`SHORTEST`] are ignored.
 
 mod claims;
 mod keys;
@@ -21,7 +20,7 @@ use crate::history::What;
 
 /// How long a line may take from the client that wrote it to the harness that reads it.
 pub const PIPE: Duration = Duration::from_millis(20);
-/// Two things that are true together for less than this are not said to be.
+/// Overlaps shorter than this are ignored.
 pub const SHORTEST: Duration = Duration::from_millis(3);
 /// How late a client may be to report a loss: it takes a thread that is woken, a line, and a
 /// reader.
@@ -29,14 +28,14 @@ pub const LOSS_LATE: Duration = Duration::from_millis(250);
 /// How long a client may take to clean up behind it.
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
 
-/// Something that is wrong.
+/// A problem that the judge found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The violated invariant.
     pub invariant: Invariant,
     /// The consequence for users of the lock.
     pub problem: Problem,
-    /// When.
+    /// When the problem occurred.
     pub at: Duration,
     /// The client that it is about, if it is about one.
     pub client: Option<usize>,
@@ -107,7 +106,7 @@ pub enum Problem {
     LateWrite,
     /// An operation did not end.
     Hung,
-    /// A free lock could not be had, or none while most nodes were well.
+    /// A free lock was not granted, or no lock was granted while most nodes were healthy.
     Stuck,
     /// A key stayed for longer than its ttl, for ever if it has none.
     KeyBeyondTtl,
@@ -179,11 +178,11 @@ impl fmt::Display for Problem {
 pub struct Judgement {
     /// The findings, in order of time.
     pub findings: Vec<Finding>,
-    /// How much there was to look at.
+    /// The amount of activity that was judged.
     pub counts: Counts,
 }
 
-/// How much there was to look at.
+/// Counts of the operations in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Locks granted.
@@ -282,7 +281,7 @@ fn shared<'a>(
     spans.map(|span| span.end.min(to).saturating_sub(span.start.max(from))).sum()
 }
 
-/// `412.3 ms`.
+/// Formats a time, such as `412.3 ms`.
 fn ms(at: Duration) -> String {
     let micros = at.as_micros();
     format!("{}.{} ms", micros / 1_000, micros / 100 % 10)

@@ -46,8 +46,7 @@ pub mod workspace;
 
 use std::time::Duration;
 
-/// The longest that anything here waits for a server or a thread before it says that it waited in
-/// vain.
+/// The timeout for any wait for a server or a thread.
 ///
 /// A server starts in some 20 ms, a container in 400, and both answer in less than one; the rest is
 /// room for a machine that does other things at the same time.
@@ -59,5 +58,5 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
-/// Time between two looks at something that no call can wait for.
+/// The polling interval for conditions that no call can wait for.
 const LOOK_EVERY: Duration = Duration::from_millis(2);

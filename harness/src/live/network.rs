@@ -1,4 +1,4 @@
-//! All ways from clients to nodes.
+//! The links between clients and nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use super::host::Host;
 use super::node::Node;
 use super::proxy::{Link, Log, Place, Recorder};
 
-/// One [`Link`] for each client and node, all on one thread of their own, and the log of all that
-/// was told.
+/// One [`Link`] for each client and node, all on one dedicated thread, and the log of their
+/// commands.
 #[derive(Debug)]
 pub struct Network {
     /// By client, then by node.

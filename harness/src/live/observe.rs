@@ -65,7 +65,7 @@ pub enum Guard {
 pub struct Watch {
     sightings: Arc<Mutex<Vec<Sighting>>>,
     looks: Arc<Mutex<Vec<Vec<Duration>>>>,
-    /// Its end is that of the looking.
+    /// Dropping the host stops the polling.
     host: Arc<Host>,
 }
 
@@ -152,7 +152,7 @@ pub struct Sighting {
     pub at: Duration,
     /// When the answer was there.
     pub until: Duration,
-    /// When the question before was sent: what had been seen until now was so until then at least.
+    /// When the previous poll was sent. The previous observation held at least until then.
     pub since: Duration,
     /// The observation.
     pub seen: Seen,
@@ -191,7 +191,7 @@ impl fmt::Debug for Seen {
 }
 
 impl Sighting {
-    /// Whether `later` tells nothing new: the same, and an expiry at the same time.
+    /// Returns whether `later` shows the same state with the same expiry.
     fn foretells(&self, later: &Self) -> bool {
         match (&self.seen, &later.seen) {
             (
@@ -228,7 +228,7 @@ impl NodeObserver {
     async fn look(mut self) {
         loop {
             let at = self.origin.elapsed();
-            // Whatever ended it, the node is not seen now.
+            // However the connection ends, the node then counts as unreachable.
             let _ = self.look_while_connected().await;
             self.note_all(at, &Seen::Unreachable);
             time::sleep(LOOK_EVERY).await;
@@ -291,8 +291,8 @@ impl NodeObserver {
         for (key, seen) in seen.into_iter().enumerate() {
             let Answer::Array(seen) = seen else { return Err(unexpected()) };
             let seen = match <[Answer; 2]>::try_from(seen) {
-                // Whatever it has, it grants no lock. A replica may still have the key of an
-                // earlier owner.
+                // The node grants no lock, regardless of its keys. A replica may still have the key
+                // of an earlier owner.
                 Ok([_, Answer::Integer(_)]) if !votes => Seen::Withheld,
                 Ok([Answer::Text(value), Answer::Integer(left_ms)]) => {
                     let remaining = u64::try_from(left_ms).ok().map(Duration::from_millis);
@@ -325,7 +325,7 @@ impl NodeObserver {
     }
 }
 
-/// The command by which a node with this URL lets somebody in, if it wants one.
+/// Returns the command that authenticates with this node, if its URL has credentials.
 fn login(url: &str) -> Option<Vec<u8>> {
     let info = url.into_connection_info().ok()?;
     let settings = info.redis_settings();

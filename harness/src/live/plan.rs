@@ -108,8 +108,8 @@ pub struct Fault {
     pub kind: FaultKind,
 }
 
-/// The trigger of a fault. Clients on a real machine do not come to the same point at the same time
-/// twice; a fault that has to meet them at one is told by them.
+/// The trigger of a fault. Timing varies on real machines, so clients signal when they reach the
+/// step that a fault targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cue {

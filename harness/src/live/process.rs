@@ -52,7 +52,7 @@ fn spawner() -> io::Result<Sender<Job>> {
     let (sender, jobs) = mpsc::channel::<Job>();
     thread::Builder::new().name("spawner".into()).spawn(move || {
         for mut job in jobs {
-            // The asker waits for this answer; were it gone, the child would be ours to end.
+            // If the caller no longer waits for the child, this thread has to kill it.
             if let Err(unwanted) = job.answer.send(job.command.spawn()) {
                 end(unwanted.0);
             }
@@ -131,7 +131,7 @@ impl Process {
         Ok(Self { pid: Pid::from_child(&child), child, status: None, is_paused: false })
     }
 
-    /// Its pipes are here to be taken.
+    /// Returns the child, so that the caller can take its pipes.
     pub fn child(&mut self) -> &mut Child {
         &mut self.child
     }
@@ -147,7 +147,7 @@ impl Process {
         if self.status.is_none() {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
-                // What it started and left behind keeps the group's id from being another's.
+                // Any remaining descendants keep the group's id from being reused.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }

@@ -113,7 +113,7 @@ pub struct Hold {
     pub at: Duration,
     /// Until when the client relies on it, by what it said then.
     pub until: Duration,
-    /// Before this it cannot have said so: then a majority of nodes had answered.
+    /// When a majority of nodes had answered. The client cannot have reported the grant earlier.
     pub knew: Option<Duration>,
     /// Its fencing token, if it has one.
     pub fence: Option<u64>,
@@ -169,7 +169,7 @@ pub struct Kept {
 pub enum Content {
     /// No key: the next client can lock it.
     Free,
-    /// Whatever it has, it grants no lock.
+    /// The node grants no lock, regardless of its keys.
     Withheld,
     /// The key of an acquire.
     Key {
@@ -213,7 +213,7 @@ pub struct Demand {
     pub asked: Duration,
     /// By when it had to be granted.
     pub due: Duration,
-    /// When it was.
+    /// When the lock was granted.
     pub granted: Option<Duration>,
     /// The client's last message, if it was not.
     pub last: String,
@@ -259,12 +259,12 @@ impl Recorder {
     }
 }
 
-/// As histories count time.
+/// Converts a time to nanoseconds, the unit of histories.
 pub(super) fn nanos(at: Duration) -> u64 {
     u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// As histories count clients, nodes and resources.
+/// Converts the index of a client, node or resource to the type that histories use.
 pub(super) fn small(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }

@@ -59,7 +59,7 @@ pub struct Run {
     pub warnings: Vec<Finding>,
     /// Why the run proves little, if it does.
     pub unknown: Option<String>,
-    /// As artefacts are made of it.
+    /// The report from which artefacts are written.
     pub case: Case,
 }
 
@@ -112,7 +112,7 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     let stage = Stage::new(setup, scenario, &scale.plan(plan), scale, origin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
-    // What is still blocked is blocked by something that will end.
+    // Tasks that are still blocked will finish, so there is no need to wait for them.
     runtime.shutdown_background();
     let too_long = |_| RunError::Plan(format!("the run did not end within {max_run:?}"));
     let (record, hello, context) = played.map_err(too_long)??;

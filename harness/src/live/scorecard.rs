@@ -55,11 +55,11 @@ pub struct Column {
 pub struct Cell {
     /// The scenario.
     pub scenario: String,
-    /// How many runs told something.
+    /// How many runs were conclusive.
     pub runs: usize,
     /// Each finding, in how many of them, and the story of one; the gravest first.
     pub found: Vec<Found>,
-    /// Why no run told anything, if none did.
+    /// Why no run was conclusive, if none was.
     pub unknown: Option<String>,
     /// The command that does the same again.
     pub replay: String,

@@ -135,8 +135,8 @@ impl<'a> Wire<'a> {
         of_locks.map(|logged| logged.node + 1).max().unwrap_or(given).min(given)
     }
 
-    /// Notes before when the client cannot have claimed what it did, because a majority of its
-    /// nodes had not answered yet.
+    /// Records the earliest time at which the client can have made each claim: when a majority of
+    /// its nodes had answered.
     pub(super) fn note_knowledge(&self, acquire: &mut Acquire) {
         let (client, resource) = (acquire.client, acquire.resource);
         let majority = self.nodes() / 2 + 1;
@@ -146,8 +146,8 @@ impl<'a> Wire<'a> {
                     && (asked..=at).contains(&logged.seen)
                     && self.resource_of(&logged.command) == Some(resource)
             });
-            // Each attempt usually has a token of its own. Of the last one counts the first answer
-            // of each node, and of these the one that made a majority.
+            // Each attempt usually has its own token. For the last attempt, take each node's first
+            // answer, and find the one that completed a majority.
             let mut attempts: Vec<(&[u8], HashMap<usize, Duration>)> = Vec::new();
             for logged in own {
                 let Some(token) = self.token_of(&logged.command) else { continue };
@@ -307,7 +307,7 @@ impl<'a> Wire<'a> {
                 Some(_) | None => logged.node,
             };
             let looks = self.looks.get(place).map_or(&[][..], Vec::as_slice);
-            // What was never answered went down with its node, or its connection.
+            // An unanswered command was lost with its node or its connection.
             let over = logged.answered.unwrap_or(at);
             let until = looks.get(looks.partition_point(|look| *look < over)).copied();
             let gap = at..until.unwrap_or(Duration::MAX);
@@ -320,7 +320,7 @@ impl<'a> Wire<'a> {
     /// Returns what shows that a fault struck while it lasted, where the commands have to show it.
     pub(super) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
         let during: Range<Duration> = record.began?..record.ended?;
-        // What happens to a client itself is known when it is injected.
+        // The effect of a fault on a client is already known when it is injected.
         if matches!(fault.target, Target::Client(_)) {
             return None;
         }

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tempfile::TempDir;
 
-/// How the folders begin.
+/// The prefix of the folder names.
 const PREFIX: &str = "redlatch-live-";
 
 /// The file that the owner keeps locked.
@@ -67,7 +67,7 @@ pub struct Workspace {
 static CURRENT: Mutex<Weak<Workspace>> = Mutex::new(Weak::new());
 
 impl Workspace {
-    /// That of this process; if there is none yet, what dead processes left is cleared away first.
+    /// Returns the workspace of this process. Before creating one, removes those of dead processes.
     ///
     /// # Errors
     ///

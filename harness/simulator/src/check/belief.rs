@@ -145,7 +145,8 @@ impl Checker {
     }
 }
 
-/// The first time after `now`, up to `last`, at which `gone`, which stays true once it is.
+/// Returns the first time after `now`, up to `last`, at which `gone` is true. Once true, `gone`
+/// must stay true.
 pub(crate) fn first_time(
     now: TrueTime,
     last: TrueTime,

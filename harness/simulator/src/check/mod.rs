@@ -48,7 +48,7 @@ pub trait Nodes {
     fn fence(&self, node: usize, resource: usize) -> u64;
 }
 
-/// Something that must not happen did.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The violated invariant.
@@ -132,8 +132,8 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker for a run of `plan`, in which those of `asked` that can hold have to.
-    /// Clients that have to connect may fail before they send anything.
+    /// Creates a checker for the invariants in `asked` whose assumptions hold under `plan`. Clients
+    /// that have to connect may fail before they send anything.
     pub(crate) fn new(plan: &Plan, asked: Invariants, must_connect: bool) -> Self {
         let resources = usize::from(plan.shape.resources);
         let client = |client| ClientView {

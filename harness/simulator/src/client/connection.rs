@@ -28,7 +28,7 @@ pub(super) struct Connections {
     /// A planted bug: each command of a batch gets the answer to the one before it.
     pub(super) shifts_batches: bool,
     open: Vec<Connection>,
-    /// How many there were.
+    /// How many connections have been opened.
     count: u32,
     /// Whether the client got the latest answer.
     pub(super) got_answer: bool,
@@ -53,7 +53,7 @@ struct Connection {
     batch: Vec<Value>,
 }
 
-/// What the client gets for a command.
+/// The answer that the client gets for a command.
 enum Answer {
     /// The reply of the node, or else these bytes if the command changes no lock.
     Own(Vec<u8>),

@@ -351,7 +351,7 @@ impl Client for NativeClient {
 
 impl Drop for NativeClient {
     fn drop(&mut self) {
-        // What the client still sends goes nowhere.
+        // Anything that the client still sends is discarded.
         self.machine.enter(|| drop(self.process.take()));
     }
 }

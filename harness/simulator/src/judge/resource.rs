@@ -11,7 +11,7 @@ pub struct Resource {
 /// The result of an access to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// It accepted it.
+    /// The resource accepted the access.
     Accepted,
     /// It accepted a write over another one that the client had not read.
     LostUpdate,

@@ -78,7 +78,7 @@ pub enum Time {
     Timed,
     /// The same, and a client looks at its timers as late as it likes.
     TimedLate,
-    /// Nothing is: any key may expire at any moment, and any timer fire.
+    /// No timing is assumed: any key may expire and any timer may fire at any moment.
     Untimed,
 }
 

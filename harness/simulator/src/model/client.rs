@@ -144,8 +144,8 @@ impl<M: ModelClient> Rules<M> {
             cancels: bounds.cancels,
             queues: bounds.queues,
             may_poll: bounds.tries.map(|tries| bounds.queues && tries > 1),
-            // What is older than a promise is over. Only the time that a later proposal adds would
-            // tell two such ages apart.
+            // Anything older than a promise has expired. Only the time that a later proposal adds
+            // would distinguish two such ages.
             past: (u64::from(bounds.validity_ticks) + MARGIN_MS + 1) * TICK_NANOS,
             reductions: bounds.reductions,
         })
@@ -314,8 +314,8 @@ impl<M: ModelClient> ClientState<M> {
             }
             return;
         }
-        // What is left after some replies that changed nothing to be seen. Such replies commute, so
-        // they are taken in order of their places.
+        // The states after replies that had no visible effect. Such replies commute, so they are
+        // taken in index order.
         let mut quiet = vec![(0_u32, self.clone())];
         let mut index = 0;
         while let Some((others, before)) = quiet.get(index).cloned() {

@@ -171,7 +171,7 @@ fn when(dice: &mut Dice, shape: &Shape, others: &[Fault]) -> (u64, u64) {
         }
         Some(_) | None => dice.between(0, horizon_us),
     };
-    // What would begin too late comes at any time instead.
+    // A fault that would begin too late gets a random start time instead.
     let at_us = if at_us < horizon_us { at_us } else { dice.between(0, horizon_us * 9 / 10) };
     (at_us, for_us)
 }

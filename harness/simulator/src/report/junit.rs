@@ -38,16 +38,16 @@ pub enum CaseResult {
     Valid,
     /// Something was violated.
     Violated {
-        /// What: `I1 witness`.
+        /// The violated invariant, such as `I1 witness`.
         invariant: String,
-        /// How, in one line.
+        /// A description in one line.
         story: String,
         /// The command that shows it again.
         replay: String,
     },
     /// Something was violated that this client does not promise.
     Skipped {
-        /// What, and that it is not promised.
+        /// The violation, with a note that the client does not promise to prevent it.
         why: String,
     },
     /// Nothing was violated, but the run proves little.

@@ -9,8 +9,8 @@
 //!
 //! # A lock of one's own
 //!
-//! Whatever implements [`System`] can be checked; [`plain`] has the usual Redis commands for it.
-//! This is `examples/toy_lock.rs`:
+//! Any [`System`] can be checked; [`plain`] has the usual Redis commands for it. This is
+//! `examples/toy_lock.rs`:
 //!
 //! ```
 #![doc = include_str!("../../examples/toy_lock.rs")]

@@ -34,7 +34,7 @@ pub struct Point {
     pub details: String,
 }
 
-/// Why nothing is known.
+/// An error that prevented the check.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {

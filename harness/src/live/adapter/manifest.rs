@@ -1,4 +1,4 @@
-//! How a client's process is started, and how what it needs is installed: `adapter.toml`.
+//! Reads `adapter.toml`, which says how to start a client and install its dependencies.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,18 +24,18 @@ pub struct AdapterCommand {
     pub versions: BTreeMap<String, String>,
     /// One line about it.
     pub about: String,
-    /// How what it needs is installed, if it needs anything.
+    /// How to install its dependencies, if it has any.
     pub install: Option<Install>,
 }
 
-/// How what an adapter needs is installed.
+/// The steps that install an adapter's dependencies.
 #[derive(Clone, Debug)]
 pub struct Install {
     /// Commands, run one after the other in the adapter's folder.
     pub commands: Vec<Vec<String>>,
     /// The files that pin the versions. When one of them changes, it has to be installed again.
     pub pinned: Vec<PathBuf>,
-    /// Where it all goes.
+    /// The installation folder.
     pub target: PathBuf,
 }
 
@@ -64,7 +64,7 @@ pub enum ManifestError {
     /// A file or a folder could not be read or written.
     #[error("{path}: {1}", path = .0.display())]
     Io(PathBuf, io::Error),
-    /// A manifest says what it may not.
+    /// A manifest is invalid.
     #[error("{path}: {1}", path = .0.display())]
     Flawed(PathBuf, String),
     /// A command of an installation failed.
@@ -153,12 +153,12 @@ impl AdapterCommand {
         })
     }
 
-    /// Whether what it needs is there, in the versions that are pinned.
+    /// Returns whether the pinned versions of the dependencies are installed.
     pub fn is_installed(&self) -> bool {
         self.install.as_ref().is_none_or(Install::is_done)
     }
 
-    /// Installs what it needs, unless it is there. What the commands say goes to stderr.
+    /// Installs the dependencies if necessary. The output of the commands goes to stderr.
     pub fn install(&self) -> Result<(), ManifestError> {
         let Some(install) = self.install.as_ref().filter(|install| !install.is_done()) else {
             return Ok(());

@@ -1,7 +1,7 @@
 //! One lock client in a process of its own.
 //!
-//! Three threads carry what it reads and writes, so that the time of each line is when it arrived
-//! and not when somebody looked, and so that nothing here waits for a process that stands still.
+//! Three threads serve its pipes, so that each line is timestamped on arrival and a paused process
+//! never blocks the harness.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -21,11 +21,11 @@ use super::protocol::{
 use super::redact::redact;
 use crate::live::process::Process;
 
-/// No line of the protocol is longer; what is, is not of the protocol.
+/// The maximum length of a line. A longer line violates the protocol.
 const MAX_LINE: u64 = 64 * 1024;
-/// Of a line that makes no sense, what is shown.
+/// How much of an invalid line an error quotes.
 const MAX_QUOTE: usize = 200;
-/// Lines that wait to be looked at; then the process has to wait.
+/// The maximum number of unread lines. Beyond it, the process has to wait.
 const MAX_LINES: usize = 64;
 /// Lost events that nobody has asked for yet. A client holds a few locks at a time.
 const MAX_LOSSES: usize = 1024;
@@ -33,8 +33,7 @@ const MAX_LOSSES: usize = 1024;
 const MAX_ERRORS: usize = 16 * 1024;
 /// How often an exit is looked for.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long a process whose stdout has ended may take to end itself, before it is said that it has
-/// not.
+/// How long to wait for a process to exit after its stdout has closed.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// A lock client in a process of its own. Dropping it kills the process and its children.
@@ -75,13 +74,13 @@ enum Arrived {
 pub struct Answer<T> {
     /// Before the request was written.
     pub sent: Instant,
-    /// When the reply had been read. What was in it was so a moment earlier.
+    /// When the reply was read. It describes the state a moment earlier.
     pub read: Instant,
     /// The outcome.
     pub outcome: Result<T, Failure>,
 }
 
-/// The client said by itself that a lock is lost.
+/// A client's unsolicited report that a lock is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// Which lock.
@@ -123,7 +122,7 @@ pub enum AdapterError {
         /// The end of its stderr, without secrets.
         errors: String,
     },
-    /// The process wrote what the protocol does not have.
+    /// The process wrote a line that violates the protocol.
     #[error("{flaw}; the line was `{line}`")]
     Nonsense {
         /// The line, without secrets.
@@ -151,7 +150,7 @@ fn last_words(errors: &str) -> String {
 }
 
 impl Adapter {
-    /// Starts the process and tells it its nodes. `patience` is for the start of both together.
+    /// Starts the process and sends it its nodes. `patience` covers both steps.
     pub async fn start(
         command: &AdapterCommand,
         init: &Init,
@@ -162,7 +161,7 @@ impl Adapter {
         Ok((adapter, hello))
     }
 
-    /// Starts the process alone.
+    /// Starts the process without sending `init`.
     pub(super) fn spawn(command: &AdapterCommand) -> Result<Self, AdapterError> {
         let not_started = |source| AdapterError::NotStarted {
             program: command.program().to_owned(),
@@ -310,8 +309,7 @@ impl Adapter {
         std::iter::from_fn(|| self.losses.try_recv().ok()).collect()
     }
 
-    /// The next lost event, or nothing if the process writes no more. Nothing is missed if this is
-    /// dropped.
+    /// Waits for the next lost event, or returns `None` if the output has ended. Cancel safe.
     pub async fn lost(&mut self) -> Option<Loss> {
         self.losses.recv().await
     }
@@ -369,7 +367,7 @@ impl Adapter {
             Some(Err(TrySendError::Full(_))) => {
                 Err(AdapterError::Hung { what, after: Duration::ZERO })
             }
-            // Nobody reads its stdin any more; what it has written before may say why.
+            // The process no longer reads its stdin. Its earlier output may say why.
             Some(Err(TrySendError::Disconnected(_))) | None => self.reply(take, patience).await,
         }
     }
@@ -433,7 +431,8 @@ fn write(mut stdin: impl Write, line: &str) -> io::Result<()> {
     stdin.flush()
 }
 
-/// Sorts what the process writes, until it ends, or writes nonsense, or nobody listens.
+/// Dispatches the output of the process until it ends, a line is invalid, or the receiver is
+/// dropped.
 fn read(stdout: impl Read, replies: &mpsc::Sender<Arrived>, losses: &mpsc::Sender<Loss>) {
     let mut stdout = BufReader::new(stdout);
     let mut bytes = Vec::new();

@@ -18,18 +18,18 @@ pub struct Init {
     pub nodes: Vec<String>,
     /// Which client this is, for its own log.
     pub client: String,
-    /// How the locks are meant to be.
+    /// The lock settings.
     pub options: Options,
 }
 
-/// How the locks of a run are meant to be. A client that knows no such setting ignores it.
+/// The lock settings of a run. A client ignores those that it does not support.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// No lock is asked for longer than this.
     pub max_ttl: Duration,
     /// Whether a node that came back without its keys should grant nothing for the longest ttl.
     pub restart_guard: bool,
-    /// How long one node may take; what the client does by itself where absent.
+    /// The timeout for one node. If absent, the client uses its default.
     pub node_timeout: Option<Duration>,
 }
 
@@ -234,7 +234,7 @@ impl From<&Options> for OptionsLine {
     }
 }
 
-/// Whole milliseconds, which no duration of ours has too many of.
+/// Converts a duration to whole milliseconds. The harness uses none that would overflow.
 pub(super) fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -270,7 +270,7 @@ pub(super) struct Fields {
     fence: Option<u64>,
     error: Option<String>,
     kind: Option<FailureKind>,
-    /// Adapters for commit c9ff9eb send it with each failure.
+    /// Older adapters send this field with each failure.
     #[serde(rename = "definite")]
     _definite: Option<bool>,
 }
@@ -305,7 +305,7 @@ impl Line {
     }
 }
 
-/// The longest validity that is taken as a number: more is more than any lock is asked for.
+/// The maximum validity, which is longer than any ttl that the harness requests.
 const VALID_MAX_MS: f64 = 86_400_000.0;
 
 impl Fields {

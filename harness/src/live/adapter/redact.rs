@@ -1,8 +1,8 @@
-//! Texts of foreign programs, made fit to be shown.
+//! Removes secrets from the output of other programs.
 
 /// The placeholder for a secret.
 const BLOT: &str = "***";
-/// Lock tokens and API tokens are at least this long; shorter words are words.
+/// Lock tokens and API tokens are at least this long, so shorter words are kept.
 const MIN_TOKEN: usize = 16;
 
 /// `text` without passwords and control characters, and without words that look like tokens of any

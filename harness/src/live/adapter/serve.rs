@@ -102,7 +102,7 @@ impl Failure {
     }
 }
 
-/// How the locks of a run are meant to be.
+/// The lock settings of a run.
 #[derive(Debug, Deserialize)]
 pub struct Options {
     /// No lock is asked for longer than this.
@@ -133,7 +133,7 @@ impl Events {
     }
 }
 
-/// One line of the harness. What it may have beyond this is ignored.
+/// A request from the harness. Unknown fields are ignored.
 #[derive(Debug, Deserialize)]
 struct Request {
     id: u64,
@@ -263,7 +263,7 @@ fn to_ms(duration: Duration) -> f64 {
 
 fn write(line: &Value) {
     let mut out = io::stdout().lock();
-    // A harness that has gone does not read; the end of stdin tells so.
+    // The write fails if the harness has exited, which the end of stdin also signals.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 

@@ -66,9 +66,9 @@ fn claims<'a>(record: &'a Scaled<'_>) -> Vec<Claim<'a>> {
     let mut claims = Vec::new();
     for acquire in &record.acquires {
         let End::Granted(hold) = &acquire.end else { continue };
-        // Of what the client said at `at`, in answer to what was asked at `asked`. It counts from
-        // when the client said it, which is after a majority had answered. Where that time is not
-        // known, the process may have had to wait for the processor, and the line in the pipe.
+        // The certain part of a lease that was requested at `asked` and reported at `at`. The
+        // validity counts from when the client reported it, which is after a majority had answered.
+        // If that time is unknown, allow for delays in scheduling and in the pipe.
         let surely =
             |until: Duration, asked: Duration, at: Duration, knew: Option<Duration>| match knew {
                 Some(_) => told_until(until, at, knew),
@@ -156,7 +156,7 @@ fn judge_lock(
             steps.push((Duration::from_nanos(event.time), Step::Accessed(event)));
         }
     }
-    // Stable: what is pushed first comes first.
+    // The sort is stable, so simultaneous steps keep their order.
     steps.sort_by_key(|(at, _)| *at);
     let mut lock = Lock::new(resource, Tolerance { delay: record.pipe(), overlap: SHORTEST });
     for (at, step) in steps {
@@ -263,8 +263,8 @@ fn backs(record: &Scaled<'_>, kept: &Kept, client: usize) -> bool {
     match kept.content {
         Content::Free | Content::Reserved { .. } | Content::Foreign => false,
         Content::Withheld => true,
-        // Whichever acquire it is of: a key of its own keeps others out. So does one that came back
-        // with its node, from before.
+        // Any key of this client keeps others out, whichever acquire set it. So does an old key
+        // that was restored with its node.
         Content::Key { client: owner, last, .. } => {
             let is_old = record.restored.contains(&kept.node)
                 && last + record.scale.of(OLD) < kept.during.start;

@@ -9,7 +9,7 @@ use super::{CLEAN_UP, Finding, Problem, Scaled, ms, standstill};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Content, End, Kept};
 
-/// How much longer than its ttl a key may be seen: clocks, and who looks.
+/// How long a key may be seen beyond its ttl, to allow for clock error and the observer's delay.
 const BEYOND: Duration = Duration::from_millis(150);
 /// For how long a node of ours keeps a key for a waiter (R18).
 const RESERVATION: Duration = Duration::from_millis(RESERVATION_MS);
@@ -114,7 +114,7 @@ fn over(record: &Scaled<'_>, acquire: &Acquire) -> (Duration, bool) {
     }
 }
 
-/// A key that is kept for a waiter is nobody's lock, and goes without being removed.
+/// Checks a key that is reserved for a waiter. It is not a lock, and expires without a release.
 fn judge_reservation(
     record: &Scaled<'_>,
     kept: &Kept,

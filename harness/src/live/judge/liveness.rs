@@ -9,8 +9,7 @@ use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold};
 use crate::live::workload::PATIENCE;
 
-/// If the harness stood still for more than this part of a time, little is known of it: a
-/// twentieth.
+/// An interval is inconclusive if the harness stalled for more than a twentieth of it.
 const MAX_STALLED: u32 = 20;
 
 pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
@@ -24,7 +23,7 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     findings.extend(judge_outage(record));
 }
 
-/// I11: whatever is asked for ends.
+/// I11: every operation ends.
 fn judge_end(acquire: &Acquire) -> Option<Finding> {
     let (what, asked, at) = match &acquire.end {
         End::Hung(at) => ("acquire", acquire.asked, *at),
@@ -191,7 +190,7 @@ fn free_since(record: &Scaled<'_>, resource: usize, time: Duration) -> Duration 
 /// I11: in an outage that is long enough, calls end, and do not wait until the nodes are back.
 fn judge_outage(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.outage.as_ref()?;
-    // What was under way ends at the beginning.
+    // Skip the start of the outage, when pending calls are still ending.
     let judged = window.start + record.ttl / 4..window.end;
     if judged.end
         < judged.start + record.scale.of(PATIENCE) + stalled(record, window.start, window.end)
@@ -249,7 +248,7 @@ fn judge_errors(record: &Scaled<'_>) -> Option<Finding> {
     }
     let (client, at, text) = *unclear.first().filter(|_| unclear.len() > clear)?;
     Some(Finding {
-        // Not of an invariant; the nearest that there is.
+        // No invariant covers this problem, so use the closest one.
         invariant: Invariant::Api,
         problem: Problem::ErrorUnclear,
         at,

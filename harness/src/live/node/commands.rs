@@ -8,16 +8,15 @@ use redis::{FromRedisValue, IntoConnectionInfo, RedisResult, Value};
 use super::{Ability, Node, NodeError};
 use crate::live::{LOOK_EVERY, PATIENCE};
 
-/// Longest silence that [`Node::command`](trait.Node.html#method.command) bears: half of what
-/// everything else waits, so that the error names the command and not the wait around it.
+/// The timeout of [`Node::command`](trait.Node.html#method.command). It is half the general
+/// timeout, so that the error names the command and not the wait around it.
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// How often [`evict`](trait.Node.html#method.evict) lowers the limit: every few times some key
 /// goes, and there are few.
 const MAX_EVICTIONS: usize = 200;
 
-/// Shifts what every key has still to live, in one step: what a jump of the wall clock does to
-/// them.
+/// Shifts the remaining ttl of every key atomically, as a jump of the wall clock does.
 const JUMP: &str = "
     local by = tonumber(ARGV[1])
     for database in string.gmatch(redis.call('INFO', 'keyspace'), 'db(%d+):') do
@@ -165,7 +164,7 @@ impl dyn Node + '_ {
         let before = self.evicted()?;
         self.set("maxmemory-policy", policy)?;
         let lowered = self.lower_until_gone(database, keys);
-        // The limit is lifted whatever became of it.
+        // Lift the limit even if the eviction failed.
         self.limit_memory(None, Eviction::Refuse)?;
         lowered?;
         Ok(self.evicted()? - before)
@@ -205,8 +204,8 @@ impl dyn Node + '_ {
             // 0 would be no limit.
             let limit = used.saturating_sub(below).max(1);
             self.set("maxmemory", &limit.to_string())?;
-            // What connections take comes and goes: a limit just below what was in use may be met
-            // without an eviction.
+            // The memory use of connections varies, so a limit just below the last reading may be
+            // met without an eviction.
             let before = std::mem::replace(&mut gone, self.evicted()?);
             below = if gone == before { below.saturating_mul(2) } else { 1 };
         }

@@ -99,7 +99,7 @@ impl Backend for Containers {
     }
 }
 
-/// One container, over all its lives.
+/// One container, across restarts.
 struct ContainerNode {
     name: String,
     id: String,
@@ -332,7 +332,7 @@ impl Node for ContainerNode {
         match state.life {
             Life::Down => return Ok(()),
             Life::Running => {}
-            // It still stands still by its signal, so that it does nothing before it dies.
+            // SIGSTOP is still in effect, so the server does nothing before it dies.
             Life::Paused => {
                 self.ask(
                     "unfreeze",
@@ -373,8 +373,8 @@ impl Node for ContainerNode {
             Life::Paused => return Ok(()),
             Life::Down => return Err(self.failed("pause", "it is down")),
         }
-        // Two ways at once: the signal lasts until it is killed, and what the engine does is done
-        // when it returns.
+        // Pause in both ways: the signal lasts until the server is killed, and the engine's pause
+        // has taken effect when the call returns.
         self.signal("SIGSTOP")?;
         self.ask("freeze", |docker, id| async move { docker.pause_container(&id).await })?;
         state.life = Life::Paused;
@@ -412,7 +412,7 @@ impl Drop for ContainerNode {
     fn drop(&mut self) {
         let container = self.container.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(container) = container {
-            // Should the engine not answer, the next process sweeps.
+            // If the engine does not answer, the next harness process removes the container.
             let _ = self.engine.host.run(ENGINE_PATIENCE, async move { container.rm().await });
         }
     }

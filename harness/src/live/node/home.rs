@@ -16,10 +16,10 @@ use super::{Fsync, Keep};
 /// The configuration, in the folder.
 pub(super) const CONFIGURATION: &str = "redis.conf";
 
-/// With `everysec`, Redis tells the disk once a second: what is older than this is there.
+/// With `everysec`, Redis syncs once a second, so older writes are on disk.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The home of one server, over all its lives.
+/// The files of one server, across restarts.
 #[derive(Debug)]
 pub(super) struct Home {
     folder: PathBuf,
@@ -28,14 +28,14 @@ pub(super) struct Home {
     listen: (IpAddr, u16),
     settings: BTreeMap<String, String>,
     clock: WallClock,
-    /// When the present life began.
+    /// When the server last started.
     pub(super) started: SystemTime,
-    /// Each life without data begins a new folder of append-only files.
+    /// Each start without data uses a new folder of append-only files.
     generation: u32,
     /// How long the file was when the present life began: all that is surely on disk with
     /// `appendfsync no`.
     at_start: u64,
-    /// When the last life ended, by its own clock.
+    /// When the server last stopped, by its own clock.
     ended: Option<SystemTime>,
 }
 
@@ -59,7 +59,7 @@ impl Home {
         &self.folder
     }
 
-    /// A setting that was changed in a running server, for its next life.
+    /// Saves a setting that was changed in a running server, for its next start.
     pub(super) fn remember(&mut self, name: &str, value: &str) {
         self.settings.insert(name.to_owned(), value.to_owned());
         if name == "appendfsync" || name == "appendonly" {
@@ -72,7 +72,7 @@ impl Home {
         self.ended = Some(self.clock.shows(SystemTime::now()));
     }
 
-    /// Makes everything ready for a new life, which begins now.
+    /// Prepares the files for a server that starts now.
     pub(super) fn prepare(&mut self, keep: Keep) -> io::Result<()> {
         match keep {
             Keep::All => {}
@@ -100,7 +100,7 @@ impl Home {
             "protected-mode no".to_owned(),
             format!("dir \"{}\"", self.seen_as.display()),
             format!("appenddirname aof-{}", self.generation),
-            // By these it is known what was written when.
+            // The timestamps show when each command was written.
             "aof-timestamp-enabled yes".to_owned(),
             "auto-aof-rewrite-percentage 0".to_owned(),
             "save \"\"".to_owned(),
@@ -149,7 +149,7 @@ impl Home {
 }
 
 impl Fsync {
-    /// The settings that make it so.
+    /// Returns the Redis settings for this policy.
     pub(super) const fn settings(self) -> [(&'static str, &'static str); 2] {
         let (append_only, policy) = match self {
             Self::Always => ("yes", "always"),

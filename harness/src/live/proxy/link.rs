@@ -1,4 +1,4 @@
-//! One client's way to one node.
+//! The proxy between one client and one node.
 
 use std::fmt;
 use std::future;
@@ -42,9 +42,9 @@ pub enum Connections {
 /// [`inject`](Self::inject), [`Match`] and [`Fault`]). Without a fault it hands on all bytes as
 /// they are.
 ///
-/// What the client sees of the server: a server that is killed closes the connection; while the
-/// server is down, connections are accepted and reset. A request that is still delayed or held is
-/// lost if the server ends before it is due, but not if only the client does.
+/// If the server is killed, the client's connection closes. While the server is down, connections
+/// are accepted and reset. A delayed or held request is lost if the server ends before it is due,
+/// but not if only the client does.
 ///
 /// Not carried as they should be: TLS, and commands without exactly one reply (`CLIENT REPLY`,
 /// `MONITOR`). Subscriptions work as long as their connection sends nothing else.
@@ -204,8 +204,7 @@ impl Link {
     /// Ends all faults: rules are released, delays and cuts are gone, and new and hanging
     /// connections pass.
     ///
-    /// What was lost stays lost: a connection on which something was dropped in silence stays
-    /// silent.
+    /// Lost data stays lost: a connection that silently dropped a frame stays silent.
     ///
     /// # Errors
     ///
@@ -227,7 +226,7 @@ impl Link {
         self.shared.recorder.of_link(client, node)
     }
 
-    /// Forgets what was told so far, on all links of the same network.
+    /// Clears the log for all links of the same network.
     pub fn clear_log(&self) {
         self.shared.recorder.clear();
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::LOOK_EVERY;
 use crate::live::record::Recorder;
 
-/// A thread that wants to run every few milliseconds and does not for so long: so does nothing
-/// else.
+/// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
+/// stalled.
 const MIN_STALL: Duration = Duration::from_millis(12);
 
 /// Its thread ends when it is dropped.

@@ -1,5 +1,4 @@
-//! What may be demanded under a plan. A plan of one's own names a scenario, but may have any
-//! faults.
+//! The guarantees that apply under a plan. A custom plan names a scenario, but may have any faults.
 
 use super::{Breaks, HUNG_TTL_MS, Scenario};
 use crate::live::plan::{Fault, Plan};

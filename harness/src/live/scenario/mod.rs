@@ -121,7 +121,7 @@ pub enum Breaks {
     Keys,
 }
 
-/// What a scenario tests on real servers, besides the faults of its plan.
+/// The behaviour that a scenario tests on real servers, besides the faults of its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Focus {
     Faults,
@@ -160,7 +160,7 @@ enum Timing {
 #[derive(Clone, Copy, Debug)]
 struct Stage {
     shape: Shape,
-    /// How long a fault that lasts does so.
+    /// The duration of a lasting fault.
     lasts_ms: u32,
 }
 
@@ -188,8 +188,8 @@ impl Stage {
         (0..=self.shape.nodes / 2).map(fault).collect()
     }
 
-    /// Another program has the key on as many nodes as leave a majority without one to spare: then
-    /// the votes that a holder needs are those that it has.
+    /// Lets another program occupy the key until only a bare majority of nodes is free, so that a
+    /// holder needs every vote it has.
     fn no_vote_to_spare(&self) -> Vec<Fault> {
         let nodes = self.shape.nodes / 2 + 1..self.shape.nodes;
         nodes
@@ -355,7 +355,7 @@ impl Scenario {
             _ if self.breaks_fences => liveness,
             Breaks::Nothing => Invariants::ALL,
             Breaks::Memory if caps.contains(&Cap::Guard) => Invariants::ALL,
-            // A number that went with the node may be handed out again.
+            // A fencing token that the node has lost may be issued again.
             Breaks::Memory => liveness.with(Invariant::NoGhost),
             Breaks::Keys => fences,
         }

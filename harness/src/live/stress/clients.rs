@@ -23,7 +23,7 @@ use super::{Counts, Finding, StressBug, heap, witness};
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a node may take to answer.
 const NODE_TIMEOUT: Duration = Duration::from_millis(300);
-/// How often the numbers are told.
+/// The interval between progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// How long a task that has nothing more to do may take to end.
 const MAX_ENDED: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ pub(super) const STOP: &str = "stop";
 /// Does what its standard input says, until that ends.
 ///
 /// # Errors
-/// If nobody reads what it tells, or what it is told makes no sense.
+/// If stdout is closed, or the input is invalid.
 pub fn run() -> io::Result<()> {
     let mut first = String::new();
     io::stdin().lock().read_line(&mut first)?;

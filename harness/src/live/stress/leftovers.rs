@@ -1,4 +1,4 @@
-//! Finds leaks after all clients have ended: nothing may be.
+//! Checks that nothing has leaked after all clients have ended.
 
 use std::sync::Arc;
 use std::thread;
@@ -88,7 +88,7 @@ fn waned(
     }
 }
 
-/// How many clients a node has beside who asks.
+/// Returns the number of connections to a node, excluding the one that asks.
 fn connections(node: &(dyn Node + 'static)) -> Result<usize, RunError> {
     let list: String = node.query(&["CLIENT", "LIST"])?;
     Ok(list.lines().count().saturating_sub(1))

@@ -8,9 +8,9 @@ const WARM_PERCENT: u32 = 40;
 /// Into how many stretches the rest is divided.
 const STRETCHES: u32 = 6;
 
-/// The memory of the clients' process: once it is warm, the time is divided into stretches, and of
-/// each counts the lowest figure. What leaks grows from each to the next; what is high once and
-/// stays, as buffers that had to hold what a node did not answer, grows once.
+/// The memory use of the clients' process. After the warm-up, the run is divided into stretches,
+/// and the lowest sample of each counts. A leak grows in every stretch, whereas a buffer that
+/// filled while a node was silent grows only once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     /// Resident bytes in the first stretch and in the last.
@@ -32,8 +32,7 @@ impl Memory {
     /// Before this, clients still make connections that they did not need so far: what was
     /// allocated grows for a minute or two, and then no more.
     pub const LONG: Duration = Duration::from_secs(5 * 60);
-    /// How much what is allocated may grow in a stretch for no reason: locks on their way are never
-    /// the same number.
+    /// The growth per stretch that counts as noise, because the number of pending locks varies.
     pub const NOISE: u64 = 192 << 10;
     /// How much it may grow for each acquire: an eighth of the state of one lock.
     pub const FOR_ACQUIRE: u64 = 64;
@@ -80,8 +79,8 @@ impl Memory {
         Self::NOISE + Self::FOR_ACQUIRE * self.acquires + Self::FOR_CLIENT * self.clients as u64
     }
 
-    /// Whether no more was, if the run was long; and the system gave no more than half as much
-    /// again.
+    /// Returns whether resident memory grew by at most half and, in a long run, the heap's growth
+    /// stayed within the tolerance.
     #[must_use]
     pub const fn is_flat(&self) -> bool {
         let (warm, end) = self.resident;
@@ -141,7 +140,7 @@ mod tests {
         let up_and_down =
             seen(|at| (50 << 20) + ([0, 3, 6, 9, 4, 0][at.max(120) as usize / 30 - 4] << 20));
         assert!(up_and_down.is_flat(), "{up_and_down}");
-        // Peaks are none either.
+        // Peaks are not leaks either.
         let peaks = seen(|at| (50 << 20) + if at % 5 == 0 { 20 << 20 } else { 0 });
         assert!(peaks.is_flat(), "{peaks}");
     }

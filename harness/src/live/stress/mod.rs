@@ -126,7 +126,7 @@ pub struct Counts {
     pub losses: u64,
     /// Locks that were handed from one client to another.
     pub handovers: u64,
-    /// Clients that went, another of which came.
+    /// Clients that were replaced by new ones.
     pub replaced: u64,
     /// Writes that the resources let in.
     pub writes: u64,
@@ -154,7 +154,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Why it says nothing, if it does not: there was nothing to see.
+    /// Returns why the run is inconclusive, if it is.
     #[must_use]
     pub fn unknown(&self) -> Option<&'static str> {
         match self.counts {
@@ -166,7 +166,7 @@ impl Outcome {
     }
 }
 
-/// Carries it out; `tell` is told from time to time how far it is.
+/// Runs the stress test, and calls `tell` periodically with its progress.
 ///
 /// # Errors
 /// [`RunError`] if it could not be carried out.
@@ -243,7 +243,7 @@ impl<T: FnMut(&Counts)> Run<'_, T> {
                     let (resident, at) = (clients.resident()?, began.elapsed());
                     let Counts { heap, acquires, .. } = counts;
                     self.samples.push(Sample { at, resident, heap, acquires });
-                    // It would be kept for somebody to read it.
+                    // The log would otherwise keep growing.
                     self.network.link(0, 0).clear_log();
                 }
             }

@@ -48,7 +48,7 @@ impl Clients {
         let (program, words) = stress.command.split_first().ok_or_else(missing)?;
         let mut command = Command::new(program);
         command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
-        // What counts is what is kept, not how many heaps threads happen to meet in.
+        // Use one arena, so that memory use does not depend on how threads are spread over arenas.
         command.env("MALLOC_ARENA_MAX", "1");
         let mut process = Process::start(command)?;
         let pipes = (process.child().stdin.take(), process.child().stdout.take());
@@ -114,7 +114,7 @@ impl Clients {
         drop(self.steps.take());
     }
 
-    /// All of them stand still, as they would on a machine that does, and go on.
+    /// Pauses all clients, as a stalled machine would, and then resumes them.
     pub(super) async fn stand_still(&mut self, lasts: Duration) -> Result<(), RunError> {
         self.process.pause()?;
         tokio::time::sleep(lasts).await;

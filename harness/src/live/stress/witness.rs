@@ -1,11 +1,10 @@
 //! Looks on the nodes for locks that clients rely on: a majority of nodes has the key of each
 //! holder, and nobody else can lock them.
 //!
-//! The lease's token is what a node has that is registered for its fence: if the key had become
-//! somebody else's, the number would be larger. (Other nodes that have the token count as well,
-//! whatever their number: nobody else can lock them.) Each node is asked twice. One that has not
-//! the token in either answer had it at no time in between, because a token that has gone from a
-//! node does not come back: so all of those had it not at the same moment.
+//! The lease's token is the one on a node that stores its fence: if the key had changed owner, the
+//! fence would be larger. (Other nodes with that token count too, whatever their fence, since no
+//! other client can lock them.) Each node is polled twice. A removed token never returns, so all
+//! nodes that lack it in both answers lacked it at the same moment.
 
 use std::time::Duration;
 
@@ -132,13 +131,13 @@ mod tests {
         let twice = |seen: &[Seen]| bare(7, seen, seen);
         let nothing = || Seen::Nothing;
         assert_eq!(twice(&[token("a", 7), token("a", 7), nothing(), nothing(), Seen::Withheld]), 2);
-        // Whatever its number, it has the token.
+        // A node with the token counts, regardless of its fence.
         assert_eq!(twice(&[token("a", 7), token("a", 9), token("a", 3)]), 0);
         assert_eq!(twice(&[token("a", 7), token("b", 8), token("b", 8)]), 2);
         assert_eq!(twice(&[nothing(), nothing(), nothing()]), 3);
         // No node is registered for it: nobody knows whose the keys are.
         assert_eq!(twice(&[token("b", 8), token("b", 8), nothing()]), 1);
-        // What came meanwhile may have been on its way.
+        // A token that appears between two polls may have been in flight.
         assert_eq!(bare(7, &[nothing(), token("a", 7)], &[token("a", 7), nothing()]), 0);
     }
 }

@@ -131,7 +131,7 @@ impl Wire<'_> {
 
     fn note_messages(&self, acquires: &[Acquire], note: &mut impl FnMut(Duration, Process, What)) {
         let nodes = self.nodes();
-        // What was asked for last with each token, by client and node.
+        // The latest request with each token, by client and node.
         let mut before: HashMap<_, Asked> = HashMap::new();
         for (message, logged) in (0..).zip(self.log).filter(|(_, logged)| logged.node < nodes) {
             if self.resource_of(&logged.command).is_none() {

@@ -12,11 +12,11 @@ use super::nodes::{Key, Nodes};
 const LONG: Duration = Duration::from_secs(120);
 /// The ttl of locks that are to end by themselves.
 const SHORT_MS: u32 = 500;
-/// How long a lock is waited for that is not given back.
+/// How long a client waits for a lock that is not released.
 const BRIEF: Duration = Duration::from_millis(300);
-/// How often something is looked for.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
-/// A client that stands still is given this long to show that it does not.
+/// How long a paused client is watched for signs of activity.
 const STILL: Duration = Duration::from_millis(300);
 
 /// The name and the text of every rule, in the order in which they are tried.
@@ -239,7 +239,7 @@ impl Trial<'_> {
         let grant = holder.take(&resource, LONG).await?;
         let answer = other.adapter.acquire(&resource, LONG, Duration::ZERO, self.patience).await?;
         match answer.outcome {
-            // What a release of either would do now, nobody knows.
+            // The effect of releasing either lock is now undefined.
             Ok(_) => Err(wrong(
                 "the lock was granted to a second client while the first one held it",
                 "reply with `ok` false and kind \"contended\" if another client holds the lock",
@@ -505,14 +505,14 @@ impl Trial<'_> {
         let started = self.client_of(&nowhere).await;
         let mut client = match started {
             Ok(client) => client,
-            // Refused at init: an answer, too.
+            // Rejecting `init` is a valid answer too.
             Err(Trouble::Wrong { seen, .. }) if seen.starts_with("init is refused") => {
                 return Ok(Found::Kept);
             }
             Err(trouble) => return Err(trouble),
         };
         let asked = client.adapter.acquire(&fresh(), LONG, Duration::ZERO, self.patience).await;
-        // Some libraries wait for nodes for ever. They do so under test, too, where it is told.
+        // Some libraries wait for nodes forever. The scenarios report that.
         if let Err(error @ AdapterError::Hung { .. }) = asked {
             return Ok(Found::Note(error.to_string()));
         }
@@ -597,7 +597,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// On how many nodes the key still is when patience is over; nothing, once it is on none.
+    /// Waits for the key to disappear. On a timeout, returns how many nodes still have it.
     async fn left_of(&mut self, key: &str) -> Result<Option<usize>, Trouble> {
         let until = Instant::now() + self.patience;
         loop {
