@@ -148,7 +148,7 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
         let message = format!("lock {lock} is held by another client");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
     }
-    // A look only reads, so it would miss many of these errors.
+    // An inspection only reads, so it would miss many of these errors.
     if error.votes().is_some_and(Votes::has_answered_error) {
         return error.into();
     }

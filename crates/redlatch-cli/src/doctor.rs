@@ -25,7 +25,7 @@ struct Document<'a> {
     version: u32,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
-    /// The same under the names of commit c9ff9eb.
+    /// The diagnostics again, with the field names of commit c9ff9eb.
     findings: Vec<serde_json::Value>,
 }
 
@@ -38,7 +38,7 @@ struct NodeDocument<'a> {
     latency_us: Option<u64>,
     /// How far the node's clock is ahead of this machine's; null if it does not say.
     clock_ahead_us: Option<i64>,
-    /// How wrong that may be.
+    /// The maximum error of `clock_ahead_us`.
     clock_uncertainty_us: Option<u64>,
 }
 

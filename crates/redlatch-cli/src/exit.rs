@@ -82,7 +82,7 @@ pub(crate) struct Failure {
     /// Whether most nodes refuse the login or a right.
     pub(crate) is_denied: bool,
     message: String,
-    /// What each node answered.
+    /// The answer of each node.
     pub(crate) nodes: Vec<String>,
 }
 

@@ -59,7 +59,7 @@ struct Runner {
     keeps_nodes: bool,
     max_release: Duration,
     supervisor: Supervisor,
-    /// Whether it has had a lock.
+    /// Whether this runner has held a lock before.
     has_run: bool,
     log: Log,
 }
@@ -162,7 +162,8 @@ impl Runner {
         }
     }
 
-    /// Runs the command until it ends or the lock is lost. The wait for the lock had `begun` then.
+    /// Runs the command until it ends or the lock is lost. The wait for the lock started at
+    /// `begun`.
     async fn run_command(&mut self, guard: &Guard, begun: Instant) -> Result<Ended, Failure> {
         self.has_run = true;
         let fence = guard.fence().map(|fence| format!(", with fence {fence}")).unwrap_or_default();

@@ -263,7 +263,8 @@ impl Builder {
         Self { ask_timeout, ..self }
     }
 
-    /// For the command, whose first lock is its only one: see [`NodeList::with_first_wait`].
+    /// Sets the first lock's wait, for the CLI, which takes only one lock. See
+    /// [`NodeList::with_first_wait`].
     #[doc(hidden)]
     pub fn first_wait(self, first_wait: Duration) -> Self {
         Self { first_wait, ..self }

@@ -57,8 +57,8 @@ pub(crate) struct Inner {
     pub(crate) adjust_options: Option<AdjustOptions>,
 }
 
-/// How many of the client's own locks a call that does not wait looks through to explain its error.
-/// The engine stands still meanwhile, and such calls may fail thousands of times a second.
+/// The maximum number of this client's locks that a non-waiting call searches to explain its error.
+/// The search blocks the engine, and such calls may fail thousands of times a second.
 const QUICK_SEARCH: usize = 256;
 /// How long the first acquire waits for connections before its attempt begins.
 const MAX_COLD_WAIT: Duration = Duration::from_secs(2);
@@ -258,7 +258,7 @@ impl Redlatch {
         held.iter().map(|resources| resources.without_prefix(key_prefix)).collect()
     }
 
-    /// Whether the client has released all its locks, but for nodes that do not answer.
+    /// Whether the client has released all its locks, except on nodes that do not answer.
     #[doc(hidden)]
     #[must_use]
     pub fn is_idle(&self) -> bool {
@@ -336,7 +336,7 @@ impl Redlatch {
         })
     }
 
-    /// Completes the options of a call by the defaults of the client.
+    /// Fills in unset options from the client's defaults.
     pub(crate) fn options(&self, options: impl Into<Options>) -> Options {
         options.into().or(&self.inner.defaults)
     }
@@ -348,7 +348,7 @@ impl Redlatch {
         }
     }
 
-    /// Lets time pass on any executor. Fails if the client is closed then.
+    /// Sleeps on any executor. Fails if the client is closed afterwards.
     pub(crate) async fn pause(&self, time: Duration) -> Result<(), Error> {
         if !time.is_zero() {
             self.spawn(async move { clock::sleep(time).await }).await?;
@@ -356,7 +356,7 @@ impl Redlatch {
         if self.inner.is_closed.load(Ordering::Relaxed) { Err(Error::Closed) } else { Ok(()) }
     }
 
-    /// Goes on with a lock under other options, such as a longer ttl for its next extension.
+    /// Changes the options of a held lock, for example to a longer ttl for its next extension.
     pub(crate) fn with_options(&self, guard: Guard, options: &Options) -> Result<Guard, Error> {
         let (config, resources) = (options.config(self.inner.quorum)?, guard.resources().clone());
         let (lease, now) = (guard.into_lease(End::Continued)?, clock::now());
@@ -484,7 +484,7 @@ impl Redlatch {
         }));
     }
 
-    /// Adds who holds the lock to an error.
+    /// Adds the lock's holder to an error.
     #[doc(hidden)]
     pub async fn with_holder(&self, error: Error) -> Error {
         let mut error = self.with_own_lock(error, usize::MAX);

@@ -34,7 +34,7 @@ pub(crate) fn sleep(duration: Duration) -> Sleep {
     environment::with(|it| it.sleep(duration))
 }
 
-/// As that of tokio.
+/// Runs a future with a time limit, like `tokio::time::timeout`.
 pub(crate) async fn timeout<F: Future>(
     duration: Duration,
     future: F,

@@ -14,7 +14,7 @@ use redlatch_types::{Resources, Vote};
 pub struct Diagnostic {
     /// The name of the node; `None` if the problem is about all of them.
     pub node: Option<Arc<str>>,
-    /// What is wrong.
+    /// The problem that was found.
     pub problem: Problem,
 }
 
@@ -23,7 +23,7 @@ pub struct Diagnostic {
 pub enum Severity {
     /// Locks are safe. There is something to improve.
     Advice,
-    /// It cannot be checked, because the node does not say.
+    /// The node does not report the information that the check needs.
     Unknown,
     /// Locks are less safe, or less available, than they should be.
     Warning,
@@ -114,11 +114,11 @@ pub enum Problem {
         /// How many the other one has.
         theirs: usize,
     },
-    /// The node usually needs too much of the time that it has to answer.
+    /// The node's median latency is too close to the node timeout.
     Slow {
         /// The median of several answers.
         latency: Duration,
-        /// The time that it has.
+        /// The time that the node has to answer.
         node_timeout: Duration,
     },
     /// Parts of the node's address have no effect. Clients in other languages may heed them.
@@ -148,7 +148,7 @@ pub enum Problem {
         /// The answer of the node.
         error: String,
     },
-    /// The user may not lock the resource with which nodes are tried.
+    /// The user may not lock the resource that the health check uses.
     NotTried {
         /// Its name, with the key prefix.
         resource: String,
@@ -233,7 +233,7 @@ impl Problem {
         self.describe().severity
     }
 
-    /// Returns the remedy.
+    /// Returns a hint on how to fix the problem.
     #[must_use]
     pub fn hint(&self) -> String {
         self.describe().hint

@@ -75,7 +75,7 @@ impl Engine {
         Arc::new(Self { runner: Runner::start(handle, inbox, messages), _alive: None })
     }
 
-    /// Fails in a child process of the one that has made the client.
+    /// Fails if the process was forked after the client was created.
     pub(crate) fn check_process(&self) -> Result<(), Error> {
         if !self.runner.is_forked() {
             return Ok(());
@@ -105,7 +105,7 @@ impl Engine {
         self.runner.change(|locks| locks.add(create))
     }
 
-    /// Extends the lock by `ttl`, or by its own. The channel closes if the lock is gone.
+    /// Extends the lock by `ttl`, or by its configured ttl. The channel closes if the lock is gone.
     pub(crate) fn extend(
         &self,
         id: LockId,
@@ -195,10 +195,10 @@ impl Drop for Engine {
     }
 }
 
-// The runner decides who takes the turns of the locks: a caller, or the loop.
+// The `Runner` decides whether a caller or the event loop runs the scheduler's next turn.
 //
-// A caller takes the turn itself if the loop sleeps and little is going on, which saves it a
-// change of thread. Otherwise the loop does, which sends larger batches:
+// A caller runs the turn if the loop is asleep and the load is low, which saves a thread switch.
+// Otherwise the loop runs it, and sends larger batches. The loop has these states:
 //
 //            a caller needs it              the runtime ends
 //   Asleep ────────────────────▶ Awake ─────────────────────▶ Closed
@@ -221,8 +221,8 @@ pub(crate) struct Runner {
     has_owner: AtomicBool,
 }
 
-/// Under one mutex, so that the loop cannot fall asleep between a caller's look at its activity and
-/// the caller's change, which then would have no turn.
+/// The scheduler and the loop's activity. They share a mutex, so that the loop cannot fall asleep
+/// after a caller has seen it awake, which would leave the caller's change unprocessed.
 struct State {
     locks: Scheduler,
     activity: Activity,
@@ -234,7 +234,7 @@ enum Activity {
     Asleep {
         until: Option<Instant>,
     },
-    /// It is about to take a turn.
+    /// The loop is about to take a turn.
     Awake,
     Closed,
 }
@@ -263,8 +263,8 @@ impl Runner {
         self.wake.notify_one();
     }
 
-    /// Whether this is the child of the process that has made the client. No thread works here, and
-    /// the locks and connections are those of the parent.
+    /// Whether the process was forked after the client was created. The child has no engine thread,
+    /// and the locks and connections belong to the parent.
     fn is_forked(&self) -> bool {
         self.process != std::process::id()
     }
@@ -276,7 +276,7 @@ impl Runner {
     /// Changes the locks, and takes the next turn or leaves it to the loop. Returns `None` if the
     /// runtime has ended.
     fn change<T>(&self, change: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
-        // Before the mutex: a thread that the child lacks may have held it during the fork.
+        // Check before locking: another thread may have held the mutex during the fork.
         if self.is_forked() {
             return None;
         }
@@ -392,16 +392,16 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     }
 }
 
-/// When the loop has to wake up. It goes on for a while if it `was_used`, because that is cheaper
-/// than waking it for the next lock.
+/// Returns when the loop has to wake up. A loop that `was_used` sets a timer even without locks,
+/// because that is cheaper than waking it for the next lock.
 fn next_wake(locks: &Scheduler, was_used: bool) -> Option<Instant> {
     let check = clock::now().saturating_add(CLOCK_CHECK);
     let next = locks.next_timer().map_or(check, |at| check.min(at));
     (was_used || !locks.is_empty()).then_some(next)
 }
 
-/// Wakes the callers of a turn, and writes its commands. That takes longer than the turn, so others
-/// need not wait for it.
+/// Unlocks the mutex, then wakes the callers and writes the commands of a turn. Both take longer
+/// than the turn, so they must not block other threads.
 fn unlock_and_flush(mut state: MutexGuard<'_, State>) {
     let (results, sockets) = state.locks.take_output();
     drop(state);

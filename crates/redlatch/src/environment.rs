@@ -16,7 +16,7 @@ pub use crate::stream::Stream;
 /// A timer.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
-/// The system as clients see it. Each method is that of the real one unless it is replaced.
+/// The system as clients see it. Each method uses the real system by default.
 pub trait Environment: Send + Sync {
     /// Reads the clock that measures validity. It counts suspended time, and never goes back.
     fn now(&self) -> Instant {

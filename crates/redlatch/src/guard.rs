@@ -254,7 +254,7 @@ impl fmt::Debug for Guard {
 pub struct LeaseView {
     fence: Option<Fence>,
     status: watch::Receiver<Status>,
-    /// Set when a view has returned that the lease is over, so that none returns otherwise later.
+    /// Set once a view has reported the lease as over, so that no view reports it as held later.
     was_seen_over: Arc<AtomicBool>,
 }
 

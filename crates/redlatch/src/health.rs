@@ -15,7 +15,7 @@ use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
 use crate::node::{Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo};
 
-/// How many timeouts of single questions the whole check of a node may take.
+/// The time limit for checking one node, as a multiple of the timeout for one request.
 const MAX_TIMEOUTS: u32 = 10;
 /// For how long a node's clock is read at most.
 const MAX_READING: Duration = Duration::from_secs(1);
@@ -41,11 +41,11 @@ pub struct HealthReport {
 pub struct NodeHealth {
     /// The name of the node.
     pub node: Arc<str>,
-    /// Name and version of the server, if it says so.
+    /// The name and version of the server, if it reports them.
     pub server: Option<String>,
     /// The median of several answers, if it answered.
     pub latency: Option<Duration>,
-    /// Its clock, if it says so.
+    /// The node's clock, if the node reports its time.
     pub clock: Option<ClockReading>,
 }
 
@@ -54,7 +54,7 @@ pub struct NodeHealth {
 pub struct ClockReading {
     /// By how many microseconds the node's clock is ahead; negative if it is behind.
     pub ahead_us: i64,
-    /// How wrong that may be: half of the round trip.
+    /// The maximum error of the reading: half of the round trip.
     pub uncertainty: Duration,
 }
 
@@ -231,8 +231,8 @@ impl Prober<'_> {
         }
     }
 
-    /// Returns the median latency, and the clock by the fastest answer. A node takes as long to say
-    /// that the user may not ask for its clock.
+    /// Returns the median latency, and the clock reading from the fastest answer. A permission
+    /// error still measures the latency.
     async fn read_clock(&self) -> Result<(Duration, Result<ClockReading, NodeError>), NodeError> {
         let (begin, wall) = (clock::now(), clock::wall());
         let mut latencies = Vec::with_capacity(READINGS);

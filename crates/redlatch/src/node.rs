@@ -293,7 +293,7 @@ impl Node {
         self.note_answer(connection, self.send_unnoted(connection, command).await)
     }
 
-    /// The same, for a caller that [notes the answer](Self::note_answer) itself.
+    /// Sends one command. The caller must [note the answer](Self::note_answer).
     pub(crate) fn send_unnoted(
         &self,
         connection: &Connection,
@@ -323,7 +323,7 @@ impl Node {
             {
                 self.disconnect(connection, Some(error.into()));
             }
-            // It was not sent.
+            // The command was not sent.
             Err(error) if error.kind() == redis::ErrorKind::Client => {}
             Ok(_) | Err(_) => self.note_alive(),
         }

@@ -34,7 +34,7 @@ pub(crate) struct Notifications {
     subscriptions: Box<[Subscription]>,
     /// The first half of every nonce of this client.
     client_id: OnceLock<u64>,
-    /// Marks that id.
+    /// The node list that marks the client id.
     list: NodeList,
     nonces: AtomicU64,
     waiters: Mutex<Waiters>,
@@ -69,7 +69,7 @@ struct Subscription {
 
 impl Subscription {
     const CLOSED: u64 = 0;
-    /// That of a node in memory.
+    /// The generation of an in-memory node.
     #[cfg(feature = "test-util")]
     const ALWAYS: u64 = u64::MAX;
 

@@ -1,7 +1,7 @@
 //! Whatever way a lock ends, the native client leaves nothing behind: no key on a node that can be
 //! reached, no connection, no thread. On real servers.
 //!
-//! What other Redlock clients get wrong here was found by experiment; the comments name them.
+//! The comments name other Redlock clients that were observed to fail in these cases.
 
 use std::future::{Future, pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -87,7 +87,7 @@ impl Held {
     }
 }
 
-/// R6. With redlock-rb and pottery such keys live for their full ttl (experiments B2, P4).
+/// R6. With redlock-rb and pottery such keys live for their full ttl.
 #[test]
 fn an_acquire_that_arrives_after_its_release_is_released_again() {
     in_virtual_time(async {
@@ -265,7 +265,7 @@ fn a_key_whose_reply_was_lost_is_released() {
     });
 }
 
-/// R4. With pottery 8 of 20 such rounds left a key on the slow node (experiments P2 to P4).
+/// R4. With pottery 8 of 20 such rounds left a key on the slow node.
 #[tokio::test]
 async fn a_slow_minority_keeps_nothing() {
     let nodes = Nodes::start(3);
@@ -308,7 +308,7 @@ async fn a_failed_acquire_leaves_no_key() {
 }
 
 /// R4, R6, R12. With redlock-rb the keys of two stalled nodes live for a minute, and keep everybody
-/// out (experiment B2).
+/// out.
 #[test]
 fn stalled_nodes_keep_nothing_when_they_go_on() {
     in_virtual_time(async {
@@ -778,7 +778,7 @@ fn an_unconfirmed_release_is_told_and_finished() {
 }
 
 /// R13, R12: the release of a lease that is over asks nobody in vain. node-redlock tries eleven
-/// times, for two seconds, and then throws (experiment E8).
+/// times, for two seconds, and then throws.
 #[test]
 fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
     in_virtual_time(async {

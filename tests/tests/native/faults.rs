@@ -1,6 +1,6 @@
 //! The native client among nodes that are down, hung, slow, broken or forgetful, on real servers.
 //!
-//! What other Redlock clients get wrong here was found by experiment; the comments name them.
+//! The comments name other Redlock clients that were observed to fail in these cases.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ fn assert_names_all<'a>(error: &Error, addresses: impl Iterator<Item = &'a Redis
 
 // Nodes that are down.
 
-/// R5, R8. redlock-rs and redlock-py fail here and leave their keys (experiments R1, P1).
+/// R5, R8. redlock-rs and redlock-py fail here and leave their keys.
 #[tokio::test]
 async fn a_dead_minority_changes_nothing() {
     for (nodes, dead) in [(3, 1), (5, 2)] {
@@ -93,7 +93,7 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
 }
 
 /// R13. node-redlock gives a lone client nothing in eleven tries, because the keys of its first try
-/// are in its way (experiment E3).
+/// are in its way.
 #[tokio::test]
 async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     let nodes = Nodes::start(3);
@@ -189,7 +189,7 @@ async fn a_node_that_forgot_does_not_vote() {
 
 // Nodes that hang.
 
-/// R8, R9. rslock waits for ever here (experiment R3), pottery until its own timeout, and
+/// R8, R9. rslock waits for ever here, pottery until its own timeout, and
 /// redlock-rb for each such node in turn.
 #[tokio::test]
 async fn a_hung_minority_is_not_waited_for() {
@@ -257,7 +257,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
     });
 }
 
-/// R8, R9. node-redlock never comes back from black holes, without a timeout of its own (E5).
+/// R8, R9. node-redlock never comes back from black holes, without a timeout of its own.
 #[test]
 fn when_all_nodes_are_black_holes_everything_ends() {
     in_virtual_time(async {
@@ -370,7 +370,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
 
 // Even numbers, and several contenders.
 
-/// R8: a tie is lost, and known to be. node-redlock never settles here (experiments E1, E1b).
+/// R8: a tie is lost, and known to be. node-redlock never settles here.
 #[tokio::test]
 async fn an_even_split_is_lost_and_ends() {
     for (count, options) in [2, 4]
@@ -478,7 +478,7 @@ fn a_retry_delay_of_zero_is_legal() {
     });
 }
 
-/// One attempt is made, however short the wait. pottery makes none (experiment P2).
+/// One attempt is made, however short the wait. pottery makes none.
 #[tokio::test]
 async fn no_wait_is_one_attempt() {
     let nodes = Nodes::start(3);
@@ -514,7 +514,7 @@ fn the_last_cause_is_reported() {
 
 // Validity.
 
-/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms (experiments E2, R2),
+/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms,
 /// and Redisson does not ask; rslock notices, and leaves its keys.
 #[test]
 fn replies_after_the_ttl_are_no_success() {
@@ -727,7 +727,7 @@ async fn a_flushed_lock_is_lost_with_the_next_extension() {
 }
 
 /// R15: the largest number of a majority alone would not do, if nodes count differently and
-/// majorities change (experiment F1).
+/// majorities change.
 #[tokio::test]
 async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
     let nodes = Nodes::start(3);

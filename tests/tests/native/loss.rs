@@ -1,6 +1,6 @@
 //! How the native client extends, renews and loses locks, on real servers.
 //!
-//! What other Redlock clients get wrong here was found by experiment; the comments name them.
+//! The comments name other Redlock clients that were observed to fail in these cases.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,8 +83,8 @@ async fn an_extension_never_shortens_a_key() {
     ends(guard.release()).await.expect("three nodes");
 }
 
-/// R10. redlock-rb, rslock and aioredlock delete the lock that they could not extend (experiments
-/// R4, B1); DistributedLock calls it lost.
+/// R10. redlock-rb, rslock and aioredlock delete the lock that they could not extend;
+/// DistributedLock calls it lost.
 #[test]
 fn a_failed_extension_leaves_the_lock_as_it_was() {
     in_virtual_time(async {
@@ -238,7 +238,7 @@ fn a_guard_that_was_over_is_not_valid_again() {
 
 // Renewal.
 
-/// R14. rslock never renews below half a second, and says that all was well (experiment R5).
+/// R14. rslock never renews below half a second, and says that all was well.
 #[test]
 fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
     in_virtual_time(async {
@@ -425,7 +425,7 @@ impl Trouble {
 }
 
 /// R11: work is stopped when its lock is lost, whatever it is that happened. node-redlock tells it
-/// a lifetime too late, or never, and does not come back (experiments E6, E7).
+/// a lifetime too late, or never, and does not come back.
 #[test]
 fn work_is_stopped_when_a_majority_is_lost() {
     in_virtual_time(async {

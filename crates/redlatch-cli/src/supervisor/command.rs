@@ -1,7 +1,7 @@
 //! Starts the command so that it cannot outlive redlatch.
 //!
-//! Both means for that need a process that runs our code, and between fork and exec only unsafe
-//! code can run. So redlatch starts itself again under another name.
+//! The launcher and the watchdog both need a process that runs our code, and only unsafe code can
+//! run between fork and exec. So redlatch starts itself again under another name.
 
 use std::env;
 use std::ffi::{OsStr, OsString};

@@ -27,10 +27,10 @@ pub(super) struct Family {
     /// The process group of the command, unless it is in ours or the group has ended.
     group: Option<Pid>,
     terminal: Terminal,
-    /// What was below redlatch before the command, such as the `tee` of `exec redlatch > >(tee)`.
+    /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
     strangers: Vec<Process>,
     watchdog: Option<Watchdog>,
-    /// The members that have had SIGTERM for themselves.
+    /// The members that were sent SIGTERM individually.
     asked: Vec<Option<Pid>>,
 }
 
@@ -41,9 +41,9 @@ pub(super) struct Member {
     group: Option<Pid>,
     name: String,
     ignores_interrupt: bool,
-    /// It is below another redlatch, which passes signals on to it.
+    /// The process is below another redlatch, which forwards signals to it.
     is_nested: bool,
-    /// It has made a session, or is in one that a member has made.
+    /// The process created a session, or is in one that a member created.
     pub(super) is_daemon: bool,
 }
 
@@ -122,7 +122,7 @@ impl Family {
                 supervisors.push(Some(process.pid));
             }
         }
-        // The command itself may make a session, and is no daemon for that.
+        // The command does not count as a daemon, even if it creates a session.
         let sessions = [own.and_then(|own| own.session), Some(self.command)];
         let member = |process: Process| Member {
             pid: Some(process.pid),
@@ -155,8 +155,8 @@ impl Family {
         self.terminate_rest(Signal::TERM);
     }
 
-    /// Asks what is left to end, after `signal` has ended the command or asked it to end. Nobody is
-    /// asked twice: some programs take that for an order to drop their work.
+    /// Asks the remaining members to end, after `signal` has ended the command or asked it to end.
+    /// No process is asked twice, because some programs then abandon their work.
     pub(super) fn terminate_rest(&mut self, signal: Signal) {
         let had_it = match self.terminal {
             Terminal::Absent if STOPS.contains(&signal) => self.group,
@@ -176,7 +176,7 @@ impl Family {
     }
 
     pub(super) fn kill(&self) {
-        // First those that are found, because the end of the command may hide them.
+        // Kill the members first, because they may be impossible to find once the command ends.
         self.members().iter().for_each(|member| member.signal(Signal::KILL));
         self.signal(Signal::KILL);
     }

@@ -33,7 +33,7 @@ use crate::signals::{self, STOPS, Signals, Terminal};
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long a signal that has arrived may take to reach the event loop.
 const SIGNAL_DELAY: Duration = Duration::from_millis(2);
-/// How often to look at the processes that are left, at first and at last. No signal tells that a
+/// The initial and maximum interval for polling the remaining processes. No signal reports that a
 /// worker has become a daemon.
 const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
 /// Signals that end a program, with any exit code. HUP often means that it reads its settings.
@@ -56,7 +56,7 @@ pub(crate) struct Supervisor {
 /// The end of a command that has kept its lock.
 pub(crate) struct Ended {
     pub(crate) exit: Exit,
-    /// The signal that asked it, or what it had started, to stop.
+    /// The signal that asked the command or its descendants to stop.
     pub(crate) stopped_by: Option<Signal>,
 }
 

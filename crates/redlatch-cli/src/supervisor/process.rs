@@ -8,16 +8,16 @@ use crate::signals::is_in;
 
 pub(super) struct Process {
     pub(super) pid: Pid,
-    /// With the pid, it names a process for good.
+    /// The start time. Together with the pid, it identifies a process uniquely.
     pub(super) started: u64,
     /// These are `None` outside of our namespace of pids.
     pub(super) parent: Option<Pid>,
     pub(super) group: Option<Pid>,
     pub(super) session: Option<Pid>,
     pub(super) name: String,
-    /// As the jobs in the background of a script do.
+    /// Whether the process ignores SIGINT, as the background jobs of a script do.
     pub(super) ignores_interrupt: bool,
-    /// It is a zombie, and maybe nobody will ever ask how it has ended.
+    /// Whether the process is a zombie, which may never be reaped.
     pub(super) has_ended: bool,
 }
 

@@ -90,7 +90,7 @@ impl ClientDialect {
     }
 }
 
-/// The error for an answer that no command of ours has.
+/// Returns the error for an answer that does not fit the command.
 pub(crate) fn unexpected() -> NodeError {
     NodeError::new("unexpected answer")
 }

@@ -52,7 +52,7 @@ impl Status {
     }
 }
 
-/// Decides everything about a lock. It keeps the errors of nodes as text.
+/// The state machine that makes all decisions for a lock. It stores node errors as text.
 pub(crate) type LockSession = Session<Arc<str>>;
 
 pub(crate) struct ManagedLock {
@@ -65,7 +65,7 @@ pub(crate) struct ManagedLock {
     /// Receives notifications while the lock is being acquired, if it may wait.
     waiter: Option<Waiter>,
     status: watch::Sender<Status>,
-    /// Set when a guard has returned that its lease is over.
+    /// Set once a guard has reported that its lease is over.
     was_seen_over: Arc<AtomicBool>,
     /// The call that waits for its turn.
     call: Option<Call>,
@@ -76,23 +76,23 @@ pub(crate) struct ManagedLock {
     answer_due: Vec<Option<Instant>>,
     /// When to renew for the first time, if that is before the session would do it.
     renew_at: Option<Instant>,
-    /// Only late replies are missing. The engine does not count such a lock.
+    /// Whether the lock only waits for late replies, and no longer counts as active.
     pub(crate) is_lingering: bool,
     /// When the engine handles the next timeout of this lock.
     pub(crate) timer: Option<Instant>,
-    /// The load that the engine knows of.
+    /// The load that the scheduler last recorded for this lock.
     pub(crate) counted: Load,
-    /// The line of waiters in which it stands.
+    /// The local queue of waiters that this lock is in.
     pub(crate) line: Option<u64>,
     metrics: LockMetrics,
     span: trace::Span,
 }
 
-/// A call of the application. The session gets it when the nodes have room for its commands, so
-/// that waiting on our side does not use up their time.
+/// A call from the application. The session receives it once the nodes have capacity, so that time
+/// in the backlog does not count against the node timeout.
 pub(crate) enum Call {
     Acquire(Acquire),
-    /// By this ttl, or by the lock's own.
+    /// Extends by this ttl, or by the lock's configured ttl.
     Extend(Option<Ttl>),
     Release,
 }
@@ -162,7 +162,8 @@ impl ManagedLock {
         self.session.lease().is_some() && self.resources().names().any(|name| name == resource)
     }
 
-    /// The work that the nodes have with this lock. Silent ones do not count: they hold up no lock.
+    /// Returns the load that this lock puts on the nodes. Silent nodes do not count, because they
+    /// delay no lock.
     pub(crate) fn load(&self) -> Load {
         let nodes = self.context.nodes.iter().zip(&self.answer_due);
         match nodes.filter(|(node, due)| due.is_some() && !node.is_silent()).count() {
@@ -180,7 +181,7 @@ impl ManagedLock {
         self.call.is_none() && self.session.is_quiet()
     }
 
-    /// Whether it was to be released, and no majority has confirmed that.
+    /// Whether a release was requested that no majority has confirmed.
     pub(crate) fn is_unreleased(&self) -> bool {
         let confirmed = || self.session.responses().filter(|it| *it == Response::Accepted).count();
         matches!(self.call, Some(Call::Release))
@@ -196,8 +197,8 @@ impl ManagedLock {
         }
     }
 
-    /// Releases the lock, or gives up to acquire it. There is no caller if its guard, or the future
-    /// that would have returned one, was dropped. Returns `false` if that changes nothing.
+    /// Releases the lock, or cancels its acquire. `caller` is `None` if the guard or the acquire
+    /// future was dropped. Returns `false` if nothing changes.
     pub(crate) fn release(&mut self, caller: Option<Caller<()>>) -> bool {
         self.releaser = caller.or(self.releaser.take());
         match self.call.replace(Call::Release) {
@@ -269,7 +270,7 @@ impl ManagedLock {
         true
     }
 
-    /// When an acquire that waits for its turn has just the time for one attempt.
+    /// Returns the latest start that leaves a delayed acquire enough time for one attempt.
     fn start_by(&self) -> Option<Instant> {
         let Some(Call::Acquire(Acquire { options, since, .. })) = &self.call else { return None };
         let wait = if options.max_wait().is_zero() { Options::WAIT } else { options.max_wait() };
@@ -404,7 +405,7 @@ impl ManagedLock {
         }
     }
 
-    /// Shows the guard what the session says.
+    /// Publishes the session's status to the guard.
     fn update_status(&mut self) {
         let current = Status::of(&self.session);
         let is_held = matches!(current, Status::Held { .. });
@@ -423,7 +424,7 @@ impl ManagedLock {
     }
 
     fn report(&mut self, event: Event, active: usize, results: &mut Results) {
-        // Also while it waits: the doctor has to see a standby that has never had the lock.
+        // Waiters register too, so that `doctor` sees a standby that has never held the lock.
         if let Event::Granted(_) | Event::Extended(_) | Event::Retrying { .. } = event {
             self.context.settings.register(self.session.config().ttl().as_duration());
         }
@@ -442,7 +443,7 @@ impl ManagedLock {
             Event::Failed { cause, .. } => {
                 self.fail_acquire(Error::of(cause, self.resource_names(), self.votes()));
             }
-            // A renewal is no answer to a longer extension that still waits for its turn.
+            // A renewal does not complete a longer extension that is still in the backlog.
             Event::Extended(_) if matches!(self.call, Some(Call::Extend(Some(_)))) => {}
             Event::Extended(_) => {
                 for caller in self.extenders.drain(..) {
@@ -462,8 +463,8 @@ impl ManagedLock {
         }
     }
 
-    /// Listens for the lock's turn, where the client can subscribe. The session polls the other
-    /// nodes.
+    /// Listens for notifications from the nodes that allow subscriptions. The session polls the
+    /// other nodes.
     fn wait(&mut self) {
         let Some(waiter) = &mut self.waiter else { return };
         let subscribed = waiter.wait(self.id);
@@ -530,10 +531,8 @@ impl ManagedLock {
     }
 }
 
-// Spreads renewals over time. Otherwise, locks that were acquired together would always be renewed
-// together.
-
-/// With fewer locks, renewing them together does not matter.
+/// The number of active locks at which the engine starts to spread renewals over time. Otherwise,
+/// locks that were acquired together would always be renewed together.
 pub(crate) const MIN_LOCKS_TO_SPREAD: usize = 16;
 /// Renewals happen at this many instants per renewal interval. Those at the same instant travel in
 /// one write per node.
@@ -548,7 +547,7 @@ pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Opt
     let slot = (interval / SLOTS).max(1);
     // The locks of one client share the first half of their nonces. The end is random.
     let [.., random] = lease.token.nonce();
-    // One slot less than there are, because the next multiple is up to a slot away.
+    // Leave out the last slot, because rounding up adds up to one slot.
     let number = u64::from(random) % (SLOTS - 1);
     let at = now.as_nanos().checked_add(number * slot)?.checked_next_multiple_of(slot)?;
     (at < now.as_nanos() + interval).then(|| Instant::ZERO.saturating_add(Duration::from_nanos(at)))

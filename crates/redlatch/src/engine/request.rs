@@ -27,7 +27,7 @@ use crate::node::{Connection, NodeError, NodeErrorKind, Parts, Recipient, Socket
 /// How a command has ended.
 pub(crate) type Outcome = Result<(Reply, Hints), NodeError>;
 
-/// What leaves the engine: the commands of all locks, and the results of their calls.
+/// The engine's output: the commands of all locks, and the results of their calls.
 pub(crate) struct Outbox {
     handle: Handle,
     inbox: Inbox,
@@ -46,19 +46,19 @@ pub(crate) struct Requests {
 
 struct Request {
     command: Command,
-    /// From the first try on.
+    /// The way the script is called. Set when the command is first sent.
     call: Option<Call>,
-    /// `None` while it is being made. It stays open until the answer is there.
+    /// `None` while connecting. Keeps the connection open until the answer arrives.
     connection: Option<Connection>,
     /// A connection broke after the command was sent.
     is_repeated: bool,
     /// The node may have run an earlier try.
     may_have_run: bool,
-    /// It is a release, and its slot of a Redis Cluster is being moved.
+    /// The command is a release whose Redis Cluster slot is being migrated.
     is_moving: bool,
-    /// A batch has not answered it.
+    /// A batch gave no result for the command, so it must be sent separately.
     is_alone: bool,
-    /// The node runs it after all other commands of this lock that it has got.
+    /// The node runs this command after all others that this lock has sent to it.
     is_last: bool,
     /// An equal release that was not sent, and gets the same answer.
     twin: Option<CommandId>,
@@ -128,17 +128,18 @@ impl Requests {
         None
     }
 
-    /// A release that was held up must not put its waiter into a queue after the wait (R18).
+    /// Removes the queue position from pending releases, so that a delayed release cannot queue a
+    /// waiter that has stopped waiting (R18).
     pub(crate) fn end_wait(&mut self) {
         for request in &mut self.pending {
             if let Op::Release { position, .. } = &mut request.command.op {
-                // It was sent with its position, so it stands for no release that leaves the queue.
+                // A release sent with a position cannot replace one that leaves the queue.
                 request.is_last &= position.take().is_none();
             }
         }
     }
 
-    /// Sends the command, or connects first. The next step arrives as a message, also an error.
+    /// Sends the command, or connects first. Progress and errors both arrive as messages.
     fn send(&mut self, mut request: Request, outbox: &mut Outbox) {
         let (lock, id) = (self.lock, request.command.id);
         request.task = self.try_send(&mut request, outbox).unwrap_or_else(|error| {
@@ -286,8 +287,8 @@ impl Request {
             .then(|| Err(NodeError::new("the acquire had ended before the node could run it")))
     }
 
-    /// The first try may have set the key that a second one finds, or deleted the one that it
-    /// misses.
+    /// Reinterprets the rejection of a resent command. The first try may have set the key that the
+    /// second finds, or deleted the key that it misses.
     fn interpret(&self, dialect: ClientDialect, reply: Reply) -> Result<Reply, NodeError> {
         let is_doubtful = self.may_have_run && matches!(reply, Reply::Rejected { .. });
         match (dialect, self.command.op) {
@@ -320,15 +321,14 @@ impl Outbox {
     }
 }
 
-// A command as the bytes for a socket. They are the same for all nodes of one dialect, so it is
-// encoded once, into buffers that are used again.
-
+/// A command encoded for a socket. The bytes are the same for all nodes of one dialect, so the
+/// command is encoded once, into reusable buffers.
 #[derive(Default)]
 pub(crate) struct Packed {
     of: Option<(LockId, Dialect, Op)>,
     bytes: Vec<u8>,
     parts: Parts,
-    /// For the numbers and keys of its arguments.
+    /// Scratch space for the numbers and keys in the arguments.
     buffer: Vec<u8>,
 }
 
@@ -352,7 +352,7 @@ impl Packed {
         put_array(&mut self.bytes, args.len());
         args.iter().for_each(|arg| put_bulk(&mut self.bytes, arg));
         self.parts.clear();
-        // A later attempt most likely finds the lock taken, which a batch does not answer.
+        // A retry most likely finds the lock contended, and a batch gives no result in that case.
         if !matches!(op, Op::Acquire { token, .. } if token.attempt() > 1) {
             self.parts.push(args);
         }
@@ -363,15 +363,13 @@ impl Packed {
         &self.bytes
     }
 
-    /// Returns its form in a batch, if it can be in one.
+    /// Returns the command in batch form, if it can be batched.
     pub(super) fn parts(&self) -> Option<&Parts> {
         Some(&self.parts).filter(|parts| !parts.is_empty())
     }
 }
 
-// The results that callers get when a turn is over.
-
-/// Gets the result of a call.
+/// The channel that delivers the result of a call.
 pub(crate) type Caller<T> = oneshot::Sender<Result<T, Error>>;
 
 /// Sends the result to a caller, which may be gone.

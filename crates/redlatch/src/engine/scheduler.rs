@@ -32,7 +32,7 @@ pub(super) struct Scheduler {
     active: usize,
     lingering: usize,
     backlog: Backlog,
-    /// How many locks the latest turn has settled, unless it had none.
+    /// The number of locks that the latest non-empty turn settled.
     last_turn: usize,
 }
 
@@ -218,17 +218,15 @@ impl Scheduler {
     }
 }
 
-// Calls that wait on our side: while the nodes are busy, or behind other waiters for one lock.
-//
-// Each entry stands for a future or a guard of the application, which is what bounds them.
-
-/// The sum of all [`Load`]s at which calls wait: 512 calls, which a node answers in 10 ms.
+/// The sum of all [`Load`]s at which new calls wait in the backlog: 512 calls, which a node answers
+/// in 10 ms.
 const MAX_LOAD: usize = 512 * Load::Majority as usize;
-/// How many waiters for one lock ask the nodes. The others join the queues when these leave, early
-/// enough to keep their places.
+/// The maximum number of local waiters for one lock that contact the nodes. The others join the
+/// nodes' queues as these leave, early enough to keep their queue positions.
 const MAX_ASKING: usize = 16;
 
-/// The nodes that a lock waits for. Slow ones may fall behind, but not without a limit.
+/// The weight of a lock, by how many nodes owe it an answer. A minority counts a little, so that
+/// slow nodes cannot fall behind without limit.
 #[derive(Clone, Copy)]
 pub(crate) enum Load {
     None = 0,
@@ -236,6 +234,8 @@ pub(crate) enum Load {
     Majority = 16,
 }
 
+/// Calls that wait in the client, while the nodes are busy or behind other waiters for one lock.
+/// Each entry belongs to a future or a guard of the application, which bounds their number.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// Extensions and releases. They come first: their leases are running out.
@@ -288,7 +288,7 @@ impl Backlog {
         self.load = self.load + new as usize - old as usize;
     }
 
-    /// Whether so many answers are on their way that larger batches pay.
+    /// Whether enough requests are pending to make larger batches worthwhile.
     pub(super) const fn is_busy(&self) -> bool {
         self.load > 2 * Load::Majority as usize
     }

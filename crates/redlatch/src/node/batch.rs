@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use super::inbox::Progress;
 use super::resp::{put_array, put_bulk, put_number};
 
-/// How many batches are sent as single commands after one was refused, at first and at most. It
-/// doubles each time, so that a client whose batches are always refused seldom tries one.
+/// The initial and maximum number of batches to send as single commands after a rejected batch. The
+/// number doubles each time, so a client whose batches are always rejected seldom tries one.
 const PAUSE: (u32, u32) = (4, 1 << 16);
 
 /// Commands in the form that a batch has them.
@@ -103,7 +103,7 @@ impl Batcher {
         }
     }
 
-    /// Replaces the last commands by a batch, if that pays. Returns how many they were.
+    /// Replaces the last commands with a batch, if worthwhile. Returns how many it replaced.
     pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
         let len = self.len();
         let is_worth_it = len >= MIN_LEN && self.is_allowed && self.paused_for == 0;

@@ -351,13 +351,13 @@ impl Connector {
     ) -> redis::RedisResult<redis::cluster_async::ClusterConnection> {
         /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
         const MAX_REDIRECTIONS: u32 = 4;
-        /// The least and the most between two of them. The default is longer than a node timeout.
+        /// The minimum and maximum delay between redirections. The default exceeds a node timeout.
         const RETRY_WAIT_MS: (u64, u64) = (10, 40);
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
         // redis-rs waits for servers before it follows a slot. Each command has its own deadline as
         // well.
         let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
-            // It waits for a server that hangs, and the others have to be connected in time.
+            // redis-rs waits for a hung server, and must still connect to the others in time.
             .connection_timeout(timeout / 2)
             .min_retry_wait(RETRY_WAIT_MS.0)
             .max_retry_wait(RETRY_WAIT_MS.1)

@@ -18,7 +18,7 @@ pub(crate) struct Custom<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     transport: T,
-    /// Until the transport says that it cannot.
+    /// `true` until the transport reports that it cannot subscribe.
     may_subscribe: AtomicBool,
 }
 

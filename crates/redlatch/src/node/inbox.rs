@@ -22,13 +22,13 @@ pub(crate) enum Progress {
     Connected(Connection),
     /// The node answered, or the connection broke.
     Answered(redis::RedisResult<redis::Value>),
-    /// The node has answered the batch that it was in.
+    /// The node answered the batch that contained the command.
     Batched(i64),
     /// The node has refused that batch, or stopped it half-way.
     BatchFailed {
         may_have_run: bool,
     },
-    /// It could not be sent.
+    /// The command could not be sent.
     Failed(NodeError),
 }
 

@@ -31,7 +31,7 @@ pub(crate) async fn run_script(
 /// The tries of one command.
 pub(crate) struct Call {
     way: ScriptCall,
-    /// Why a way has failed: the first answer that said what the user may not do, if there is one.
+    /// The reason for a failed try: the first permission error, if there was one.
     refusal: Option<NodeError>,
 }
 
@@ -57,7 +57,7 @@ impl Call {
         }
     }
 
-    /// Goes on to the next way, if one can help.
+    /// Switches to the next way of calling the script, if that can help.
     pub(crate) fn failed(
         &mut self,
         command: &redis::Cmd,

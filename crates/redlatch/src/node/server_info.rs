@@ -1,4 +1,4 @@
-//! What a server says about itself, and the problems that follow from it.
+//! Reads a server's `INFO`, and finds problems in it.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// Asks the server on `channel`. What the user may not ask stays empty.
+    /// Queries the server on `channel`. Sections that the user may not read stay empty.
     pub(crate) async fn ask(
         channel: &dyn Channel,
         server: Option<&redis::Client>,
@@ -55,7 +55,7 @@ impl ServerInfo {
                 Section::Missing(error) => info.error = error,
             }
         }
-        // Behind another name, only this tells it.
+        // Behind a custom host name, only this field identifies MemoryDB.
         info.has_shared_log |= field(&info.server, "os:") == Some("Amazon MemoryDB");
         Ok(info)
     }
@@ -171,7 +171,7 @@ fn is_memory_db(server: &redis::Client) -> bool {
 
 enum Section {
     Text(String),
-    /// There is none, and maybe the reason.
+    /// The section is missing, with the reason if known.
     Missing(Option<String>),
 }
 

@@ -15,7 +15,7 @@ use redlatch_core::Instant;
 use super::{Endpoint, Node, State};
 use crate::{clock, trace};
 
-/// Nothing forgets a connection that is idle for less.
+/// Load balancers and NAT do not drop a connection that is idle for less than this.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// A second connection that is being made.
@@ -87,7 +87,7 @@ impl Node {
     }
 }
 
-/// Whether a call that has `begun` then, and lacked a majority, has one with new connections.
+/// Whether new connections give a majority to a call that started at `begun` and lacked one.
 pub(crate) async fn is_worth_repeating(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();

@@ -204,7 +204,7 @@ impl Socket {
         key
     }
 
-    /// Only for a server that is known to have all keys.
+    /// Enables batches. The server must be known to have all keys.
     pub(crate) fn allow_batches(&self) {
         lock(&self.0.shared.queue).batcher.is_allowed = true;
     }
@@ -341,7 +341,7 @@ fn broken() -> redis::RedisError {
     io::Error::from(io::ErrorKind::BrokenPipe).into()
 }
 
-/// The error of a command for which a node that hangs has no room. The connection stays.
+/// Returns the error for a node with too many pending requests. The connection stays open.
 pub(super) fn full() -> redis::RedisError {
     (redis::ErrorKind::Client, "too many commands wait for an answer of this node").into()
 }
@@ -369,7 +369,7 @@ impl Channel for Socket {
     }
 }
 
-/// A stream for redis-rs, which limits no answer. This one fails if an answer is too long.
+/// A stream that fails if an answer is too long, because redis-rs sets no limit.
 pub(crate) struct Limited {
     stream: Arc<dyn Stream>,
     /// The bytes of an answer that is not complete yet.

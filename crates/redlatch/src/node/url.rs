@@ -142,7 +142,7 @@ impl<'a> Parts<'a> {
         number.map(|number| number.ok_or_else(|| NO_DATABASE.to_owned())).transpose()
     }
 
-    /// What other clients may heed, and this one does not.
+    /// Returns the parts of the address that this client ignores, but other clients may use.
     fn unused(&self, used: &[&str]) -> Vec<String> {
         let used = |key: &str| ["protocol", "db", "database"].contains(&key) || used.contains(&key);
         let others = self.query.iter().filter(|(key, _)| !used(key));

@@ -152,7 +152,8 @@ impl Redlatch {
         Ok(guard)
     }
 
-    /// Looks at a lock on these nodes, until one's answer `is_enough` or all have had their time.
+    /// Inspects a lock on these nodes, until an answer `is_enough` or all have answered or timed
+    /// out.
     async fn look(
         &self,
         name: &Resources,

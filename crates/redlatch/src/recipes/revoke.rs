@@ -42,9 +42,9 @@ impl Redlatch {
         self.take_away(resources.into(), false, true).await
     }
 
-    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set,
-    /// also for the lock of another library. Its form cannot be checked: any text that expires is
-    /// taken for one.
+    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set, but
+    /// also revokes locks of other libraries. Their format cannot be checked, so any string key
+    /// with a ttl counts as such a lock.
     ///
     /// # Errors
     /// As these.
@@ -95,7 +95,7 @@ impl Redlatch {
     }
 }
 
-/// What a node has at these keys: the worst, if it has several things.
+/// Returns the content of these keys on a node, or the worst content if they differ.
 async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Content, NodeError> {
     let mut worst = Content::Free;
     for key in keys {
