@@ -99,7 +99,7 @@ impl Redlatch {
         let _first = cluster.client.set((inner.notifications.clone(), engine));
         let adjusting = cluster.clone();
         let adjust_options = Box::new(move |resources: &Resources, options: crate::Options| {
-            // What the test rejects stays rejected, so there is no use in waiting.
+            // A lock that the test rejects stays rejected, so waiting is pointless.
             let is_rejected = lock(&adjusting.behavior).rejects(resources.names());
             let is_rejected =
                 is_rejected || resources.names().any(|name| adjusting.is_running(name));
