@@ -148,7 +148,7 @@ impl<H: Host> Driver<H> {
     }
 }
 
-/// The resources of a lock, and how to speak of them to nodes.
+/// The resources of a lock, and the dialect of its commands.
 pub(crate) struct Target {
     pub(crate) names: Vec<Vec<u8>>,
     /// The length of the client's prefix, with which all names begin.

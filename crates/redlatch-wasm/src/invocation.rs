@@ -25,10 +25,10 @@ extern "C" {
 /// More than the tasks that run between an answer and the commands that follow from it.
 const TURN_STEPS: usize = 8;
 
-/// Says whether it is certainly called in the invocation that has made it.
+/// A function that returns `true` only when called in the invocation that created it.
 pub(crate) type Mark = Box<dyn Fn() -> bool>;
 
-/// A queue of which each invocation has its own, for as long as it uses it.
+/// Keeps a separate queue for each invocation, for as long as the invocation uses it.
 pub(crate) struct PerInvocation<T> {
     /// The one that was used last comes first.
     entries: RefCell<Vec<(Mark, Weak<T>)>>,

@@ -1,4 +1,4 @@
-//! How often to ask nodes of which each command is an HTTP request.
+//! Request budgets for nodes where each command is an HTTP request.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -6,10 +6,9 @@ use core::time::Duration;
 use redlatch_core::Retry;
 use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
 
-/// Attempts that are evenly spread over the `wait` of an acquire, and the most commands that it may
-/// cost, clean-up included. By default there are as many as [`MAX_REQUESTS`] allow, of which the
-/// call needs some for `others`. A lock that has a place in the queues spends them on peeks
-/// instead.
+/// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
+/// including cleanup. By default, the attempts use [`MAX_REQUESTS`] minus the `others` that the
+/// call needs elsewhere. A lock with a queue position spends them on peeks instead.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,
@@ -26,8 +25,8 @@ pub(crate) fn spread(
     (retry, commands(attempts.get(), nodes).max(MAX_REQUESTS.saturating_sub(others)))
 }
 
-/// The most commands of a lock whose application has chosen the `delay` between its attempts: as
-/// many as those would cost. It is not limited if it has also chosen their number.
+/// Returns the command budget for attempts with a custom `delay`. There is no limit if the
+/// application has also set the number of attempts.
 pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted: bool) -> u32 {
     let attempts = u32::try_from(millis(wait) / millis(delay).max(1) + 1).unwrap_or(u32::MAX);
     if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }

@@ -56,7 +56,7 @@ export interface Inspection {
     readonly state: "free" | "held" | "undecided";
     /** Set if readers hold it. */
     readonly shared?: true;
-    /** Set if it is only the note that a job of `once` is done. */
+    /** Set if the key only marks a `once` job as done. */
     readonly done?: true;
     /** Set if it was revoked, and has not expired yet. */
     readonly revoked?: true;
@@ -181,7 +181,7 @@ export class Client {
         return this.workAndRelease(lock, options, work);
     }
 
-    /** Completes the options of a call by the defaults of the client. @internal */
+    /** Fills in a call's unset options from the client's defaults. @internal */
     withDefaults<Options extends LockOptions>(options: Options): Options {
         if (this.#defaults.length === 0) return options;
         const all = { ...options } as Record<string, unknown>;
@@ -198,7 +198,7 @@ export class Client {
             output = await this.work(lock, options.signal, work);
         } finally {
             expectRelease(lock, options);
-            // Whether a majority confirms the release changes nothing of what the work did.
+            // An unconfirmed release does not change the result of the work.
             await finish(lock.loop.release(), options);
         }
         // The release may be what finds the loss.
@@ -231,7 +231,9 @@ export class Client {
         }
     }
 
-    /** Asks all nodes about a lock. For people: the answer may have changed since. */
+    /**
+     * Asks all nodes for the state of a lock. Use it for monitoring: the answer may be outdated.
+     */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         const context = await this.ready();
         const answers = await look(context, namesOf(resources), ASK_TIMEOUT, undefined, true);

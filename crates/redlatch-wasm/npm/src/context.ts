@@ -5,7 +5,7 @@ import type { PerInvocation, Platform } from "./runtime.js";
 import type { Peer } from "./peer.js";
 import type { Window } from "./window.js";
 
-/** What all locks of a client share. @internal */
+/** The state that all locks of a client share. @internal */
 export interface Context {
     readonly core: Core;
     /** Whether the client registers its list of nodes. */
@@ -18,7 +18,7 @@ export interface Context {
     readonly restartGuard: number;
     /** The default for jobs that run once. */
     readonly recoverAfter: number | undefined;
-    /** Objects of the module that `once` uses again, because Workers collect them late or never. */
+    /** Wasm objects that `once` reuses, because Workers collect them late or never. */
     readonly idleContests: Core[];
     readonly isPlain: boolean | undefined;
     /** This client's latest lock on each resource, until that lock ends. */

@@ -89,10 +89,7 @@ export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
 }
 
-/**
- * The lock would have been of no use any more: too little of its time was left when enough nodes
- * had agreed.
- */
+/** Too little of the lock's validity was left when a majority had accepted it. */
 export class TooLateError extends AcquireError {
     override readonly name = "TooLateError";
 }

@@ -1,4 +1,4 @@
-// Who holds a lock, for people.
+// Reports which client holds a lock, for operators.
 import { type Client, namesOf } from "./client.js";
 import { nameKey, printable } from "./client-name.js";
 import { hex } from "./core.js";
@@ -33,8 +33,8 @@ export interface Holder {
 }
 
 /**
- * Asks the nodes for the client that holds a lock. Resolves to `undefined` if it is free, or the
- * client has not told its name.
+ * Asks the nodes which client holds a lock. Resolves to `undefined` if the lock is free, or if its
+ * holder has not announced a name.
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();

@@ -1,4 +1,4 @@
-// Questions to the nodes that no lock depends on.
+// Queries to the nodes outside the lock protocol.
 import { inBackground, wakeAfter } from "./clock.js";
 import type { Context } from "./context.js";
 import { decode, encode, textOf } from "./core.js";
@@ -64,7 +64,7 @@ export function look(
         };
         const timer = wakeAfter(nodeTimeout, () => {
             controller.abort(overdue());
-            // Transports that heed the signal have failed by then, and others are not waited for.
+            // Give transports one tick to report the abort. Do not wait for those that ignore it.
             if (!isOver) setTimeout(() => isOver || end(), 0);
         });
         const note = (index: number, answer: Sighting): void => {
@@ -125,8 +125,8 @@ function sightingOf(reply: unknown): Sighting {
 }
 
 /**
- * Asks all nodes for a text that no lock depends on: empty if it is absent, `undefined` without an
- * answer. @internal
+ * Sends a command outside the lock protocol to all nodes. Each result is a string, which is empty
+ * for a null reply, or `undefined` if the command failed. @internal
  */
 export function askAll(
     { nodes }: Context,
@@ -135,7 +135,7 @@ export function askAll(
     return Promise.all(nodes.map((node) => ask(node, args).then(textOf, () => undefined)));
 }
 
-/** Asks one node something that no lock depends on. @internal */
+/** Sends a command outside the lock protocol to one node. @internal */
 export function ask(
     node: Pick<Peer, "send">,
     args: readonly string[],

@@ -1,5 +1,5 @@
-// The calls of one client that want the same lock. Only the first asks the nodes: a thousand that
-// all did would split the votes for ever.
+// Queues a client's calls for the same lock. Only the first asks the nodes, because many concurrent
+// attempts would keep splitting the vote.
 import { onAbort } from "./abort.js";
 import { wakeAfter } from "./clock.js";
 import type { Signal } from "./node.js";

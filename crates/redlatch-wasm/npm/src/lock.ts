@@ -121,7 +121,7 @@ export class Lock {
 
     /** `await using`: releases. Rejects with `LostError` if the lock was lost before. */
     async [Symbol.asyncDispose](): Promise<void> {
-        // The work is done; whether a majority confirms the release changes nothing of that.
+        // An unconfirmed release does not change the result of the work.
         await this.release().catch(() => {});
         if (this.loss) throw this.loss;
     }

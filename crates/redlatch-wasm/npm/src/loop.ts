@@ -86,7 +86,7 @@ export class LockLoop {
     /** Whether the lock was held when last checked. Reading this does not check the clock. */
     isHeld = false;
     readonly ttl: number;
-    /** That ttl, or the longest duration of an extension. */
+    /** The longer of the ttl and the longest extension. */
     longestTtl: number;
     readonly #context: Context;
     readonly #options: LoopOptions;
@@ -324,7 +324,7 @@ export class LockLoop {
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.notHeld();
         const votes = await proofOfLoss(this.#context, names, this.token, nodeTimeout);
-        // The application may have released the lock during the look, which then finds no key.
+        // The key may be missing because the application released the lock during the check.
         if (votes && this.remaining() > 0) {
             this.#loss = new LostError(this.#names(), votes, "gone");
             this.#input(Input.Lose);

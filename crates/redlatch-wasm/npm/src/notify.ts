@@ -1,5 +1,5 @@
-// Notifications: a node keeps a key for one of this client's waiters, and says so (R18). They are
-// hints: without them, the waiter asks from time to time.
+// Receives notifications that a node has reserved a key for one of this client's waiters (R18).
+// They are only hints: without them, the waiter polls.
 import { type Timer, inBackground, wakeAfter } from "./clock.js";
 import type { Node } from "./node.js";
 import { NOTIFY_CHANNEL } from "./constants.js";
@@ -24,7 +24,7 @@ export class Notifications {
     /** The nodes that are subscribed, as bits. */
     subscribed = 0;
     readonly #nodes: readonly Node[];
-    /** By their nonces. */
+    /** The waiters, keyed by nonce. */
     readonly #waiters = new Map<string, Waiter>();
     /** For each node that is kept subscribed, the latest try. */
     readonly #tries: (AbortController | undefined)[] = [];

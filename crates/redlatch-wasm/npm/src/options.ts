@@ -5,9 +5,9 @@ import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
 
 /**
- * Options of a client. All clients of the same nodes must have the same, except for those of locks,
- * which are defaults: an option of a call wins, and `once` and `lead` keep their own `wait` and
- * `renewUpTo`.
+ * Options of a client. All clients of the same nodes must use the same values, except for the lock
+ * options. Those are defaults: a call can override them, and `once` and `lead` keep their own
+ * `wait` and `renewUpTo`.
  */
 export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     /**
@@ -104,7 +104,7 @@ export interface JobOptions extends LockOptions {
     readonly recoverAfter?: number;
 }
 
-/** Options of a lock that are a number: their place among the settings, and what they may be. */
+/** The numeric lock options, each with its index in the settings and its valid range. */
 const numbers = {
     wait: [Setting.Wait, 0],
     maxAttempts: [Setting.MaxAttempts, 1, 2 ** 32 - 1],

@@ -13,7 +13,7 @@ export interface Peer extends Node {
     /** How often a script was called in another way. Later commands may have overtaken it then. */
     retries: number;
     readonly backlog: Backlog;
-    /** The error of its late answers. One serves all: thousands of locks can be late at once. */
+    /** The node's timeout error. It is shared, because thousands of locks can time out at once. */
     overdue?: NodeError;
     /**
      * Sends a command without modifying `args` or throwing synchronously. Stops trying other ways

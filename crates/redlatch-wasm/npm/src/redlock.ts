@@ -26,21 +26,21 @@ export type ExecutionStats = {
     readonly votesAgainst: Map<RedisClient, Error>;
 };
 
-/** The attempts of an operation; each resolves when every client has voted or has had its time. */
+/** The attempts of an operation. Each resolves when every client has voted or timed out. */
 export type ExecutionResult = {
     attempts: ReadonlyArray<Promise<ExecutionStats>>;
 };
 
-/** As node-redlock has them. All times in ms. */
+/** The settings of node-redlock. All times are in ms. */
 export interface Settings {
-    /** The share of the duration that is given away to clocks of different rates. */
+    /** The fraction of the duration that is reserved for clock drift. */
     readonly driftFactor: number;
-    /** How often to try again; -1 is without end. */
+    /** The maximum number of retries, or -1 for no limit. */
     readonly retryCount: number;
     readonly retryDelay: number;
-    /** By how much more or less the delay may be. */
+    /** The maximum random deviation from `retryDelay`. */
     readonly retryJitter: number;
-    /** `using` wants a duration that is 100 ms longer than this at least. */
+    /** `using` requires a duration at least 100 ms longer than this. */
     readonly automaticExtensionThreshold: number;
 }
 
@@ -71,7 +71,8 @@ export class ExecutionError extends Error {
         options?: { cause?: unknown },
     ) {
         super(message, options);
-        // Printing an error calls no getter. The votes lead to the clients and their passwords.
+        // A getter keeps the attempts out of printed errors. They refer to the clients, which
+        // contain passwords.
         Object.defineProperty(this, "attempts", {
             get: () => attempts,
             set: (value) => {
@@ -116,7 +117,7 @@ export class Lock {
     }
 }
 
-/** Attempts of one kind, in order. */
+/** The operation that an attempt belongs to. */
 type Kind = "acquire" | "extend" | "release";
 
 /** The state shared by a `Lock` and the locks that replace it when it is extended. */
@@ -499,9 +500,9 @@ function checkDuration(duration: number): void {
 }
 
 /**
- * Resources that are locked together must share a slot of a cluster. node-redlock asks for that
- * only where there is a cluster, so the machine is shown names that do, and the clients are sent
- * the real ones.
+ * A prefix that puts resources in one cluster slot. The core requires that for resources that are
+ * locked together, but node-redlock does so only in a cluster. The core therefore sees prefixed
+ * names, and the clients receive the real ones.
  */
 const SLOT = "{redlock}\0";
 
@@ -544,7 +545,7 @@ function unqueued(args: readonly string[]): string[] {
     return kept;
 }
 
-/** Where a call of a script has the number of its keys. */
+/** The index of the key count in a script call. */
 const COUNT = 2;
 
 function nodeOf(client: RedisClient): Node {

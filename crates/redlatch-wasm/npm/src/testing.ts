@@ -1,4 +1,4 @@
-// A test double. Only its node is not real: locks, errors, timers and `using` are.
+// A test double. Only the node is fake: locks, errors, timers and `using` are real.
 import type { Extras } from "./client.js";
 import { NodeError } from "./error.js";
 import { Redlatch } from "./index.js";

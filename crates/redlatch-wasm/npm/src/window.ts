@@ -11,14 +11,14 @@ export interface Admission {
     readonly window?: Window;
     /** For how many ms of the wait the nodes were out. */
     readonly outage: number;
-    /** Set if that has ended the wait: the answers to the latest attempt. */
+    /** The responses to the latest attempt, if an outage ended the wait. */
     readonly votes?: readonly Vote[];
 }
 
 type Bounds = readonly [fewest: number, usual: number, most: number];
 
 interface Waiter {
-    /** The window's time of outage when the call came. */
+    /** The window's total outage time when the call arrived. */
     readonly outageBefore: number;
     readonly maxOutage: number;
     readonly deadline: number;
@@ -33,7 +33,7 @@ export class Window {
     #used = 0;
     #fastest = Infinity;
     readonly #waiters = new Set<Waiter>();
-    /** It stays open: a new iterator would pass over the places of all deleted waiters. */
+    /** This iterator is reused, because a new one would have to skip all deleted waiters. */
     readonly #order = this.#waiters.values();
     #timer: Timer | undefined;
     /** The current outage. It has `votes` once a later attempt has confirmed it. */

@@ -185,7 +185,7 @@ impl Builder {
                 id: Cell::new(None),
                 granted: RefCell::default(),
                 list: RefCell::new(list),
-                // Over HTTP, it would cost each new client two requests for each node.
+                // Over HTTP, registering would cost each new client two requests per node.
                 schedule: (!self.accepts_other_nodes && !self.is_http).then(Default::default),
             }),
         })

@@ -206,7 +206,7 @@ impl Guard {
         lease.ok_or_else(|| self.view.lost_error())
     }
 
-    /// Releases the lock, or gives up to acquire it.
+    /// Releases the lock, or cancels its acquire.
     fn give_up(&self) {
         let driver = &self.view.driver;
         let now = driver.host.client().now();

@@ -174,7 +174,7 @@ impl Host {
         *is_http && wait_until.is_none() && driver.session().responses().any(may_have_key)
     }
 
-    /// Gives the slot of an attempt back, which has failed if it has a `cause`.
+    /// Returns an attempt's slot to the window. `cause` is set if the attempt failed.
     fn end_attempt(driver: &Driver<Self>, cause: Option<Cause>) {
         let Some(slot) = driver.host.slot.take().filter(|_| cause != Some(Cause::Cancelled)) else {
             return;

@@ -90,7 +90,7 @@ impl Inner {
         answer.lend(Sighting::of).ok_or_else(|| NodeError::new("unexpected answer"))
     }
 
-    /// Asks one node something that no lock depends on.
+    /// Sends a command outside the lock protocol to one node.
     pub(super) async fn ask(&self, node: usize, command: Vec<Vec<u8>>) -> Result<Value, NodeError> {
         self.ask_within(ASK_TIMEOUT, node, command).await
     }

@@ -114,12 +114,12 @@ impl Redlatch {
         self.acquire(resources, options).await?.run_and_release(work).await
     }
 
-    /// Completes the options of a call by the defaults of the client.
+    /// Fills in a call's unset options from the client's defaults.
     fn options(&self, options: impl Into<Options>) -> Options {
         options.into().or(&self.inner.defaults)
     }
 
-    /// Acquires a lock. The call makes so many `other_requests` meanwhile.
+    /// Acquires a lock, reserving `other_requests` of the request budget for the caller.
     async fn start(
         &self,
         window: &PerInvocation<Window>,

@@ -13,7 +13,7 @@ use redlatch_types::Votes;
 
 use super::runtime::Runtime;
 
-/// All its times are those of the steady clock.
+/// Limits concurrent attempts. All times use the steady clock.
 pub(super) struct Window {
     runtime: Rc<dyn Runtime>,
     bounds: [usize; 3],
@@ -26,7 +26,7 @@ pub(super) struct Slot {
     taken_at: Duration,
     /// The sweep count when the slot was offered, or `None` once the caller has taken it.
     offered_after: Option<u64>,
-    /// For how much of the wait for it the nodes were out.
+    /// How much of the wait for this slot fell within an outage.
     pub(super) outage: Duration,
 }
 
@@ -48,7 +48,7 @@ struct State {
 }
 
 struct Waiter {
-    /// The window's time of outage when the call came.
+    /// The window's total outage time when the call arrived.
     outage_before: Duration,
     max_outage: Duration,
     deadline: Duration,

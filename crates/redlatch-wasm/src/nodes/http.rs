@@ -37,7 +37,7 @@ pub(super) struct Proxy {
     pub(super) is_insecure: bool,
 }
 
-/// The credentials are secret, and the path may be.
+/// Omits the credentials, and the path, which may also be secret.
 impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proxy").field("host", &self.host()).finish_non_exhaustive()

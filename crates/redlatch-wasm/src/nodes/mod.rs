@@ -137,7 +137,7 @@ impl NodeError {
         Self { text: redact(text), is_denied: wire::is_denied(text.as_bytes()) }
     }
 
-    /// The same error, of a node that denies access and would do so again.
+    /// Marks the error as a denial of access, which a retry would not fix.
     #[must_use]
     pub fn denied(self) -> Self {
         Self { is_denied: true, ..self }

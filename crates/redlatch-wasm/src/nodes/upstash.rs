@@ -38,7 +38,7 @@ pub struct Upstash {
     paused_until: Rc<Cell<Duration>>,
 }
 
-/// The commands of a batch have lock tokens.
+/// Omits the pipelines, whose commands contain lock tokens.
 impl fmt::Debug for Upstash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Upstash").field("proxy", &self.proxy).finish_non_exhaustive()

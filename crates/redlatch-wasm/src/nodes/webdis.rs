@@ -59,7 +59,7 @@ impl Node for Webdis {
         async move {
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            // Not a counter: the answer may be to another client, which would count alike.
+            // The name is random, because a stale answer to another client could match a counter.
             let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;

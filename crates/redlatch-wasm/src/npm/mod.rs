@@ -66,7 +66,7 @@ extern "C" {
     fn granted(this: &Loop, fence: f64, token: &[u8]);
     #[wasm_bindgen(method)]
     fn event(this: &Loop, event: u32, time: f64);
-    /// A client with so many nodes has this lock on the `common` ones, which are bits.
+    /// Reports that a client with `nodes` nodes holds this lock on those in the bit mask `common`.
     #[wasm_bindgen(method, js_name = otherList)]
     fn other_list(this: &Loop, nodes: usize, common: u32);
     #[wasm_bindgen(method, js_name = wakeAfter)]
@@ -298,8 +298,8 @@ impl Core {
         }) as u32
     }
 
-    /// Passes on the command that asks a node who holds the lock on the resources that were named.
-    /// Returns a [`Problem`].
+    /// Passes JavaScript the command that asks a node who holds a lock. Pass the resources to
+    /// `name` first. Returns a [`Problem`].
     pub fn look(&self, this: &Loop, wants_fence: bool) -> u32 {
         let names = self.0.names.take();
         let target = Target { names, key_prefix: 0, dialect: Dialect::SCRIPTS };
@@ -350,8 +350,8 @@ impl Core {
         self.0.schedule.borrow_mut().finish(false);
     }
 
-    /// Passes on the command of each node for a round of a [`Comparison`]. The key, the client's
-    /// name, the addresses of the nodes and their answers to the first round were named.
+    /// Passes JavaScript each node's command for a round of a [`Comparison`]. First pass to `name`,
+    /// in order: the key, the client's name, the nodes' addresses, and any first-round answers.
     pub fn compare(&self, this: &Loop, random: f64, restart_guard: f64, keep: f64) {
         let (texts, nodes) = (self.0.names.take(), self.0.quorum.nodes());
         let [key, client, rest @ ..] = &*texts else { return };
@@ -371,10 +371,9 @@ impl Core {
         }
     }
 
-    /// Returns a node that has the key on which a majority agrees, for as long as the majority: -1
-    /// if the lock is free, -2 if the nodes do not agree. Each node has two numbers: one that
-    /// stands for the token in its key, which is 0 without a key and negative without an answer;
-    /// and for how long the key lives.
+    /// Returns the index of a node whose key has the majority's token and remaining time; -1 if the
+    /// lock is free, or -2 if the nodes disagree. `sightings` has two numbers per node: an id for
+    /// its token (0 without a key, negative without an answer), and the key's remaining time.
     pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {
@@ -443,7 +442,7 @@ impl Client {
         }
     }
 
-    /// The command with this id, which is answered now.
+    /// Removes and returns the pending command with this id.
     fn take(&self, lock: usize, id: u32) -> Option<(Rc<Driver<Js>>, Command)> {
         let driver = self.lock(lock)?;
         let mut pending = driver.host.pending.borrow_mut();
@@ -576,7 +575,7 @@ impl Host for Js {
                 (EventKind::Unconfirmed, left(expires_at))
             }
         };
-        // JavaScript only takes notes of a response: the session is borrowed meanwhile.
+        // The session is borrowed here, so JavaScript's `response` must not call back into it.
         let none = JsValue::UNDEFINED;
         let Client { quorum, silent, .. } = &*driver.host.client;
         let session = driver.session();

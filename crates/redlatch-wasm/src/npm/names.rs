@@ -8,11 +8,11 @@ use redlatch_core::{Op as Command, Response, Waiting};
 pub(super) enum Input {
     /// Its timer has fired.
     Wake,
-    /// The notifications of these nodes arrive. The number has a bit for each.
+    /// The subscriptions have changed. The number is a bit mask of the subscribed nodes.
     Listen,
     /// The node with this number keeps the key for the lock.
     Notify,
-    /// The application gives it up, or gives up to acquire it.
+    /// The application releases the lock, or cancels its acquire.
     Release,
     /// Most nodes do not have it any more.
     Lose,
@@ -28,7 +28,7 @@ pub(super) enum Input {
 pub(super) enum Op {
     /// Put the token into the key, if it is free.
     Acquire,
-    /// Raise the fence number.
+    /// Raise the fencing token.
     Seal,
     /// Let the key live longer.
     Extend,
@@ -60,9 +60,9 @@ impl Op {
 pub(super) enum Vote {
     /// It has not answered yet.
     Pending,
-    /// It did what it was asked.
+    /// The node accepted the command.
     Accepted,
-    /// It said no.
+    /// The node rejected the command.
     Rejected,
     /// It does not vote yet.
     Quarantined,
@@ -99,7 +99,7 @@ pub(super) enum EventKind {
     FailedNoQuorum,
     /// The ttl was used up.
     FailedTooLate,
-    /// Too few nodes vote, and the first of the others does after this time.
+    /// Too many nodes are quarantined. The first votes again after the event's time.
     FailedQuarantined,
     /// The wait ended in the middle of an attempt.
     FailedDeadline,
@@ -113,7 +113,7 @@ pub(super) enum EventKind {
     LostExpired,
     /// Most nodes do not have it any more.
     LostGone,
-    /// It was held for as long as it may.
+    /// The lock reached its maximum hold time.
     LostMaxHold,
     /// A majority confirmed the release.
     Released,
@@ -137,9 +137,9 @@ pub(super) enum StepKind {
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// More are needed.
+    /// More answers are needed.
     Open,
-    /// They are enough for the next step, but others could still show that the job is done.
+    /// The answers suffice for the next step, but others could still show that the job is done.
     Enough,
     NotDone,
     Done,

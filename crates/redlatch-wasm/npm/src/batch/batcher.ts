@@ -138,7 +138,7 @@ class Batcher {
         // An acquire that ran after its release would only leave a key.
         if (isOvertaken) return resolve(Promise.reject(new NodeError(OVERTAKEN)));
         const alone = this.#sendAlone(args, options);
-        // The batch may have deleted the key. The lock would take that for a sign of its loss.
+        // The batch may already have deleted the key, which the lock would mistake for a loss.
         resolve(mayHaveRun && kind.sha1 === RELEASE ? alone.then(() => [ACCEPTED]) : alone);
     }
 }

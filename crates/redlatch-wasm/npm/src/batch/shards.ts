@@ -17,7 +17,7 @@ export class ShardCheck {
     /** A result does not last, because the application's client reconnects without telling us. */
     #dueAt = -Infinity;
     #pause = MIN_CHECK_PAUSE;
-    /** Whether a server has said who it is. Until then, one command is enough for a check. */
+    /** Whether the server has returned its id. Until then, a check sends only one command. */
     #isIdentified = false;
 
     constructor(node: Node) {
@@ -74,8 +74,8 @@ export class ShardCheck {
 }
 
 /**
- * The ids of the standalone servers to which keys that resemble `key` lead. After a failure, it
- * `sendsScript` first. All commands leave at once, because a later one could follow the
+ * Returns the ids of the standalone servers that serve keys like `key`. With `sendsScript`, loads
+ * the script first. All commands are sent at once, because a later one could follow the
  * application's `QUIT`. None is a bare `INFO`, on which some proxies close the connection.
  */
 async function serversOf(

@@ -11,7 +11,7 @@ export interface Forgettable {
 
 /** A timer that is overdue by this much has ended with its request. */
 const OVERDUE_MS = 60_000;
-/** The same for a lock that is not awaited. A mistake then costs only a repeated release. */
+/** The threshold for a lock that is not awaited. A mistake then costs only a repeated release. */
 const BRIEFLY_OVERDUE_MS = 1000;
 /** How many timers each new lock looks at, in turn. */
 const MAX_CHECKS = 8;

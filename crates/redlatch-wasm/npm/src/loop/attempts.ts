@@ -1,4 +1,4 @@
-// Keeps the attempts of one acquire within the windows of its client.
+// Limits the attempts of one acquire to the slots in its client's windows.
 import type { Context } from "../context.js";
 import type { Vote } from "../error.js";
 import type { Admission, Window } from "../window.js";

@@ -17,7 +17,7 @@ export interface VoteObserver {
 export interface VoteRecorder {
     asked(node: number): void;
     vote(node: number, vote: Answer, error: NodeError | undefined): void;
-    /** The others did not answer in time. */
+    /** Records that the remaining nodes did not answer in time. */
     end(): void;
 }
 

@@ -86,7 +86,10 @@ export class Sender {
         this.#releases = [];
     }
 
-    /** A node that has got one command of a lock gets all others, so it never misses a release. */
+    /**
+     * Whether to skip a node that is far behind. A node that has received one command of a lock
+     * receives all the others, so it never misses a release.
+     */
     #skips(node: number, { backlog }: Peer, op: Op): boolean {
         if (this.latest[node] !== undefined) return false;
         if (op !== Op.Acquire) return ((this.#skipped >> node) & 1) === 1;
@@ -122,7 +125,7 @@ export class Sender {
         const { lock } = this;
         const vote =
             lock === undefined ? Answer.Pending : this.#context.core.reply(lock, id, numbers);
-        // The vote does not show it: a node without the key accepts a release, too.
+        // Check the reply as well as the vote: a node without the key also accepts a release.
         if (vote === Answer.Accepted && numbers[1] === 1) round.hadKey += 1;
         round.answered(node, vote, vote === Answer.Failed ? unexpected() : undefined);
     }

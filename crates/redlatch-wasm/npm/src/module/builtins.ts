@@ -22,18 +22,18 @@ function nodeCrypto(): Module {
     return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
 }
 
-/** Each call for random bytes takes microseconds, however few they are. These serve 64 locks. */
+/** The pool holds random bytes for 64 locks, because even a small request takes microseconds. */
 const POOL_SIZE = 1024;
 let pool = new Uint8Array();
 let used = 0;
 
 function getRandomValues(bytes: Uint8Array): Uint8Array {
     if (used + bytes.length > pool.length) {
-        // The first call of a moment may be the only one.
+        // Do not fill the pool for the first call of a burst, which may be the only one.
         const size = bytes.length + (used > 0 ? POOL_SIZE : 0);
         pool = nodeCrypto().randomFillSync(new Uint8Array(size));
         used = 0;
-        // None are kept for later: clones of a machine's snapshot would make equal tokens.
+        // Discard unused bytes, or clones of a VM snapshot would create equal tokens.
         void Promise.resolve().then(() => ([pool, used] = [new Uint8Array(), 0]));
     }
     bytes.set(pool.subarray(used, (used += bytes.length)));

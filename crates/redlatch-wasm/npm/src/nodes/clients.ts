@@ -57,7 +57,7 @@ export function commands(client: IoredisLike, name?: string): Node {
     const cork = corkOf(client);
     const refusal = watchLogin(client);
     return {
-        // By Sentinel, every client has the same host, which is not used.
+        // With Sentinel, `host` is unused and is the same for all clients.
         ...named(
             name ??
                 path ??
@@ -245,7 +245,9 @@ function rethrowWithAdvice(error: unknown): never {
     throw nodeError({ message, code: "READONLY" });
 }
 
-/** A client by Sentinel hides its options. */
+/**
+ * Returns the address of a node-redis client. A Sentinel client hides its options, so it has none.
+ */
 function nodeRedisAddress(client: any): string | undefined {
     const serverOf = ({ url, socket }: { url?: string; socket?: Server }): Server =>
         url ?? socket ?? {};
@@ -336,7 +338,7 @@ function rethrowWithCode(error: Error): never {
             ["PermissionDenied", "NOPERM"],
         ].find(([word]) => error?.message?.includes(`${word}:`)) ?? [];
     if (code) throw nodeError({ message: `${code} ${error.message}`, code });
-    // Its `requestTimeout` usually ends before the node's.
+    // GLIDE's `requestTimeout` usually expires before the node timeout.
     if (error?.name === "TimeoutError")
         throw nodeError({ message: `${error.message}; ${PING_HINT}` });
     return rethrowWithAdvice(error);

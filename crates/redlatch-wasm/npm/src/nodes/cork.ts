@@ -2,8 +2,8 @@
 // each command, which takes longer than everything else about a lock.
 
 /**
- * So many writes go out at once. A few callers then wait for nothing, and their releases are sent
- * even if a signal ends the process in the same tick.
+ * This many writes of a burst are sent immediately. A few callers are thus never delayed, and their
+ * releases are sent even if a signal ends the process in the same tick.
  */
 const UNCORKED = 8;
 /**

@@ -77,7 +77,10 @@ class Detour {
     readonly #pending = new Set<Command>();
     /** How many of our commands the client's connection has not answered. */
     #owed = 0;
-    /** The nonces of the locks among those, each with its latest command on that connection. */
+    /**
+     * The nonces of the locks with unanswered commands on the client's connection, each with its
+     * latest command there.
+     */
     readonly #stuck = new Map<string, string>();
     #spare: Ioredis;
     /** Says whether the client's connection is still useless, while there is a spare one. */
@@ -189,7 +192,10 @@ class Detour {
         this.#returnIfPossible();
     }
 
-    /** Only while nothing is under way, because two connections do not keep commands in order. */
+    /**
+     * Switches back to the client's connection, but only while no command is pending: two
+     * connections do not keep commands in order.
+     */
     #returnIfPossible(): void {
         if (this.#spare && this.#owed + this.#pending.size === 0 && !this.#isNeeded())
             this.#switchTo(undefined);

@@ -141,7 +141,7 @@ function parse(text: string): unknown {
     }
 }
 
-/** The error never repeats the address: it may have a password in it. */
+/** Parses and validates the URL. Errors never include it, because it may contain a password. */
 function address({ url, insecure }: HttpOptions, hasCredentials: boolean): URL {
     if (!url) throw missing("url");
     const address = URL.canParse(url) ? new URL(url) : undefined;

@@ -2,7 +2,7 @@ import { InvalidRequestError, NodeError, answeredError, nodeError } from "../err
 import type { Node, Reply, Signal } from "../node.js";
 import { hasIsolatedRequests } from "../runtime.js";
 
-/** A connection that the application opened: a socket of `cloudflare:sockets` is one as it is. */
+/** A connection that the application opened. A `cloudflare:sockets` socket needs no wrapper. */
 export interface Connection {
     readonly readable: {
         getReader(): {
@@ -52,7 +52,7 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
         ...(name === undefined ? {} : { name }),
         address,
         prefersHashes: true,
-        // A Worker's connections count as its requests do.
+        // A Worker's connections count against its request limit.
         isHttp: hasIsolatedRequests(),
         async send(args, { signal }) {
             try {

@@ -41,8 +41,8 @@ export interface UpstashRedisLike {
 }
 
 /**
- * A node behind the REST interface of Upstash. Of a client of `@upstash/redis` it takes only the
- * address and the token, because that client repeats requests.
+ * Creates a node for the Upstash REST API. Given an `@upstash/redis` client, it uses only the
+ * address and the token, because that client retries requests.
  */
 export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     const options = "evalsha" in database ? optionsOf(database) : database;

@@ -29,9 +29,9 @@ export function webdis(options: WebdisOptions): Node {
         isHttp: true,
         prefersHashes: true,
         async send(args, { signal }) {
-            // Webdis may return the answer to an earlier request, which was aborted. So each answer
-            // names its request: `r1({…});` Not by a counter: the answer may be to another client,
-            // which would count alike.
+            // Webdis may return the answer to an earlier, aborted request, so each answer names its
+            // request: `r1({…});`. The name is random, because another client's counter could match
+            // ours.
             const callback = `r${Math.random().toString(36).slice(2)}`;
             let isOurs = false;
             const jsonOf = (text: string): string => {

@@ -89,7 +89,7 @@ class Mark {
         }
     }
 
-    /** Resolves when the slowest node has had its time, too. */
+    /** Resolves when every node has answered or timed out. */
     async settled(): Promise<void> {
         await Promise.allSettled(this.#answers);
     }
@@ -112,7 +112,9 @@ class Mark {
         return next ?? end;
     }
 
-    /** Resolves when the answers have decided the end, or all nodes have had their time. */
+    /**
+     * Sends one round. Resolves when the result is clear, or every node has answered or timed out.
+     */
     #send(ttl: number): Promise<void> {
         this.#rounds += 1;
         return new Promise((resolve) => {

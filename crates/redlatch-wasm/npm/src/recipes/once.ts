@@ -202,7 +202,8 @@ async function compete(
         if (claim instanceof Lock)
             return isClaim ? prolong(redlatch, context, claim, times, options) : claim;
         if (claim instanceof OverloadedError) throw claim;
-        // The look does not join the releases, so a single job never needs `/pipeline`.
+        // Keep the next read out of the releases' request, so that a single job never needs
+        // `/pipeline`.
         if (context.isHttp) await endOfTurn();
         lastError = claim;
         contest ??= begin(fake ? 0 : keep, giveUpAt - clock.performance());
@@ -210,7 +211,7 @@ async function compete(
     }
 }
 
-/** Lends `use` the object of the module for one contest, if it begins one. */
+/** Runs `use`, which may borrow a wasm object from the pool for one contest. */
 async function withContest<T>(
     { clock, nodes, isHttp, idleContests }: Context,
     use: (begin: BeginContest) => Promise<T>,

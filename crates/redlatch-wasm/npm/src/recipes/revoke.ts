@@ -23,11 +23,12 @@ import {
 const RELEASE_MS = 10_000;
 
 /**
- * Takes a lock away from its holder. Resolves to `false` if it is free. The holder cannot renew
- * the lock any more, and others get it when the current lease ends; with `now`, at once: then two
- * clients can believe that they hold it until that time, and only the fence protects your data.
- * Rejects if there is something else, such as a record of an application; `foreign` also takes away
- * the lock of another library, for which any text is taken that expires.
+ * Takes a lock away from its holder. Resolves to `false` if the lock is free. The holder can no
+ * longer renew it, and other clients can acquire it when the current lease ends. With `now`, they
+ * can do so immediately: two clients may then believe that they hold the lock until the lease ends,
+ * and only the fence protects your data. Rejects if the key holds something else, such as
+ * application data. With `foreign`, also revokes another library's lock; any string key with a ttl
+ * counts as such a lock.
  */
 export async function revoke(
     redlatch: Client,

@@ -115,7 +115,7 @@ function keyOf(semaphore: string, which: string | number): string {
     return semaphore + PERMIT_SEPARATOR + which;
 }
 
-/** The result of a look. A key counts as taken if all nodes that have answered have it. */
+/** The result of reading the permits. A key counts as taken if all answering nodes have it. */
 interface View {
     readonly answering: readonly Peer[];
     readonly free: readonly string[];
@@ -153,8 +153,8 @@ class Search {
         this.#ttl = ttl;
         this.#options = options;
         this.#canWait = options.wait !== 0 && options.maxAttempts !== 1;
-        // Two rounds take and release the permit, and one compares the number of permits. In a
-        // pipeline, that one and the first look share the request of the first attempt.
+        // Two rounds acquire and release the permit, and one compares the number of permits. In a
+        // pipeline, the comparison and the first read share the first attempt's request.
         this.#requests = (context.sharesRequests ? 1 : 3) * context.nodes.length;
     }
 
@@ -215,7 +215,8 @@ class Search {
         try {
             return await (isHttp ? this.#poll(answering, turn) : turn && this.#queueForAll());
         } finally {
-            // Without `waitUntil`, a function may be frozen before its requests are sent.
+            // A serverless function that is not kept alive may be frozen before the release is
+            // sent.
             const released = turn?.release().catch(ignore);
             if (isHttp && !options.waitUntil) await released;
         }
@@ -248,8 +249,8 @@ class Search {
     }
 
     /**
-     * Looks for a free permit until the wait is over. Without the turn it looks once, because the
-     * client that has it may have ended.
+     * Polls for a free permit until the wait ends. A caller without the turn checks only once, in
+     * case the client with the turn has died.
      */
     async #poll(answering: readonly Peer[], turn: Lock | undefined): Promise<Lock | undefined> {
         const { clock, core, nodes } = this.#context;
@@ -278,8 +279,8 @@ class Search {
     }
 
     /**
-     * Reads all keys on a majority of these nodes. A user who may not send `MGET`, or a cluster,
-     * leaves all permits to be tried.
+     * Reads all keys on a majority of these nodes. If `MGET` is denied, or fails in a cluster, all
+     * permits count as free and are tried.
      */
     async #look(nodes: readonly Peer[]): Promise<View> {
         const names = [keyOf(this.#name, NEXT_PERMIT), ...this.#permits];

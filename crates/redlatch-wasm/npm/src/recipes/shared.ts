@@ -28,7 +28,7 @@ export function failureOf({ core }: Context, error: unknown): Failure {
     return denialOf(core, error.votes) ?? (isContended(error) ? Failure.Contended : Failure.Outage);
 }
 
-/** The key that an answer shows, if it does: an error may say that it is of another type. */
+/** Returns the key in an answer, if any. A wrong-type error counts as a key without a token. */
 export function keyIn(answer: Sighting | undefined): Sighting | undefined {
     if (answer?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
     return answer?.error ? undefined : answer;

@@ -142,7 +142,8 @@ impl Redlatch {
         Ok(guard)
     }
 
-    /// Looks at a lock on these nodes, until one's answer `is_enough` or all have had their time.
+    /// Reads a lock on these nodes, until `is_enough` returns true or every node has answered or
+    /// timed out.
     async fn look(
         &self,
         name: &Resources,

@@ -41,9 +41,9 @@ impl Redlatch {
         self.take_away(resources.into(), false, true).await
     }
 
-    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set,
-    /// also for the lock of another library. Its form cannot be checked: any text that expires is
-    /// taken for one.
+    /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set, but
+    /// also revokes another library's lock. Its format cannot be checked, so any string key with a
+    /// ttl counts as such a lock.
     ///
     /// # Errors
     /// As these.

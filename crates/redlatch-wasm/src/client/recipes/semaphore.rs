@@ -71,8 +71,9 @@ impl Semaphore {
             options: self.redlatch.options(options).exclusive()?,
             permits: order.map(|permit| self.lock(permit)).collect(),
             give_up_at: Instant::ZERO,
-            // Two rounds each are for the first attempt and for the last, and one compares the
-            // number of permits. In a pipeline, that one and the first look cost no request.
+            // The first and the last attempt take two rounds each, and one round compares the
+            // number of permits. In a pipeline, the comparison and the first read cost no extra
+            // request.
             requests: Cell::new(
                 if inner.shares_requests { 3 } else { 5 } * inner.nodes.len() as u32,
             ),
@@ -140,7 +141,7 @@ struct Search<'a> {
     requests: Cell<u32>,
 }
 
-/// The result of a look. A key counts as taken if all nodes that have answered have it.
+/// The result of reading the permits. A key counts as taken if all answering nodes have it.
 struct View {
     answering: Vec<usize>,
     free: Vec<String>,
@@ -209,15 +210,15 @@ impl Search<'_> {
             return select_ok(waits).await.map(|(guard, _)| guard);
         }
         let result = self.poll(answering, Some(&turn), refusal).await;
-        // A function may be frozen before its requests are sent.
+        // A serverless function that is not kept alive may be frozen before the release is sent.
         if inner.wait_until.is_none() {
             drop(turn.release().await);
         }
         result
     }
 
-    /// Looks for a free permit until the wait is over. Without the turn it looks once, because the
-    /// client that has it may have ended.
+    /// Polls for a free permit until the wait ends. A caller without the turn checks only once, in
+    /// case the client with the turn has died.
     async fn poll(
         &self,
         mut answering: Vec<usize>,
@@ -250,8 +251,8 @@ impl Search<'_> {
         }
     }
 
-    /// Reads all keys on a majority of these nodes. A user who may not send `MGET`, or a cluster,
-    /// leaves all permits to be tried.
+    /// Reads all keys on a majority of these nodes. If `MGET` is denied, or fails in a cluster, all
+    /// permits count as free and are tried.
     async fn look(&self, nodes: impl IntoIterator<Item = usize>) -> View {
         let turn = self.semaphore.lock(NEXT_PERMIT);
         let names = iter::once(&turn).chain(&self.permits);
@@ -296,14 +297,14 @@ impl Search<'_> {
         Err(refusal)
     }
 
-    /// The error of a call that has only seen, in a look, that no permit is free for it.
+    /// Returns the error for a call that has read the permits and found none available.
     fn all_taken(&self) -> Error {
         let cause = Cause::Contended { retry_after: None };
         Error::of(cause, Resources::from(&*self.semaphore.name), Votes::new(Vec::new()))
     }
 
-    /// The requests that an attempt at a permit must leave. A call that can wait does not repeat
-    /// one after a split vote.
+    /// The number of requests that an attempt must leave unused. A call that can wait does not
+    /// repeat an attempt after a split vote.
     fn others(&self) -> u32 {
         let own = SECOND_ATTEMPT_ROUNDS * self.inner.nodes.len() as u32 - 1;
         if self.options.can_wait() { MAX_REQUESTS.saturating_sub(own) } else { 0 }
