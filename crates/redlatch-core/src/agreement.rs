@@ -10,16 +10,16 @@ use crate::wire::KeyState;
 /// This is for people and monitoring: the answer may be outdated when it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Agreement {
-    /// It has no key.
+    /// A majority has no key.
     Free,
-    /// It has the key of one client.
+    /// A majority has the key of one client.
     Held {
         /// How long a majority still has it, if it is not extended. `None` if it never expires.
         remaining: Option<Duration>,
         /// One of these nodes.
         node: NodeId,
     },
-    /// Nothing: a client is acquiring or releasing the lock, or too few nodes answered.
+    /// No majority agrees: a client is acquiring or releasing the lock, or too few nodes answered.
     Undecided,
 }
 
@@ -30,8 +30,7 @@ impl Agreement {
         let mut longest = None;
         for (index, answer) in answers.iter().enumerate() {
             let (Some(key), Some(node)) = (answer, NodeId::new(index)) else { continue };
-            // A majority keeps the key for as long as this node does, if so many have it for as
-            // long.
+            // Count the nodes that keep the same key for at least as long as this node does.
             let others = answers.iter().flatten();
             let others = others
                 .filter(|other| other.holder == key.holder && lifetime(other) >= lifetime(key));

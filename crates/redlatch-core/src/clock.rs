@@ -59,9 +59,9 @@ impl NodeClock {
         self.median(unix_micros, Some(unix_micros))
     }
 
-    /// The time on the median node's clock at `micros` of any steady clock, which has also been
-    /// used to observe the nodes. Those that have not told their time count as showing `unknown`,
-    /// or else not at all.
+    /// Returns the median node's time at `micros` on the steady clock that was used to observe the
+    /// nodes. A node that has not reported its time counts as showing `unknown`, or is left out if
+    /// that is `None`.
     pub(crate) fn median(&self, micros: u64, unknown: Option<u64>) -> u64 {
         let (mut times, mut len) = ([0; MAX_NODES], 0);
         for node in self.quorum.nodes() {

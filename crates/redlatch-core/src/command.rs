@@ -90,7 +90,7 @@ pub(crate) enum Kind {
     Seal,
     Extend,
     Release,
-    /// Of a session; a lock never sees it.
+    /// Sent by a session; a lock never sees it.
     Peek,
 }
 
@@ -109,7 +109,7 @@ pub enum Op {
     },
     /// If the key holds the token, raise the fence number to at least this one.
     Seal {
-        /// Who must be in the key.
+        /// The token that the key must hold.
         token: Token,
         /// The fence to raise to.
         fence: Fence,
@@ -117,7 +117,7 @@ pub enum Op {
     /// If the key holds the token, let it live for at least the ttl. Never create a key, never
     /// shorten its life (R10).
     Extend {
-        /// Who must be in the key.
+        /// The token that the key must hold.
         token: Token,
         /// How long the key lives at least.
         ttl: Ttl,
@@ -149,7 +149,7 @@ impl Op {
     }
 }
 
-/// A node's answer: yes, no, or nothing that is known. Quarantined is a kind of the last.
+/// A node's answer: accepted, rejected or unknown. A quarantine counts as unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
     /// Done, or done already.
@@ -186,6 +186,6 @@ pub struct Hints {
     pub may_have_had_token: bool,
     /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
     pub node_millis: Option<u64>,
-    /// Where a waiter stands that the node takes for a poller.
+    /// The waiter's standing in the queue, if the node treats it as a poller.
     pub standing: Option<Standing>,
 }

@@ -9,8 +9,7 @@ use crate::renewal::Renewal;
 use crate::retry::Retry;
 use crate::time::nanos;
 
-/// The parameters of a [`Lock`](crate::Lock). One that exists is legal: a grant is possible with
-/// it.
+/// The parameters of a [`Lock`](crate::Lock). They are validated, so every `Config` allows a grant.
 ///
 /// ```
 /// use core::time::Duration;
@@ -155,7 +154,7 @@ impl Config {
         self.drift.validity(self.ttl)
     }
 
-    /// The same with a ttl of at least a second, of which a grant may leave any part.
+    /// Sets a ttl, which must be at least a second, and removes the minimum validity.
     pub(crate) const fn with_short_ttl(self, ttl: Ttl) -> Self {
         Self { ttl, min_validity_nanos: 0, ..self }
     }

@@ -15,18 +15,18 @@ pub enum Event {
     Granted(Lease),
     /// An attempt failed; the next one follows.
     Retrying {
-        /// When.
+        /// When the next attempt begins.
         at: Instant,
         /// Why the attempt failed.
         cause: Cause,
-        /// Who answered what.
+        /// The votes of the nodes.
         tally: Tally,
     },
     /// The lock was not acquired, and there will be no further attempt.
     Failed {
         /// Why the last attempt failed.
         cause: Cause,
-        /// Who answered what in it.
+        /// The votes on the last attempt.
         tally: Tally,
     },
     /// The lease is good for longer.
@@ -36,7 +36,7 @@ pub enum Event {
     AtRisk {
         /// The lease, which is still held.
         lease: Lease,
-        /// Who answered what.
+        /// The votes on the extension.
         tally: Tally,
     },
     /// The lock is not held any more. Reported no later than `lease.valid_until`, once; the loss is

@@ -4,13 +4,13 @@ use crate::lease::Token;
 use crate::names::{ANY_TEXT, ANY_TOKEN};
 use crate::wire::{self, KeyState, REPLACE, Value};
 
-/// The code of the error for a key that is no text.
+/// The error code for a key that does not hold a string.
 pub const WRONG_TYPE: &str = "WRONGTYPE";
 /// [`Content::Foreign`] and [`Content::Record`], for people.
 pub const FOREIGN_TEXT: &str = "a text that expires, as the locks of other libraries are";
 pub const RECORD_TEXT: &str = "a value that is no lock at all";
 
-/// The content of a lock's key on one node. The later ones are less likely to go away.
+/// The content of a lock's key on one node. Later variants are less likely to go away.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Content {
@@ -33,8 +33,8 @@ pub enum Content {
 }
 
 impl Content {
-    /// Whether an operator may take it away. With `is_foreign`, that holds for the locks of other
-    /// libraries too. One node with anything else stops the revocation on all.
+    /// Whether an operator may revoke this content. `is_foreign` also allows the locks of other
+    /// libraries. If one node has content that may not be revoked, no node is changed.
     #[must_use]
     pub const fn may_revoke(self, is_foreign: bool) -> bool {
         match self {
@@ -81,7 +81,7 @@ impl Sighting {
     pub fn content(&self) -> Content {
         match self.token {
             _ if self.key.holder.is_none() => Content::Free,
-            // The SHA-1 of a file has the form of a token.
+            // Checked first, because a record such as a file's SHA-1 can look like a token.
             _ if self.key.remaining.is_none() => Content::Record,
             None => Content::Foreign,
             Some(Token::READERS) => Content::Readers,
@@ -139,7 +139,7 @@ impl Replacement {
         matches!(answer, Value::Array([Value::Int(crate::names::ACCEPTED)]))
     }
 
-    /// The check of that command, for a user who cannot run it and has to look first.
+    /// Makes the script's check in the client, for a user who may not run the script.
     #[must_use]
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()

@@ -416,7 +416,7 @@ impl Default for Drift {
     }
 }
 
-/// A lock that is held: what identifies it, what fences it, and until when it may be relied on.
+/// A held lock: its token, its fence, and the end of its validity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     /// The value on the nodes.
@@ -465,9 +465,8 @@ impl Promises {
     }
 }
 
-/// Sorts the values of a few nodes, by insertion. The sort of the library does the same with so
-/// few, but brings what it would do with many, and that is a tenth of the whole machine on an edge
-/// worker.
+/// Sorts the values of a few nodes by insertion. The standard sort does the same for short slices,
+/// but its code for long ones would be a tenth of the state machine's size on an edge worker.
 pub(crate) fn sort<T: Copy + Ord>(values: &mut [T]) {
     for end in 1..values.len() {
         let mut at = end;

@@ -14,14 +14,15 @@ use crate::wire::{LISTS, fingerprint};
 
 /// How long a driver waits for a majority to answer.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it then waits for the others, of which one may be the only common node.
+/// How long the driver then waits for the other nodes. One of them may be the only node that two
+/// lists share.
 pub const GRACE: Duration = Duration::from_millis(200);
 
-/// How long a list counts after the end of its client's last lock, at most and at least.
+/// The maximum and minimum time that a list stays registered after its client's last lock ends.
 const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
 /// With a longer ttl, the doctor would report a list long after its client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
-/// Nodes tell whole seconds, and the two rounds of a client may be some seconds apart.
+/// Nodes report whole seconds, and a client's two rounds may be several seconds apart.
 const SLACK_MS: u64 = 5_000;
 /// Some services report `run_id:0` for all their servers. A real id is longer than this.
 const MIN_ID_DIGITS: usize = 8;
@@ -70,7 +71,7 @@ pub enum Conflict<'a> {
         client: &'a [u8],
         /// How many nodes it has.
         nodes: usize,
-        /// Those that both have.
+        /// The nodes that both lists contain.
         common: NodeSet,
         /// How long its list counts unless it is renewed.
         remaining: Duration,
@@ -98,17 +99,17 @@ pub struct Comparison {
     random: u64,
     /// The ids that this client would give to its nodes.
     proposed: [u64; MAX_NODES],
-    /// Those that they have, if they have answered.
+    /// The id of each node that has answered.
     ids: [Option<u64>; MAX_NODES],
-    /// Since how many ms they have them.
+    /// How long each node has had its id, in milliseconds.
     ages: [u64; MAX_NODES],
     /// Identifies the list of names, in any order.
     names: u64,
 }
 
 impl Comparison {
-    /// Begins a comparison for nodes with these addresses, of which some may be empty. Those get a
-    /// name from `random`, so a client should keep that number.
+    /// Begins a comparison for nodes with these addresses. A node with an empty address gets an id
+    /// derived from `random`, so a client should always pass the same number.
     pub fn new<'a>(quorum: Quorum, names: impl Iterator<Item = &'a [u8]>, random: u64) -> Self {
         let mut proposed = [0; MAX_NODES];
         for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
@@ -128,7 +129,8 @@ impl Comparison {
         arg(b"");
     }
 
-    /// The same for a client that wants to lock: without a `registration` in the first round.
+    /// Passes on the arguments of the command for a client that wants to lock. `registration` is
+    /// `None` in the first round.
     pub fn encode(
         &self,
         key: &[u8],
@@ -154,7 +156,7 @@ impl Comparison {
 
     fn encode_head(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
         [b"EVAL", LISTS.text.as_bytes(), b"1", key].into_iter().for_each(&mut *arg);
-        // With all its digits, so that it counts as an id.
+        // The top bit is set so that the number has enough digits to count as a server id.
         digits(self.random | 1 << 63, 16, arg);
         digits(node.index() as u64, 10, arg);
     }
@@ -217,7 +219,8 @@ impl Comparison {
                 young += 1;
             }
         }
-        // With the same names, it would have been recognised. And a majority is no accident.
+        // If both clients use the same names, a node that lost its data was recognised above. A
+        // majority of new ids is not attributed to data loss either.
         let has_same_names = list.is_by_names && self.has_named(common);
         if !has_same_names && young < self.quorum.majority() {
             unknown += young;
@@ -256,7 +259,7 @@ pub fn server_id(answer: &[u8]) -> Option<&[u8]> {
     (id.len() > MIN_ID_DIGITS && id.iter().any(|digit| *digit != b'0')).then_some(id)
 }
 
-/// Returns the restart guard of the client before, from the answer of a node; zero if it had none.
+/// Reads the previous client's restart guard from a node's answer; zero if that client had none.
 #[must_use]
 pub fn restart_guard(answer: &[u8]) -> Option<Duration> {
     let millis = field(answer, b"guard=").filter(|millis| !millis.is_empty())?;

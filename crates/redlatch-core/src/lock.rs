@@ -72,7 +72,7 @@ pub struct Lock {
     attempts: u32,
     /// Attempts since `acquire` was called.
     tries: u32,
-    /// Those of them that were free.
+    /// How many of the `tries` were free attempts.
     free_tries: u8,
     request: Request,
     notifications: Notifications,
@@ -89,7 +89,7 @@ pub struct Lock {
     event: Option<Event>,
 }
 
-// Many thousands fit into a cache, and a model checker hashes it whole.
+// A lock stays small so that thousands fit into a cache and a model checker can hash it quickly.
 const _: () = assert!(size_of::<Lock>() <= 568);
 
 /// A wait in the queues, after the attempt of `token`.
@@ -98,7 +98,7 @@ pub(crate) struct QueuedWait {
     pub(crate) token: Token,
     pub(crate) retry_at: Instant,
     pub(crate) give_up_at: Instant,
-    /// When a majority may be free, as its rejections said.
+    /// When a majority may be free, according to the attempt's rejections.
     pub(crate) free_in: Option<Duration>,
 }
 
@@ -617,7 +617,7 @@ impl Lock {
         }
     }
 
-    /// The same, except for beginning the next attempt. Returns whether that is due.
+    /// Like `advance`, but does not begin the next attempt. Returns whether that attempt is due.
     pub(crate) fn catch_up(&mut self, now: Instant) -> bool {
         self.now = self.now.max(now);
         match &mut self.phase {
@@ -730,7 +730,7 @@ impl Lock {
         self.emit(Event::Failed { cause, tally });
     }
 
-    /// Ends a wait before its time.
+    /// Ends the wait for the next attempt early.
     fn retry_at_once(&mut self) {
         let Phase::Waiting { retry_at, cleanup, .. } = &mut self.phase else { return };
         *retry_at = self.now;
@@ -741,8 +741,8 @@ impl Lock {
         }
     }
 
-    /// Waits no longer than without a queue. The nodes may keep the key for different waiters, and
-    /// then none of these gets a majority until one tries.
+    /// Shortens the delay to that of a waiter outside the queues. The nodes may have reserved the
+    /// key for different waiters, and then no waiter gets a majority until one of them retries.
     fn retry_soon(&mut self) {
         let (retry, give_up_at) = (self.config.retry(), self.give_up_at());
         let Phase::Waiting { retry_at, cleanup, .. } = &mut self.phase else { return };
@@ -769,8 +769,8 @@ impl Lock {
         }
     }
 
-    /// A node that has this waiter in its queue notifies it in time. Once a majority has, the
-    /// waiter asks less often.
+    /// Notes that a node has queued this waiter and will notify it. Once a majority has queued it,
+    /// the waiter retries less often.
     fn note_queued(&mut self, id: &CommandId, reply: &Reply) {
         let give_up_at = self.give_up_at();
         let Phase::Waiting { retry_at, cause, cleanup, .. } = &mut self.phase else { return };

@@ -19,9 +19,9 @@ pub const SETTINGS_KEY: &str = "redlatch:settings";
 pub const RUN_SEPARATOR: &str = "@";
 /// Stands between the name of a semaphore and the number of a permit.
 pub const PERMIT_SEPARATOR: &str = "#";
-/// In place of that number: the lock of the waiter that gets the next permit.
+/// Replaces the permit number in the name of the lock whose holder gets the next permit.
 pub const NEXT_PERMIT: &str = "next";
-/// In place of that number: the key with the number of permits.
+/// Replaces the permit number in the name of the key that stores the number of permits.
 pub const PERMIT_COUNT: &str = "permits";
 
 /// In place of the attempt of a token: the key is reserved for the waiter with this nonce (R18).
@@ -48,8 +48,8 @@ pub const CALL_CHANNEL: &str = "redlatch:call:";
 pub const RESERVATION_MS: u64 = 500;
 /// How long a queue is kept after the last waiter joined it.
 pub const QUEUE_MS: u64 = 60_000;
-/// For how long a waiter's word counts at most: a poller keeps its place, and a writer keeps new
-/// readers out (R18, R19).
+/// The longest time after a waiter's release for which a poller keeps its queue position and a
+/// writer keeps new readers out (R18, R19).
 pub const PLACE_MS: u64 = 6_000;
 /// By how much a proposed fence may differ from the node's time (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
@@ -108,9 +108,9 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("NO_KEY", Negative(-2)),
         ("TOKEN_DIGITS", Number(TOKEN_DIGITS as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
-        // A nonce begins with its client.
+        // A nonce begins with its client's id.
         ("CLIENT_DIGITS", Number(NONCE_DIGITS / 2)),
-        // The client begins with a digest of its list of nodes.
+        // A client's id begins with a digest of its list of nodes.
         ("DIGEST_DIGITS", Number(8)),
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
         ("RESERVED", Text(RESERVED_MARK.as_bytes())),
@@ -134,14 +134,15 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         // A writer waits for readers, until the ms by which the score exceeds this one.
         ("WANTED", Text(b"?")),
         ("WANTED_SCORE", Text(b"1e15")),
-        // This and the nonce of each poller, at this score and that of a listener.
+        // Each poller's nonce with this prefix. Its score is a listener's plus `POLLER_SCORE`.
         ("POLLER", Text(POLLER)),
         ("POLLER_SCORE", Number(POLLER_SCORE)),
-        // This and the nonce of each poller, at this score and the ms at which its place lapses.
+        // Each poller's nonce with this prefix. Its score is `DEADLINE_SCORE` plus the time in ms
+        // at which its position lapses.
         ("DEADLINE", Text(b"~")),
         ("DEADLINE_SCORE", Text(b"3e15")),
         ("LAST_SCORE", Text(b"4e15")),
-        // This and a client that has not used its latest reservation yet, at infinity.
+        // The prefix of a client that has not used its latest reservation. Its score is infinity.
         ("UNUSED", Text(b"!")),
     ]
 };

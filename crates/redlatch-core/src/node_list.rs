@@ -101,9 +101,9 @@ impl NodeList {
         }
     }
 
-    /// The same, with another least time for which the client's first acquire waits for the
-    /// remaining nodes once it has a majority. It waits as long again as the majority took, if that
-    /// is longer. Zero is for clients that take only one lock and must be quick, as over HTTP.
+    /// Sets the minimum time that the client's first acquire waits for the remaining nodes once it
+    /// has a majority. If the majority took longer than `wait`, it waits that long instead. Zero is
+    /// for clients that take only one lock and must be quick, as over HTTP.
     #[must_use]
     pub const fn with_first_wait(self, wait: Duration) -> Self {
         let is_checked = self.first_wait_nanos > 0;
@@ -141,8 +141,8 @@ impl NodeList {
         self.first_wait_nanos
     }
 
-    /// Notes the answer to an acquire. Returns the digest of the holder if that is one to
-    /// beware of.
+    /// Notes the answer to an acquire. Returns the digest of the holder's list if that list may
+    /// conflict with ours.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -153,7 +153,7 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // That is no proof: proxies repeat commands.
+        // This does not prove that two nodes are one server, because proxies repeat commands.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Doubted;
         }
@@ -169,7 +169,7 @@ impl NodeList {
         other.is_suspect(self.quorum).then_some(digest)
     }
 
-    /// The nodes that have shown a list to beware of.
+    /// The nodes that have reported a list that may conflict with ours.
     pub(crate) fn suspect_nodes(&self, now: Instant) -> NodeSet {
         let suspects =
             self.others.iter().filter(|it| now < it.forget_at && it.is_suspect(self.quorum));
@@ -187,8 +187,8 @@ impl NodeList {
 }
 
 impl Other {
-    /// A list is harmless once it was seen on so many of our nodes that all majorities meet: it has
-    /// other names for them, or is one step of a move away.
+    /// Whether this list may conflict with ours. It is harmless once it was seen on enough of our
+    /// nodes that all majorities overlap, as with other names for them or one step of a migration.
     fn is_suspect(&self, ours: Quorum) -> bool {
         Quorum::of(self.digest.nodes()).is_ok_and(|theirs| !ours.meets(theirs, self.seen_on.len()))
     }

@@ -19,7 +19,7 @@ pub struct QueuePosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(hidden)]
 pub enum Waiting {
-    /// It has subscribed to notifications. The node takes it for a poller if none would arrive.
+    /// The client has subscribed. The node treats it as a poller if notifications cannot reach it.
     Listens(u16),
     Polls(u16),
     /// It can have no place in the queue, but keeps new readers out.
@@ -38,7 +38,7 @@ pub enum Standing {
     Turn,
     /// It has a place in the queue.
     Behind {
-        /// How many waiters are ahead of it. The node counts a hundred at least.
+        /// How many waiters are ahead of the poller. The node may stop counting after 100.
         ahead: u32,
         /// How long the key of the holder, or the reservation of the next one, still lives.
         remaining: Option<Duration>,
@@ -153,8 +153,7 @@ impl Notifications {
         !self.is_ignored && self.notified.len() >= quorum.majority()
     }
 
-    /// Whether a majority is going to notify this waiter, so that there is little use in asking
-    /// before.
+    /// Whether a majority will notify this waiter, so that an earlier retry is of little use.
     pub(crate) const fn is_queued(&self, quorum: Quorum) -> bool {
         !self.is_ignored && self.queued.len() >= quorum.majority()
     }

@@ -240,7 +240,7 @@ impl fmt::Display for QuorumError {
 
 impl core::error::Error for QuorumError {}
 
-/// Who answered what in one round. A node in none of the sets has been silent so far.
+/// The votes of one round. A node in none of the sets has not answered yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tally {
     /// Nodes that did what they were asked.
@@ -261,8 +261,8 @@ impl Tally {
         self.accepted.union(self.rejected).union(self.unknown)
     }
 
-    /// Counts `vote` of `node`, once (R7): a yes or a no stands, whatever comes after it; not
-    /// knowing ends when an answer comes.
+    /// Counts the `vote` of `node` once (R7). An acceptance or a rejection is final, but a later
+    /// answer replaces an unknown vote.
     pub(crate) const fn record(&mut self, node: NodeId, vote: Vote) {
         if self.accepted.union(self.rejected).contains(node) {
             return;

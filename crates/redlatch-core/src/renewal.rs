@@ -45,7 +45,7 @@ impl Renewal {
 /// When to extend a lease that is good for `validity_nanos`: when a third of it is used up. Two
 /// thirds are left for tries that miss.
 pub(crate) fn renew_at(now: Instant, valid_until: Instant, validity_nanos: u64) -> Instant {
-    // A validity is a day at most, so twice of it is far from overflowing.
+    // A validity is at most 100 years, so doubling it does not overflow.
     valid_until.minus_nanos(validity_nanos * 2 / 3).max(now.plus_nanos(min_step(validity_nanos)))
 }
 

@@ -37,13 +37,12 @@ enum First {
     WithTheWait,
 }
 
-/// The first ceiling of a delay that may be none at all.
+/// The lowest initial ceiling for delays, so that they grow even if the minimum delay is zero.
 const CEILING_MIN_NANOS: u64 = 1_000_000;
 /// A waiter that is in queues asks again at least this often, because a queue that no waiter joins
 /// expires after a minute.
 const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
-/// By how much a waiter in queues waits longer than others: it is notified, and asks only in case
-/// that is lost.
+/// How many times longer a queued waiter sleeps. It retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
 
 impl Retry {
@@ -119,8 +118,8 @@ impl Retry {
         Self { min_delay_nanos: nanos(min), max_delay_nanos: nanos(max), ..self }
     }
 
-    /// The same, with no free attempts, and no longer delays in the nodes' queues: for applications
-    /// that count on both numbers.
+    /// Disables free attempts and the longer delays of queued waiters, for applications that rely
+    /// on the exact number of attempts and their delays.
     #[must_use]
     pub const fn exactly(self) -> Self {
         Self { is_exact: true, ..self.with_free_attempts(0) }
@@ -135,8 +134,8 @@ impl Retry {
         self.max_attempts > 1 && self.wait_nanos > 0
     }
 
-    /// Whether the application counts on the times of its attempts: it has said so, or they are so
-    /// few that they end the wait.
+    /// Whether the application relies on the timing of its attempts: the policy is exact, or the
+    /// attempts run out before the wait does.
     pub(crate) const fn is_counted(&self) -> bool {
         let span = self.max_delay_nanos.saturating_mul(self.max_attempts as u64 + 1);
         self.is_exact || self.max_attempts < u32::MAX && span < self.wait_nanos
@@ -197,8 +196,8 @@ impl Retry {
         (at < give_up_at).then_some(at)
     }
 
-    /// When a waiter that would try again at `retry_at` does so if it is in the queues of a
-    /// majority: later, in the upper half of a longer delay, or when the holder's keys expire.
+    /// Postpones `retry_at` for a waiter that a majority has queued: to the upper half of a longer
+    /// delay, or to when the holder's keys expire.
     pub(crate) fn queued_at(
         &self,
         now: Instant,

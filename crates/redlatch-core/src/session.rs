@@ -89,10 +89,10 @@ enum Stage {
     Held,
     /// The application waits for the release of this token.
     Releasing(Token),
-    /// A majority is free of the token, but the answers do not tell yet whether it still had it.
+    /// A majority is free of the token, but it is not clear yet whether the lock was lost earlier.
     Confirmed,
     Lost(Loss),
-    /// Nothing is held, nor will it be. What is left is to clean up.
+    /// Nothing is held or being acquired. Only the cleanup remains.
     Over,
     /// Another session owns the lease.
     HandedOver,
@@ -257,8 +257,8 @@ impl<E> Session<E> {
     /// Ends the lease because the driver knows that it is over, and releases what is left of it.
     /// Reported as [`Event::Lost`].
     ///
-    /// An application can see the end of its lease on the clock while the answer to an extension is
-    /// on its way. Then it stays the end (R11).
+    /// An application can see its lease end on the clock while the answer to an extension is on its
+    /// way. That answer must not revive the lease (R11).
     pub fn lose(&mut self, now: Instant, loss: Loss) {
         self.handle_timeout(now);
         if let Some(lease) = self.lease()
@@ -341,8 +341,9 @@ impl<E> Session<E> {
         }
         let is_hopeless = self.is_denied();
         if is_hopeless && self.lock.is_waiting() {
-            // Before the answer, which would begin an attempt that is due. Cancelling that one
-            // would release nothing, and the keys of the last one would stay for their ttl.
+            // Give up before handling the answer, which would begin an attempt that is due.
+            // Cancelling that attempt would release nothing, and the previous attempt's keys would
+            // stay for their ttl.
             self.give_up(now, Cause::NoQuorum);
         }
         self.answer(now, id, Reply::Unknown, Response::Failed(error));
@@ -638,7 +639,7 @@ impl<E> Session<E> {
         }
     }
 
-    /// Every input ends with this.
+    /// Advances the grant delay, the waiter and the cleanup. Every input ends with this call.
     fn settle(&mut self, now: Instant) {
         self.now = self.now.max(now);
         if let Some(majority) = self.lock.deferred() {

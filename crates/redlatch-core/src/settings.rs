@@ -24,7 +24,7 @@ pub const SCRIPT_RECHECK: Duration = Duration::from_secs(30);
 
 const MIN_FENCE_RETENTION_SECS: u64 = 60;
 
-/// The reason why a setting cannot do what it says.
+/// The reason why a setting is invalid.
 pub type Refusal = &'static str;
 
 /// Chooses how a client speaks to its nodes.
@@ -66,7 +66,7 @@ pub fn check_ttl(dialect: Dialect, ttl: Ttl) -> Result<(), Refusal> {
     if is_above { Err(ABOVE_GUARD) } else { Ok(()) }
 }
 
-/// Renews a lock for up to `max_hold`. People give zero for "no limit", which it is not.
+/// Renews a lock for up to `max_hold`. Rejects zero, which users may mistake for "no limit".
 pub fn renewal(max_hold: Duration) -> Result<Renewal, Refusal> {
     if max_hold.is_zero() {
         return Err("the longest hold must be at least 1 ms");

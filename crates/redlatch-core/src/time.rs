@@ -78,8 +78,8 @@ impl Instant {
     }
 }
 
-/// Whole nanoseconds of `duration`, at most `u64::MAX` (584 years). Without the 128 bits of
-/// `as_nanos`, which cost much where a machine word has 32.
+/// Returns `duration` in nanoseconds, at most `u64::MAX` (584 years). Avoids the 128-bit arithmetic
+/// of `as_nanos`, which is expensive on 32-bit targets.
 pub(crate) const fn nanos(duration: Duration) -> u64 {
     const NANOS_PER_SEC: u64 = 1_000_000_000;
     let secs = duration.as_secs();

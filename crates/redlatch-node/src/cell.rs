@@ -126,9 +126,8 @@ pub(crate) const fn reply(is_done: bool) -> Reply {
     }
 }
 
-/// The operation as a node runs it whose clock shows `now`: its own time counts instead of a
-/// proposal that is not near it (R15). [`apply`] leaves this to its callers, so that a model
-/// checker can try fences without clocks.
+/// Replaces the proposal in `op` with the node's time, `now`, if the two are too far apart (R15).
+/// [`apply`] leaves this to its callers, so that a model checker can try fences without clocks.
 #[must_use]
 pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     if let Op::Acquire { proposal: Some(proposal), .. } = &mut op {

@@ -164,7 +164,7 @@ pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
         && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(is_meant)
 }
 
-/// Returns today's version of a script. The model does what that one does.
+/// Returns the current version of a script. The model implements only that version.
 fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
     let script = all_scripts().find(is_wanted)?;
     let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));

@@ -13,9 +13,9 @@ use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
-/// Waiters that fit into one queue; more of them poll.
+/// The capacity of one queue. Further waiters poll.
 const WAITERS: usize = 64;
-/// Readers that can hold one lock; more of them wait.
+/// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
 
 type Cell = cell::Cell<WAITERS>;
@@ -206,7 +206,7 @@ impl Node {
         };
         let had_token =
             keys.clone().any(|key| key.token == token.in_key()) && names.iter().all(is_reader);
-        // Whatever is in the key of a reader that is kept out.
+        // For a rejected reader, any value in the key counts as the holder.
         let holder = keys.find(|key| token.is_shared() || key.keeps_out(now, &token));
         let mut answer = self.run(now, command, notify);
         if let Value::Array(items) = &mut answer {

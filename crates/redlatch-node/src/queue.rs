@@ -133,8 +133,8 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Puts a client into the queue or takes it out, as its release says. A listener is taken at
-    /// its word. Returns whether it is in the queue, and whether it was.
+    /// Adds a client to the queue or removes it, as its release says. A listener's subscription is
+    /// not checked. Returns whether the client is queued now, and whether it was before.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -190,8 +190,8 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Gives a poller whose reservation moves to the `first` waiter its time back. Returns whether
-    /// the reservation moves.
+    /// Restores the deadline of a poller whose reservation moves to the `first` waiter. Returns
+    /// whether the reservation moves.
     pub(crate) fn move_reservation(
         &mut self,
         now: WallMillis,
@@ -202,7 +202,7 @@ impl<const W: usize> WaitQueue<W> {
             && self.set_deadline(reserved, now + PLACE_MS)
     }
 
-    /// Returns whether a poller has this nonce, and had another deadline.
+    /// Sets the deadline of the poller with this nonce. Returns whether a deadline changed.
     fn set_deadline(&mut self, nonce: &Nonce, until: WallMillis) -> bool {
         self.members.iter_mut().flatten().any(|member| match member {
             Member::Waiter(waiter) if waiter.polls && waiter.nonce == *nonce => {
@@ -219,7 +219,8 @@ impl<const W: usize> WaitQueue<W> {
         for _ in 0..MAX_STEPS {
             let Waiter { nonce, polls, .. } = self.waiters().nth(skipped)?;
             if polls {
-                // It stays first until its reservation ends, so that this can still move.
+                // A poller stays first until its reservation ends, so that the reservation can
+                // still move to another waiter.
                 if !self.set_deadline(&nonce, now + RESERVATION_MS) {
                     self.take(&nonce);
                 }

@@ -161,7 +161,7 @@ impl<const R: usize> Readers<R> {
         Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
     }
 
-    /// Fails with the time after which to ask again.
+    /// Adds a reader, or fails with the milliseconds after which it should retry.
     fn admit<const W: usize>(
         &mut self,
         cell: &Cell<W>,
@@ -180,7 +180,7 @@ impl<const R: usize> Readers<R> {
         if self.insert(reader) { Ok(()) } else { Err(left) }
     }
 
-    /// Whether no waiting writer is ahead of a reader. One outside the queue is ahead of all.
+    /// Whether no waiting writer is ahead of `reader`. A writer outside the queue is always ahead.
     fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
         let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
         self.wanted(now).is_none() || cell.queue.first_writer().is_some() && is_ahead()

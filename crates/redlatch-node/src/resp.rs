@@ -1,4 +1,4 @@
-//! Parses the Redis protocol (RESP2 and RESP3), for whatever stands in for a node or before one.
+//! Parses the Redis protocol (RESP2 and RESP3), for fake nodes and proxies.
 
 use std::io;
 

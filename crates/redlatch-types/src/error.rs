@@ -79,7 +79,7 @@ pub enum Error {
     Lost {
         /// The resources that were locked.
         resources: Resources,
-        /// Why.
+        /// Why the lock was lost.
         loss: Loss,
     },
     /// Too few nodes extended the lock. It is still held for `remaining`, and the extension is
@@ -115,7 +115,7 @@ pub enum Error {
     Blocked {
         /// The lock of the run.
         resources: Resources,
-        /// What is in the way.
+        /// The reason why the job was not started.
         obstacle: Obstacle,
         /// The answers to the last attempt.
         votes: Votes,
@@ -157,7 +157,7 @@ pub enum InvalidInput {
     Address {
         /// The index of the node, from 0.
         index: usize,
-        /// What is wrong, without the credentials in the address.
+        /// Why the address is invalid. The text contains no credentials.
         reason: String,
     },
     /// Two nodes have the same address or name.
@@ -266,7 +266,7 @@ impl Error {
         self.failure() == Failure::Denied
     }
 
-    /// The meaning of this error of an acquire for a recipe.
+    /// Classifies the error of an acquire for a recipe.
     #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Failure {
@@ -282,7 +282,7 @@ impl Error {
         }
     }
 
-    /// The error of a job that `obstacle` keeps from running, if this is that of its last attempt.
+    /// Converts the error of a job's last attempt into one that names the `obstacle`.
     #[doc(hidden)]
     #[must_use]
     pub fn blocked(self, resources: Resources, obstacle: Obstacle) -> Self {
@@ -290,7 +290,7 @@ impl Error {
         Self::Blocked { resources, obstacle, votes }
     }
 
-    /// The error of a job whose claim was not extended, if this is that of the extension.
+    /// Converts the error from extending a job's claim into the error of the job.
     #[doc(hidden)]
     #[must_use]
     pub fn not_prolonged(self) -> Self {
@@ -328,7 +328,7 @@ impl Error {
         Self::Invalid(InvalidInput::Options(reason))
     }
 
-    /// Makes the error of a semaphore with this name out of that of one of its locks.
+    /// Converts the error of one of a semaphore's locks into an error of the semaphore `name`.
     #[doc(hidden)]
     pub fn of_semaphore(mut self, name: &str) -> Self {
         if let Self::Contended { holder, votes, .. } = &mut self {

@@ -17,7 +17,7 @@ pub struct Holder {
     pub name: Arc<str>,
     /// When it acquired the lock, by the clocks of the nodes. `None` if the lock has no fence.
     pub since: Option<SystemTime>,
-    /// It stands for a mark in the key, which no client renews.
+    /// Whether the key holds a mark (done or revoked), which no client renews.
     is_mark: bool,
 }
 

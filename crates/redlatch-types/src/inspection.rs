@@ -19,7 +19,7 @@ pub struct Inspection {
     /// The names of the clients that wait for it, first to last, at most 100. One that has not told
     /// its name is `anonymous`.
     pub waiters: Vec<Arc<str>>,
-    /// What each node says, in the order in which the nodes were listed.
+    /// Each node's view of the lock, in the order in which the nodes were listed.
     pub nodes: Vec<NodeInspection>,
 }
 
@@ -54,8 +54,8 @@ pub enum LockState {
 }
 
 impl LockState {
-    /// The state by the answers of all nodes, and the answer that shows its holder if that is one
-    /// client.
+    /// Derives the state from the answers of all nodes. If a single client holds the lock, also
+    /// returns an answer that identifies it.
     #[doc(hidden)]
     #[must_use]
     pub fn of(quorum: Quorum, answers: &[Option<Sighting>]) -> (Self, Option<Sighting>) {
@@ -87,12 +87,12 @@ pub struct NodeInspection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It has none.
+    /// The node has no key.
     Free {
         /// The last fence of the lock, if the node remembers one.
         fence: Option<u64>,
     },
-    /// It has one.
+    /// The node has a key.
     Held {
         /// How long the key still lives. `None` if it never expires.
         remaining: Option<Duration>,
@@ -102,7 +102,7 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// What the node says, without the fingerprint of the token.
+    /// Converts a node's answer, leaving out the fingerprint of the token.
     #[doc(hidden)]
     #[must_use]
     pub fn of(key: &KeyState) -> Self {

@@ -159,8 +159,8 @@ impl Options {
     /// Shares the lock on one resource with other readers, and keeps out everybody else. To write,
     /// release it and acquire it again.
     ///
-    /// A reader's fence is at least the last writer's, and below every later writer's: data with a
-    /// higher one is not the state that it has locked.
+    /// A reader's fence is at least the last writer's, and below every later writer's. Data with a
+    /// higher fence is therefore not the state that the reader has locked.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }
@@ -171,7 +171,7 @@ impl Options {
         self.is_shared
     }
 
-    /// For what would have no effect as a shared lock.
+    /// Rejects shared options, for calls on which a shared lock would have no effect.
     #[doc(hidden)]
     pub fn exclusive(self) -> Result<Self, Error> {
         if self.is_shared { Err(Error::refused(NOT_SHARED)) } else { Ok(self) }
@@ -273,7 +273,7 @@ impl Options {
         Self { max_hold: self.max_hold.or(Some(max_hold)), ..self }
     }
 
-    /// For the winner of a run that the nodes remember for the ttl of these options.
+    /// Returns the options for the winner of a run. The nodes remember the run for `self.ttl`.
     #[doc(hidden)]
     pub fn for_run(self, defaults: &Self, dialect: Dialect) -> Result<Self, Error> {
         let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
@@ -286,19 +286,19 @@ impl Options {
         Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
     }
 
-    /// For one attempt at such a run.
+    /// Returns the options for one attempt to claim a run.
     #[doc(hidden)]
     pub fn for_claim(&self) -> Self {
         Self { purpose: Purpose::Claim, ..self.clone().once() }
     }
 
-    /// For a candidate.
+    /// Returns the options for a candidate in a leader election.
     #[doc(hidden)]
     pub fn for_term(self) -> Self {
         self.wait(lead::CAMPAIGN).renewed_up_to(Duration::MAX)
     }
 
-    /// For the turn of a client that waits for a permit with these options, for `left` more.
+    /// Returns the options for a semaphore's turn lock, when `left` remains of the wait.
     #[doc(hidden)]
     pub fn for_turn(&self, dialect: Dialect, left: Duration, is_http: bool) -> Self {
         let ttl = semaphore::turn_ttl(dialect, if is_http { left } else { Duration::ZERO });
@@ -323,7 +323,7 @@ impl Options {
         self.wait.filter(|_| matches!(self.first_attempt, FirstAttempt::WithinWait))
     }
 
-    /// The options that are left after the client itself has kept an acquire waiting.
+    /// Subtracts from the wait the time that an acquire has already `waited` inside the client.
     #[doc(hidden)]
     pub fn after(self, waited: Duration) -> Self {
         // Zero would mean one attempt without a deadline.

@@ -55,7 +55,7 @@ impl Resources {
     }
 }
 
-/// As text: this is in the first error that many people see.
+/// Prints the names as text instead of bytes, because they appear in errors.
 impl fmt::Debug for Resources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names().map(String::from_utf8_lossy)).finish()

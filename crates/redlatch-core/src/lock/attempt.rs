@@ -24,7 +24,7 @@ pub(crate) struct Attempt {
     pub(crate) grant: Grant,
 }
 
-/// What follows when an attempt has its majority (R20).
+/// The action to take when an attempt reaches a majority (R20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Grant {
     AtOnce,
@@ -44,7 +44,7 @@ pub(crate) struct Majority {
     pub(crate) open: NodeSet,
 }
 
-/// How an attempt stands.
+/// The outcome of an attempt so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Pending,
@@ -169,7 +169,8 @@ impl Attempt {
         self.remaining_ms[node.index()] = remaining_ms;
     }
 
-    /// Once a majority has the token, but not one number, the lower ones are raised to the largest.
+    /// Raises the lower fences to the largest one if a majority has the token but disagrees on the
+    /// fence.
     fn seal_where_needed(&mut self, config: &Config, now: Instant) {
         if self.needs_seal(config.quorum()) && now >= self.seal_from() {
             self.sealing.start(self.holding(), self.deadline(config, now));
@@ -183,8 +184,9 @@ impl Attempt {
             && self.sealing.best(holding).1.len() < quorum.majority()
     }
 
-    /// R19: a node that has not answered a reader yet may show that most have the fence of other
-    /// readers. It gets half of the round: if it hangs, the seals need the other half.
+    /// Returns when sealing may begin. A reader waits for pending answers, which may show that a
+    /// majority already has the fence of other readers (R19). It waits for only half of the round:
+    /// if a node hangs, the seals need the other half.
     fn seal_from(&self) -> Instant {
         let Round { sent, deadline, .. } = self.round;
         let waits = self.token.is_shared() && self.round.is_open();
@@ -266,9 +268,9 @@ impl Attempt {
         Fence::new(self.sealing.best(self.holding()).0)
     }
 
-    /// Why the attempt failed. Rejections explain it if there would be a majority without them:
-    /// enough nodes answered, or still may, as when they alone rule a majority out. Then nodes in
-    /// quarantine do, in the same sense; then silence.
+    /// Returns why the attempt failed. Unless time ran out, the cause is contention if a node
+    /// rejected and a majority answered or still may. It is quarantine if the quarantined nodes
+    /// would complete such a majority. Otherwise too few nodes answered.
     fn cause(&self, config: &Config, now: Instant) -> Cause {
         let quorum = config.quorum();
         let tally = self.round.tally;
@@ -310,7 +312,7 @@ impl Attempt {
         sort(&mut sorted);
         let mut millis = sorted[quorum.majority() - 1];
         if self.grant == Grant::Vetoed {
-            // A majority is not enough then.
+            // After a veto, the keys on all rejecting nodes have to expire.
             millis = tally
                 .rejected
                 .iter()
@@ -332,7 +334,7 @@ struct Sealing {
     reported: [u64; MAX_NODES],
     /// The number that the other nodes are raised to; 0 while nothing needs to be sealed.
     mark: u64,
-    /// Of the latest seals; earlier ones that are still out may answer until then as well.
+    /// The deadline of the latest seals. It also applies to earlier seals that are still pending.
     deadline: Instant,
     unsent: NodeSet,
     asked: NodeSet,
@@ -358,15 +360,15 @@ impl Sealing {
         *reported = fence.map_or(0, Fence::get).max(*reported);
     }
 
-    /// Tells the seals to one mark from those to another: the mark only rises, and marks of which
-    /// the low bits are equal are more than an hour of proposals apart.
+    /// Returns a round number that identifies the current mark. The mark only rises, and two marks
+    /// with equal low bits are more than an hour of proposals apart.
     const fn round(&self) -> u32 {
         self.mark as u32
     }
 
     fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
         let node = id.node;
-        // R7: what a node did not do for a lower mark says nothing of what it does for this one.
+        // R7: a failed seal for a lower mark does not count against the current mark.
         let current = id.round == self.round();
         if current {
             self.unsent.remove(node);
@@ -397,8 +399,7 @@ impl Sealing {
         }
     }
 
-    /// The nodes of `holding` that reported exactly `number` (R15): one that reported more is
-    /// registered for that, not for this.
+    /// The nodes of `holding` that reported exactly `number` (R15). A higher number does not count.
     fn registered(&self, holding: NodeSet, number: u64) -> NodeSet {
         holding.iter().filter(|node| self.reported[node.index()] == number).collect()
     }

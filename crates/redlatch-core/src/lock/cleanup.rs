@@ -1,4 +1,4 @@
-//! Undoing what a token may have left on nodes, until they say so or the keys expire.
+//! Releases a token on the nodes until they confirm it or the keys expire.
 
 use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::event::Released;

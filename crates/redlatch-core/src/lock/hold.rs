@@ -40,7 +40,7 @@ struct LongExtension {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Extension {
     Resting,
-    /// The next one starts then.
+    /// The next extension starts at this instant.
     Due(Instant),
     Running(Round),
 }
@@ -61,8 +61,8 @@ impl Hold {
         Self::start(config, now, attempt.token(), fence, attempt.asked(), promises, expires_at)
     }
 
-    /// A lease that was granted elsewhere. Which nodes promised is not known, but that a majority
-    /// promised this is, so no q-th largest promise comes out later than the lease's end.
+    /// Creates the hold for a lease that was granted elsewhere. It is not known which majority made
+    /// the promise, so every node is recorded as promising until the lease's end, and no later.
     pub(crate) fn adopted(
         config: &Config,
         now: Instant,
@@ -185,8 +185,8 @@ impl Hold {
         self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
     }
 
-    /// Gives `ttl` to the extension that begins now, as round `number`. Returns `false` if its ttl
-    /// is that long anyway.
+    /// Sets `ttl` for the extension that begins now as round `number`. Returns `false` if the
+    /// extension already has at least that ttl.
     pub(crate) fn lengthen(&mut self, config: &Config, ttl: Ttl, number: u32) -> bool {
         let is_longer = ttl > self.wanted_ttl(config);
         if is_longer {
@@ -218,10 +218,11 @@ impl Hold {
             // R1: any yes to an acquire or an extension of this lease is a promise counted from its
             // own sending, however late it comes, and whichever round it answers.
             (Kind::Acquire | Kind::Extend, Reply::Accepted { .. }) => {
-                // What was sent before the rejection says nothing of what is there now.
+                // A command sent before the node's rejection does not prove that it has the key
+                // now.
                 if !self.rejected.contains(id.node) || id.sent >= self.promises.of(id.node) {
                     self.rejected.remove(id.node);
-                    // It counts with the ttl of its own command, and none has less than the lock.
+                    // The promise uses its command's ttl, which is at least the lock's ttl.
                     let long = self.long.filter(|long| long.round == id.round);
                     let ttl = long.map_or(config.ttl(), |long| long.ttl);
                     let validity_nanos = config.drift().validity_nanos(ttl);

@@ -5,8 +5,8 @@ use crate::lease::Token;
 use crate::quorum::{NodeId, NodeSet, Tally, Vote};
 use crate::time::Instant;
 
-/// Commands of one kind to a set of nodes, all of them sent, for the arithmetic of validity, at one
-/// instant: the `now` of the input that caused them, before the first byte of any can leave (R1).
+/// Commands of one kind to a set of nodes. For computing validity, they all count as sent at the
+/// `now` of the input that caused them, before any byte can leave (R1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Round {
     pub(crate) number: u32,

@@ -1,4 +1,4 @@
-//! A candidate ends on what can never work, and survives everything else.
+//! Leader election: a candidate gives up on permanent failures and retries after all others.
 
 use core::time::Duration;
 

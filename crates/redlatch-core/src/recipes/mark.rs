@@ -8,9 +8,9 @@ use core::time::Duration;
 use crate::quorum::{NodeId, NodeSet, Quorum};
 use crate::time::nanos;
 
-/// For how long rounds begin while the caller waits.
+/// How long new rounds may begin while the caller waits.
 const MAX_AWAITED: Duration = Duration::from_secs(5);
-/// For how long they begin over HTTP. Cloudflare ends the work of `waitUntil` after 30 s.
+/// How long new rounds may begin over HTTP. Cloudflare ends the work of `waitUntil` after 30 s.
 const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
 /// The pause after the first round. Each later one is twice as long.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ pub struct Marking {
     pub quorum: Quorum,
     /// How long the nodes remember the run, from the end of the job.
     pub keep: Duration,
-    /// The time that was left of the lease then. Later, there may be no token to replace.
+    /// The validity left when the job ended. After that time, there may be no token to replace.
     pub validity: Duration,
     pub is_http: bool,
     pub rounds: u32,
@@ -92,7 +92,7 @@ impl Marking {
         self.end().is_some()
     }
 
-    /// The end that the answers have decided.
+    /// Returns the outcome, if the answers so far decide it.
     #[must_use]
     pub fn end(&self) -> Option<MarkEnd> {
         let majority = self.quorum.majority();

@@ -13,7 +13,7 @@ use crate::wire::diagnosis::Diagnosis;
 /// A shared lock would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
-/// Words of a refusal for a quota, by which a transport tells it from a path that is missing.
+/// Phrases in a quota error. A transport uses them to distinguish that error from a missing path.
 pub const QUOTA_WORDS: [&str; 3] = ["limit exceeded", "quota exceeded", "rate-limited"];
 
 /// The reason why an acquire has failed, as far as it matters to a recipe.

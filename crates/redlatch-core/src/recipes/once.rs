@@ -33,7 +33,7 @@ const SPREAD_REQUESTS: u32 = 4;
 /// The rounds of a winner: it acquires, extends and marks, and may have to repeat one of them.
 const WINNER_ROUNDS: u32 = 4;
 
-/// Otherwise a replica could find that the nodes have forgotten the run for which it has waited.
+/// With a longer wait, the nodes could forget the run while a replica is still waiting for it.
 pub const WAIT_TOO_LONG: Refusal =
     "the wait must be shorter than the time for which the nodes remember the run";
 
@@ -69,14 +69,15 @@ pub fn lock_ttl(
     }
 }
 
-/// The parameters of a winner whose ttl is `keep`. Its keys outlive that by the time of a claim,
-/// because in their last seconds they look like one, and replicas would wait and run the job again.
+/// Returns the parameters of a winner whose ttl is `keep`. Its keys outlive `keep` by the length of
+/// a claim. Otherwise they would look like a claim in their last seconds, and replicas would wait
+/// for them to expire and run the job again.
 #[must_use]
 pub fn winner(config: Config) -> Config {
     config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)
 }
 
-/// The parameters of an attempt at a run whose lock has these.
+/// Derives the parameters of a claim from those of the run's lock.
 #[must_use]
 pub fn claim(config: Config) -> Config {
     let claim = claim_nanos(nanos(config.ttl().as_duration()));
@@ -282,7 +283,7 @@ impl Contest {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
     }
 
-    /// Decides the next step. Replicas whose votes were split differ by `random`.
+    /// Decides the next step. `random` adds jitter, so that replicas do not split the vote again.
     pub fn next(&mut self, now: Instant, random: u8) -> Step {
         let Some(failure) = self.failure else { return Step::Attempt { after: Duration::ZERO } };
         let evidence = self.evidence();
@@ -299,7 +300,7 @@ impl Contest {
             (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
             (Evidence::Free | Evidence::Claimed(_), _) => {
                 if evidence != Evidence::Free {
-                    // The claims may last their time, and then the next ones are made.
+                    // Allow time for these claims to expire, and for the next ones.
                     self.patience_nanos = 2 * nanos(MAX_CLAIM);
                 }
                 (until, max_pause) = (self.decide_by(), nanos(MAX_UNDECIDED_PAUSE));
@@ -311,7 +312,7 @@ impl Contest {
             return self.look(0, nodes);
         }
         let left = until.nanos_since(now);
-        // Only replicas that compete need to differ. Those that watch save requests instead.
+        // Only competing replicas need jitter. Those that watch a winner save requests instead.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let pause = self.pause_nanos(left, random).min(max_pause);
         let candidates = match evidence {
@@ -322,7 +323,7 @@ impl Contest {
                 let after = self.last_failure.plus_nanos(pause).nanos_since(now);
                 return Step::Attempt { after: Duration::from_nanos(after) };
             }
-            // A hung node would delay the news.
+            // Skip silent nodes, because a hung node would delay the result.
             Evidence::Running(nodes) | Evidence::Claimed(nodes)
                 if !nodes.minus(self.silent).is_empty() =>
             {
@@ -350,8 +351,8 @@ impl Contest {
         self.spare_requests = self.spare_requests.saturating_sub(requests as u32);
     }
 
-    /// The end of a contest without a winner. It is later than that of the wait, so that the losers
-    /// of a race do not fail; but not so late that the nodes could have forgotten a winner.
+    /// Returns when a contest without a winner ends: after the wait, so that the losers of a race
+    /// do not fail, but before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let patient = self.give_up_at.max(self.first_failure).plus_nanos(self.patience_nanos);
         patient.min(self.first_failure.plus_nanos(self.keep_nanos))

@@ -1,9 +1,9 @@
 //! Each permit of a semaphore is a lock. Waiters queue for one more lock, the turn, and only its
 //! holder waits for a permit.
 //!
-//! It waits in the queues of all permits, so the nodes reserve the next one for it. Over HTTP that
-//! would cost too many requests. There it looks for a free permit from time to time, and a new call
-//! that finds the turn taken gives its permit back and queues.
+//! The holder of the turn waits in the queues of all permits, so the nodes reserve the next free
+//! one for it. Over HTTP that would cost too many requests, so it polls for a free permit instead,
+//! and a new call that finds the turn taken gives its permit back and queues.
 
 use core::time::Duration;
 
@@ -23,7 +23,7 @@ pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 /// A new call keeps its permit if so many others are free for the waiters. Otherwise all calls
 /// would have to pass the turn one by one, and its queue would never end.
 pub const SPARE_PERMITS: usize = 2;
-/// The requests that the wait for the turn leaves for looks.
+/// The requests that a client saves, while it waits for the turn, to look for a free permit.
 pub const MIN_LOOKS: u32 = 5;
 /// With fewer rounds in its budget, a lock can repeat its releases, but not its attempt.
 pub const SECOND_ATTEMPT_ROUNDS: u32 = 5;

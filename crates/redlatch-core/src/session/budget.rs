@@ -9,8 +9,8 @@ use crate::quorum::NodeSet;
 pub(crate) struct Budget {
     pub(crate) max: u32,
     pub(crate) used: u32,
-    /// The latest token that was released, and the nodes that were asked to since they last
-    /// accepted it.
+    /// The latest token that was released. `asked` has the nodes that were sent a release since
+    /// they last accepted the token.
     released: Option<Token>,
     asked: NodeSet,
 }
@@ -46,7 +46,7 @@ impl Budget {
         }
     }
 
-    /// The next release to each node says something new, so it is no repetition.
+    /// Stops treating the next release to each node as a repetition, because its content differs.
     pub(crate) const fn forget_releases(&mut self) {
         self.asked = NodeSet::EMPTY;
     }

@@ -1,14 +1,14 @@
-//! Holds back a grant until the nodes have answered that may know of another holder (R20).
+//! Delays a grant to wait for nodes that may know of another holder (R20).
 
 use crate::lock::attempt::Majority;
 use crate::node_list::Digest;
 use crate::quorum::NodeSet;
 use crate::time::Instant;
 
-/// What the attempts of one acquire wait for beyond a majority.
+/// The answers that the attempts of one acquire wait for after reaching a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GrantDelay {
-    /// Nodes that have shown a list to beware of. They get their full time.
+    /// Nodes that have reported a conflicting list. They get the full node timeout.
     pub(crate) awaited: NodeSet,
     /// The least wait for all other nodes; 0 unless this is the client's first acquire.
     pub(crate) first_wait_nanos: u64,
@@ -42,7 +42,7 @@ impl GrantDelay {
         } else {
             0
         };
-        // A node that hangs must not cost a lock with a short ttl, or one whose wait is ending.
+        // A hung node must not fail an attempt whose ttl is short or whose wait is ending.
         won_at.plus_nanos(wait.min(majority.limit.nanos_since(won_at) / 4))
     }
 }

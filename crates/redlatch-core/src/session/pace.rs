@@ -9,11 +9,11 @@ const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
 const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// With more peeks than this in its budget, a poller spends some to correct its estimates.
 const AMPLE_PEEKS: u32 = 15;
-/// Then it allows for this much beyond the quickest turns.
+/// With ample peeks, the longest pause beyond the time that the quickest turns would take.
 const MAX_AMPLE_PAUSE_NANOS: u64 = 50 * MILLI;
-/// With so few, it saves them.
+/// With this many peeks or fewer, a poller spaces them out.
 const SCARCE_PEEKS: u32 = 13;
-/// Timers are no finer.
+/// The resolution of timers.
 const MIN_PAUSE_NANOS: u64 = MILLI;
 /// A poller with a budget cannot afford to follow quicker turns.
 const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
@@ -24,9 +24,9 @@ pub(crate) struct Pace {
     pub(crate) round_trip_nanos: u64,
     /// The fewest waiters that were ahead so far. Nodes may be a turn apart.
     fewest_ahead: u32,
-    /// Since when they are so few.
+    /// When `fewest_ahead` last changed.
     moved_at: Instant,
-    /// When a node last said how many they are.
+    /// When a node last reported the number of waiters ahead.
     observed_at: Instant,
     /// Until when the queue counts as moving.
     moves_until: Instant,
@@ -95,8 +95,8 @@ impl Pace {
         self.fewest_ahead <= 1 && now < self.moves_until
     }
 
-    /// The time from one peek to the next, for a poller that has so many `peeks` for the `rest` of
-    /// its wait, if they are limited.
+    /// Returns the time until the next peek. `peeks` is the budget for the rest of the wait, or
+    /// `None` without a limit.
     pub(crate) fn pause_nanos(
         &self,
         now: Instant,
@@ -114,19 +114,19 @@ impl Pace {
         let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
         let pause = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + quickest);
         let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
-        // While a crowd arrives, turns and round trips take far longer than they will, and a waiter
-        // that oversleeps keeps all others waiting. So its wait at most triples between two peeks.
+        // While many waiters arrive, turns and round trips are unusually slow, and a waiter that
+        // sleeps too long delays all others. So its wait at most triples between two peeks.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_PAUSE_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_PAUSE_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
         let pause = if is_ample { pause.min(cautious) } else { pause };
-        // The longer a holder has kept the lock, the more it looks as if it will for the whole
-        // wait. Then the peeks are spread evenly, with the last attempt after them.
+        // The longer a holder has kept the lock, the more likely it keeps it for the whole wait.
+        // The peeks are then spread evenly, followed by the last attempt.
         let even = rest_nanos / (u64::from(peeks) + 1);
         // Whatever the queue does, pauses that triple from here on reach the end of the wait.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_PAUSE_NANOS) } else { least };
-        // Nearby nodes must not tempt it to spend its last peeks within one turn.
+        // Even with short round trips, the poller must not spend its last peeks within one turn.
         let least = if peeks > SCARCE_PEEKS {
             least
         } else {

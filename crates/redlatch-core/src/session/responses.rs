@@ -30,7 +30,7 @@ pub enum Response<E = ()> {
 }
 
 impl<E> Response<E> {
-    /// The response that a reply to this command is.
+    /// Converts the reply to this command into a response.
     #[must_use]
     pub const fn of(id: &CommandId, reply: &Reply) -> Self {
         match *reply {
@@ -60,8 +60,8 @@ pub(crate) struct Responses<E> {
     pub(crate) question: Option<Question>,
     /// When each node should have answered.
     pub(crate) due: Instant,
-    /// The question that was asked since, and when it is due. It waits until the event that ended
-    /// the one before it was reported: a late timer can end an extension when the next one begins.
+    /// The next question and its deadline. It takes effect only after the event that ended the
+    /// previous question was reported: a late timer can end one extension and begin the next.
     next: Option<(Question, Instant)>,
     by_node: [Response<E>; MAX_NODES],
     /// The nodes whose entry answers the latest question, and not an earlier try.

@@ -35,16 +35,16 @@ pub(crate) struct Waiter {
     pub(crate) waited_nanos: u64,
     /// When the acquire began by the client's own wall clock, in µs, if it has proposed that.
     started_micros: Option<u64>,
-    /// Whether the lock's position is this waiter's work, and not the driver's.
+    /// Whether this waiter, rather than the driver, has set the lock's queue position.
     pub(crate) has_set_position: bool,
     /// Whether the position is final. If it differed among the nodes, each could choose another
     /// waiter.
     has_position: bool,
     /// Nodes whose notifications the driver receives.
     listening: NodeSet,
-    /// When the latest releases that join the queues were sent; `None` outside of them.
+    /// When the latest releases that join the queues were sent; `None` while not queued.
     joined_at: Option<Instant>,
-    /// Nodes that have answered these with a standing, and those of them that said `Turn`.
+    /// The nodes that answered those releases with a standing. `turn` has those that said `Turn`.
     placed: NodeSet,
     turn: NodeSet,
     /// Nodes to peek at. One that does not answer is left out.
@@ -59,7 +59,7 @@ pub(crate) struct Waiter {
     peek: Option<NodeId>,
     /// How many attempts have followed a `Turn`.
     turns: u8,
-    /// Whether the next of them is planned. Later answers do not move it.
+    /// Whether the attempt after a `Turn` is scheduled. Later answers do not move it.
     has_turn: bool,
     pace: Pace,
 }
@@ -95,8 +95,8 @@ impl Waiter {
         }
     }
 
-    /// Takes a rejection before the lock does, and gives that its position: the median of the
-    /// clocks. The nodes cannot use the time at which the waiter reaches them, which differs.
+    /// Handles a rejection before the lock does, and sets the lock's queue position from the median
+    /// of the nodes' clocks. The arrival time would not work, because it differs between nodes.
     pub(crate) fn on_rejected(
         &mut self,
         now: Instant,
@@ -127,7 +127,7 @@ impl Waiter {
         }
     }
 
-    /// Says in a command of the lock how this client waits.
+    /// Adds this client's way of waiting to a command of the lock.
     pub(crate) fn describe(&mut self, command: &mut Command, lock: &mut Lock, budget: &mut Budget) {
         let CommandId { token, sent, node, .. } = command.id;
         match &mut command.op {
@@ -218,7 +218,8 @@ impl Waiter {
             }
         }
         let will_peek = self.peek_at < Instant::MAX;
-        // Peeks find a free key, too. An application that counts attempts counts on their times.
+        // Peeks also find a free key, so they replace timed attempts, unless the application relies
+        // on the timing of its attempts.
         if self.placed.len() >= majority
             && self.turn.len() < majority
             && !lock.config().retry().is_counted()
@@ -298,8 +299,8 @@ impl Waiter {
         self.joined_at.take().is_some()
     }
 
-    /// Begins an attempt; after several in vain, later and later. Nodes say `Turn` for as long as
-    /// something else fails the attempts, such as a holder with other nodes (R20).
+    /// Schedules an attempt, with a growing delay after repeated failures. Nodes keep answering
+    /// `Turn` while something else fails the attempts, such as a holder with other nodes (R20).
     fn take_turn(&mut self, now: Instant, lock: &mut Lock, budget: &Budget) {
         let nodes = lock.config().quorum().nodes().len();
         let rest = self.last_attempt_at(lock).nanos_since(now);
@@ -314,7 +315,7 @@ impl Waiter {
         lock.set_retry_at(now.plus_nanos(delay));
     }
 
-    /// Plans the peek after the command that was `sent` then.
+    /// Schedules the next peek, counting from when the previous command was `sent`.
     fn plan_peek(
         &mut self,
         sent: Instant,
@@ -336,11 +337,11 @@ impl Waiter {
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
     }
 
-    /// When a listener tries again that has met a reservation. If that is missed, no release
-    /// follows that would notify it.
+    /// Returns when a listener retries after a reservation has rejected it. If the reservation
+    /// expires unused, no release follows that would notify the listener.
     fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
         let free_in = nanos(wait.free_in?);
-        // Not together with all other listeners.
+        // Jitter keeps the listeners from all retrying at once.
         let jitter = u64::from(wait.token.nonce()[14]) * MILLI;
         let is_needed = free_in <= RESERVATION_MS * MILLI && !self.polls(lock);
         let at = self.joined_at?.plus_nanos(free_in).plus_nanos(jitter);

@@ -39,18 +39,16 @@ impl<'a> Args<'a> {
     }
 }
 
-/// Puts [`Args`] together. What does not fit makes the first error stick, and the rest count for
-/// nothing: so commands are written without a branch after each part, which is a fifth of their
-/// code.
+/// Builds [`Args`]. The writer remembers the first error, so callers need no branch after each
+/// part. Those branches would be a fifth of their code.
 pub(super) struct Writer<'w, 'a> {
     args: &'w mut Args<'a>,
-    /// What is left of the buffer, which is used from its end, as numbers are written.
+    /// The unused part of the buffer. It is filled from the end, as the digits of a number are.
     free: &'a mut [u8],
     written: Result<(), WireError>,
 }
 
-/// Puts [`Args`] together in the place from which they are returned: they are so large that every
-/// move of them shows in the time of a whole cycle.
+/// Builds [`Args`] directly in the return value. They are large, so moving them is slow.
 #[inline]
 pub(super) fn write<'a>(
     buffer: &'a mut [u8],
@@ -68,8 +66,8 @@ pub(super) fn write<'a>(
 }
 
 impl<'a> Writer<'_, 'a> {
-    /// The script and its keys: the `names`, and the keys of our own for some of them, by the
-    /// prefix of those. `more` keys have to follow.
+    /// Writes the script and its keys: `names`, then an internal key with `prefix` for each name in
+    /// `own`. The caller must write `more` keys afterwards.
     pub(super) fn script(
         &mut self,
         script: &Script,

@@ -219,7 +219,7 @@ const fn definition<'a>(mut source: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     None
 }
 
-// What follows is in the standard library, but not for constants.
+// The standard library has the following functions, but not as `const fn`.
 
 const fn find<'a, T>(mut table: &'a [(&str, T)], name: &[u8]) -> Option<&'a T> {
     while let [(key, value), rest @ ..] = table {

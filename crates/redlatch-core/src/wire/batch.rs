@@ -84,7 +84,7 @@ impl Kind {
         args.filter(|(_, form)| **form == ANY).map(|(arg, _)| *arg)
     }
 
-    /// Returns how many they are.
+    /// Returns how many arguments the command has in a batch.
     #[must_use]
     pub fn arg_count(self) -> usize {
         self.args.iter().filter(|form| **form == ANY).count()
@@ -134,9 +134,9 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
     }))
 }
 
-/// Returns the reply that a batch's `answer` is to `op`. `None` if the node has not run the
-/// command, which then has to be sent alone. The rejection of an acquire is no number, but the
-/// answer that the command would get alone.
+/// Decodes a batch's `answer` to `op`. Returns `None` if the node has not run the command, which
+/// then has to be sent alone. A rejected acquire is not decoded here: instead of a number, it gets
+/// the same answer as outside a batch.
 #[must_use]
 pub fn decode(op: &Op, answer: i64) -> Option<Reply> {
     match (op, answer) {

@@ -52,7 +52,8 @@ impl ScriptCall {
     /// Begins with the text, for transports that may not know `EVALSHA`.
     pub const TEXT: Self = Self { way: TEXT, failed: 0 };
 
-    /// Asks whether a node has today's scripts. Without keys, the script fails before it writes.
+    /// Asks whether a node has the current scripts. Without keys, the script fails before it
+    /// writes.
     #[doc(hidden)]
     pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
 
@@ -130,7 +131,7 @@ impl ScriptCall {
         Self { way, failed }
     }
 
-    /// Not each release has changed each script.
+    /// Returns the way that applies to `script`, because not every release changed every script.
     fn way_for(self, script: &Versions) -> u8 {
         if self.is_released() && (script.released.is_empty() || self.way < first_released(script)) {
             HASH
@@ -153,8 +154,8 @@ fn find(sha1: &[u8]) -> Option<&'static Versions> {
     VERSIONS.iter().find(|script| script.current.sha1.as_bytes() == sha1)
 }
 
-/// Whether the user may not run the command, or the server or its proxy does not have it. The right
-/// to a key is another matter.
+/// Whether the user may not run the command, or the server or its proxy does not have it. A missing
+/// permission for a key does not count.
 fn is_forbidden(error: &[u8]) -> bool {
     // Webdis answers with a status alone. Other proxies name the command that they lack.
     const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
@@ -162,7 +163,7 @@ fn is_forbidden(error: &[u8]) -> bool {
         || !contains(error, b"NOSCRIPT") && SIGNS.iter().any(|sign| contains(error, sign))
 }
 
-/// A proxy may put words of its own before the node's.
+/// Whether `part` occurs anywhere in `error`. A proxy may prefix the node's message.
 pub(crate) fn contains(error: &[u8], part: &[u8]) -> bool {
     error.windows(part.len()).any(|window| window == part)
 }

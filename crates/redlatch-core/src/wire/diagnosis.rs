@@ -30,8 +30,8 @@ pub enum Diagnosis {
     TooManyClients,
 }
 
-/// The first sign that an error contains decides. Redis 6.2, proxies and client libraries put words
-/// of their own before the server's, and some replace its code.
+/// Phrases that identify an error; the first match wins. Redis 6.2, proxies and client libraries
+/// prefix the server's message, and some replace its code.
 const SIGNS: &[(&str, Diagnosis)] = {
     use Diagnosis::*;
     &[
@@ -42,7 +42,7 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("ACL failure", ScriptRefused),
         ("command is not allowed from", ScriptRefused),
         ("command called from", ScriptRefused),
-        // The limits of Upstash for a day, a month, storage and money. Those for a second pass.
+        // Upstash's daily, monthly, storage and spending limits. Per-second limits are transient.
         ("request limit exceeded", Quota),
         ("requests limit exceeded", Quota),
         ("quota exceeded", Quota),
@@ -86,7 +86,7 @@ impl Diagnosis {
             )
     }
 
-    /// Whether it lasts, but ends without a change to the client or its user.
+    /// Whether the error persists for a while, but ends without a change to the client or its user.
     #[must_use]
     pub const fn is_suspension(self) -> bool {
         matches!(self, Self::Quota | Self::NoScripts)

@@ -5,8 +5,7 @@ use core::time::Duration;
 
 use crate::names::{FENCE, OWN_PREFIX};
 
-/// How long a node keeps the name of a client, which the client writes for people who look who
-/// holds a lock.
+/// How long a node keeps a client's name, which shows operators who holds a lock.
 pub const CLIENT_NAME_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
 const MAX_KEYS: usize = 8;
@@ -96,14 +95,14 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// A key of the library's own for a resource, in parts.
+/// An internal key for a resource, in parts.
 pub(super) struct OwnKey<'a> {
     parts: [&'a [u8]; 4],
 }
 
 impl<'a> OwnKey<'a> {
-    /// The key that begins with `prefix` for `name`, in the slot of `name`. A name with a hash tag
-    /// brings its own; any other becomes one, unless a `}` in it would end the tag too early.
+    /// Returns the key with `prefix` for `name`, in the slot of `name`. A name without a hash tag
+    /// is wrapped in braces. Returns `None` if a `}` in the name would end that tag too early.
     pub(super) fn of(prefix: &'a [u8], name: &'a [u8]) -> Option<Self> {
         if hash_tag(name).is_some() {
             Some(Self { parts: [prefix, b"", name, b""] })
@@ -128,8 +127,8 @@ impl<'a> OwnKey<'a> {
     }
 }
 
-/// What is between the first `{` and the first `}` after it, if that is not empty: all that Redis
-/// Cluster hashes of a key that has it.
+/// Returns the text between the first `{` and the next `}`, unless it is empty. Redis Cluster
+/// hashes only this part of a key.
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let start = key.iter().position(|&byte| byte == b'{')? + 1;
     let len = key[start..].iter().position(|&byte| byte == b'}')?;

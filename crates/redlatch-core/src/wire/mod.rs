@@ -61,11 +61,11 @@ pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
 /// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;
 
-/// How nodes are spoken to.
+/// The set of Redis commands that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Each command is one script. Needed for fences, several keys, and the restart guard; tells
-    /// how long a rival's key still lives; knows a repeated acquire as its own.
+    /// Each command is one script. Fences, several keys and the restart guard need this dialect. It
+    /// reports how long another client's key still lives, and recognises a repeated acquire.
     Scripts {
         /// The longest ttl that any client uses, if nodes that may have forgotten keys are to be
         /// kept from voting for that long (R16). Every client of the nodes must use the same.
@@ -248,7 +248,7 @@ pub struct KeyState {
     pub fence: Option<Fence>,
 }
 
-/// The keys of one lock and how to speak of them.
+/// Encodes commands and decodes replies for the keys of one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wire<'a> {
     keys: Keys<'a>,
@@ -288,11 +288,10 @@ impl<'a> Wire<'a> {
     /// any use in a [position](crate::Lock::set_queue_position); a release that has one is written
     /// without it otherwise.
     ///
-    /// Not those of several keys: while one key is kept for a waiter and another is taken, calls
-    /// would lead to nothing. Nor those in the plain dialect, to whose `SET … NX` a key that is
-    /// kept for them is taken as well; nor those of a name that has no queue of its own in its
-    /// slot, because it has a `}` but no hash tag, or is nothing but one (`{b}`, whose queue would
-    /// be that of `b`).
+    /// Three kinds of lock cannot queue. With several keys, a notification is useless while one key
+    /// is reserved and another is locked. In the plain dialect, `SET … NX` fails even on a key that
+    /// is reserved for the caller. And a name has no queue in its slot if it has a `}` but no hash
+    /// tag, or is only a hash tag (`{b}`, whose queue would be that of `b`).
     #[must_use]
     pub fn can_queue(&self) -> bool {
         matches!(self.dialect, Dialect::Scripts { .. })
@@ -341,7 +340,7 @@ impl<'a> Wire<'a> {
         }
         args::write(buffer, |w| match self.dialect {
             Dialect::Scripts { restart_guard, fence_retention } => {
-                // Without the 128 bits of `as_millis`.
+                // Avoids the 128-bit arithmetic of `as_millis`.
                 let retention_ms = fence_retention.as_secs().saturating_mul(1000);
                 let retention_ms =
                     retention_ms.saturating_add(fence_retention.subsec_millis().into());
@@ -429,7 +428,7 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// The position as far as this lock can have it.
+    /// Adapts `position` to the ways of waiting that this lock supports.
     fn possible(&self, position: QueuePosition) -> Option<QueuePosition> {
         match position.waiting() {
             _ if self.can_queue() => Some(position),
@@ -511,8 +510,8 @@ impl<'a> Wire<'a> {
                 w.all(&[b"NX", b"PX"]);
                 w.number(ttl.millis());
             }
-            // A lock has one ttl, and this one starts later than all before it, so the key's life
-            // is not shortened although PX sets it outright (R10).
+            // A lock has one ttl, and this extension runs after all earlier ones, so PX does not
+            // shorten the key's life although it overwrites the expiry (R10).
             (Op::Extend { token, ttl }, Compare::Delex | Compare::Delifeq) => {
                 w.all(&[b"SET", key]);
                 w.token(&token);
@@ -728,7 +727,7 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 /// 1970. It does so when another client has the lock, or when the proposed fence is not near its
 /// own time. See [`NodeClock`](crate::NodeClock).
 ///
-/// Pass only the answer to an acquire: that to a poller has another number in the same place.
+/// Pass only the answer to an acquire. The answer to a poller has another number at that index.
 #[must_use]
 pub fn node_time(answer: &Value<'_>) -> Option<u64> {
     match *answer {
