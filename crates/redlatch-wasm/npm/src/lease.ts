@@ -14,7 +14,7 @@ export interface Lease {
     readonly resources: readonly string[];
     readonly token: string;
     readonly fence: number | null;
-    /** The ttl of the lock, or the time that it had left if that was more. Extensions use it too. */
+    /** The longer of the lock's ttl and its remaining time. Extensions use it too. */
     readonly ttl_ms: number;
     /** When the lock ends, as `Date.now()` of the machine that handed it over. */
     readonly valid_until_ms: number;

@@ -22,7 +22,7 @@ export type Reply = null | number | bigint | string | readonly Reply[];
 
 /** A Redis server that takes part in the vote. */
 export interface Node {
-    /** The name of the node in errors. Default: its `address`, or else `node 1`, `node 2` and so on. */
+    /** The node's name in errors. Default: its `address`, or else `node 1`, `node 2` and so on. */
     readonly name?: string;
     /**
      * Where the server is: `HOST:PORT` or the path of a socket, and `/DATABASE` unless that is 0.

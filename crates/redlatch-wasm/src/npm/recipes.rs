@@ -48,7 +48,7 @@ impl Core {
         millis(semaphore::pause(looks, duration(had_turn), duration(left)))
     }
 
-    /// As [`once::lock_ttl`], with 0 for a time that is not set. Passes a refusal on as an argument.
+    /// As [`once::lock_ttl`], with 0 for an unset time. Passes any error message to `arg`.
     pub fn job_ttl(&self, this: &Loop, keep: f64, recover_after: f64, restart_guard: f64) -> f64 {
         let optional = |ms: f64| (ms > 0.0).then(|| duration(ms));
         let ttl = once::lock_ttl(duration(keep), optional(recover_after), optional(restart_guard));
