@@ -29,7 +29,7 @@ fi
 has redis-server || install_packages redis-server libfaketime
 if [ -x "$place/bin/redlatch-harness" ]; then exit; fi
 release=$(manifest repository)/releases/download/v$(manifest version)
-# The runner names the folder of an action after its reference. Other commits differ from the release.
+# The runner names the folder of an action after its reference. Only a tag has a release.
 [ "${PWD##*/}" != "v$(manifest version)" ] || export REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release}
 if [ -n "${REDLATCH_DOWNLOAD_URL:-}" ] && REDLATCH_INSTALL_DIR=$place/bin sh install.sh redlatch-harness; then exit; fi
 

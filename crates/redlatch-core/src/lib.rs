@@ -25,7 +25,8 @@
 //! #         Some((self.0.pop().unwrap(), Ok(b"*1\r\n:1\r\n".to_vec())))
 //! #     }
 //! # }
-//! # let (nodes, mut net, now, random_bytes) = (["a:1"], Net(vec![]), || Instant::ZERO, || [7; 16]);
+//! # let (nodes, mut net) = (["a:1"], Net(vec![]));
+//! # let (now, random_bytes) = (|| Instant::ZERO, || [7; 16]);
 //! # let application = |client: &mut Client| client.release(now());
 //!
 //! let config = Config::new(Quorum::of(nodes.len())?, Ttl::from_millis(30_000)?)?;

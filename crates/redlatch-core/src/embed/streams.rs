@@ -161,7 +161,7 @@ impl Client {
         // The patience doubles with each connection, so that a slow node is not flooded with them.
         let doublings = self.connections(node).count().saturating_sub(1);
         let patience = self.session.config().node_timeout().saturating_mul(1 << doublings);
-        // While a node hangs, each lock that has ended keeps its connections for a ttl. Two will do.
+        // While a node hangs, a lock that has ended keeps its connections for a ttl. Two will do.
         let is_last = doublings > 0 && self.outcome.is_some() && self.lease().is_none();
         let patience = if is_last { Duration::MAX } else { patience };
         self.streams.open.iter().rposition(|it| {
