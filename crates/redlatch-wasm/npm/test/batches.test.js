@@ -94,7 +94,10 @@ const nodes = {
 
 for (const [name, nodeOf] of Object.entries(nodes)) {
     test(`with ${name}, many locks take few commands, and each has its own fence`, async (t) => {
-        const client = await untilBatches(clientOf(await nodeOf(t)));
+        const client = clientOf(await nodeOf(t));
+        // This widens the window. Otherwise the last few calls would wait, and then be sent alone.
+        await useAll(client, Array.from({ length: 1000 }, (_, index) => `warm:${index}`));
+        await untilBatches(client);
         let held;
         const locks = await useAll(client, NAMES, async () => (held = await redis.keys("job:*")));
         assert.ok(client.commands < 10, `${client.commands} commands`);
