@@ -11,7 +11,7 @@ cat >"$place/kvrocks-server" <<'EOF'
 #!/usr/bin/env bash
 known=(--workers 1)
 while [ $# -gt 0 ]; do
-    case $1 in --bind | --port | --dir | --requirepass | --unixsocket) known+=("$1" "$2") ;; esac
+    case $1 in --bind | --port | --dir | --unixsocket) known+=("$1" "$2") ;; esac
     shift
 done
 exec "${0%/*}/files/bin/kvrocks" "${known[@]}"

@@ -285,13 +285,20 @@ impl Place {
     pub(crate) fn query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
         // Without the library's name the login is the whole handshake: redis-rs would wait anew for
         // every reply that a silent server owes.
-        let login = RedisConnectionInfo::default()
-            .set_username(ORACLE)
-            .set_password("any")
-            .set_skip_set_lib_name();
-        let address = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
-        let client = redis::Client::open(address.set_redis_settings(login))?;
-        let mut connection = client.get_connection_with_timeout(ORACLE_PATIENCE)?;
+        let anonymous = RedisConnectionInfo::default().set_skip_set_lib_name();
+        let connect = |login| {
+            let address = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
+            let client = redis::Client::open(address.set_redis_settings(login))?;
+            client.get_connection_with_timeout(ORACLE_PATIENCE)
+        };
+        let login = anonymous.clone().set_username(ORACLE).set_password("any");
+        let mut connection = match connect(login) {
+            // Kvrocks has no users.
+            Err(error) if error.kind() == redis::ErrorKind::AuthenticationFailed => {
+                connect(anonymous)?
+            }
+            connected => connected?,
+        };
         connection.set_read_timeout(Some(ORACLE_PATIENCE))?;
         connection.set_write_timeout(Some(ORACLE_PATIENCE))?;
         let (name, rest) = args.split_first().expect("a command has a name");

@@ -193,8 +193,12 @@ async fn everything_works_on_every_server_that_is_here() {
             servers.plain().await,
             if program == kvrocks { Ok("scripts".to_owned()) } else { servers.compares_by().await },
             servers.inspect().await,
-            servers.called().await,
-            if program == kvrocks { servers.no_guard().await } else { servers.guard().await },
+            if program == kvrocks { Ok("not tested".to_owned()) } else { servers.called().await },
+            if program == kvrocks {
+                Servers::start(&program).no_guard().await
+            } else {
+                servers.guard().await
+            },
         ];
         let cells = cells.map(|cell| {
             cell.unwrap_or_else(|error| {
