@@ -377,13 +377,15 @@ async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
     let server = RedisServer::builder().tls(ClientAuth::Optional).start();
     let tls_port = server.tls_url().replace("rediss", "redis");
     for url in [format!("rediss://{}", server.addr()), tls_port] {
+        let (_, address) = url.split_once("://").expect("a URL");
+        let expected = format!("cannot lock job: {address}: ");
         let brief = client_builder().connect_timeout(Duration::from_millis(300)).node(url);
         let redlatch = brief.build().expect("a client");
         let acquire = redlatch.try_acquire("job", options());
         let error = tokio::time::timeout(2 * PATIENCE, acquire).await.expect("an end");
         let error = error.expect_err("no common language");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
-        assert!(error.to_string().starts_with("cannot lock job: "), "{error}");
+        assert!(error.to_string().starts_with(&expected), "{error}");
     }
 }
 

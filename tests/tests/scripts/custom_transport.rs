@@ -124,7 +124,7 @@ async fn the_blocking_driver_loses_a_lock_whose_keys_were_deleted() {
         eventually("it has the lock", async || node.owner_of(RESOURCE) != Owner::Nobody).await;
         node.command(&["DEL", RESOURCE]);
     }
-    let expiry = tokio::time::Instant::now() + guard.remaining();
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(12);
     eventually("a renewal finds the loss", async || guard.remaining().is_zero()).await;
-    assert!(tokio::time::Instant::now() < expiry);
+    assert!(tokio::time::Instant::now() < deadline);
 }

@@ -44,7 +44,7 @@ impl Error {
     pub(super) fn not_acquired(client: &Client, cause: Cause) -> Self {
         let reason = match cause {
             Cause::Contended { .. } if client.other_list.is_some() => {
-                "it is taken, and some client has another list of nodes; give all the same list"
+                "it is locked, and another client uses different nodes; use one list for all clients"
             }
             Cause::Contended { .. } => "another client holds it",
             Cause::NoQuorum => "too many nodes have failed",

@@ -1,7 +1,7 @@
 //! Works out who held which lock, from the keys and commands of a program without an adapter.
 //!
 //! A worker holds a lock from when a majority has its token, until it releases the lock or the ttl
-//! ends. Workers are told apart by their connections. Names replace the tokens, which are secret.
+//! ends. A connection identifies a worker. Names replace the tokens, which are secret.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -135,7 +135,7 @@ class Detour {
     /** A stuck acquire may still arrive, so its release has to follow it on the same connection. */
     #followStuck(command: Command): void {
         const [[nonce = ""], text] = [noncesOf(command), command.args.join()];
-        // Renewals are all the same, so a lock that is held for hours adds only one.
+        // Renewals are identical, so only the first is copied to the silent connection.
         const isNew = (this.#stuck.get(nonce) ?? text) !== text;
         if (!isNew || isBatch(command) || this.#owed >= MAX_OWED) return;
         this.#stuck.set(nonce, text);
