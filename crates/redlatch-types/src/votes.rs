@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::wire::diagnosis::Diagnosis;
+use redlatch_core::wire::Diagnosis;
 use redlatch_core::{Response, Session};
 
 use crate::human::Human;

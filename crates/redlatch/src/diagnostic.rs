@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::recipes::mark::NOT_MARKED;
-use redlatch_core::wire::diagnosis::Diagnosis;
+use redlatch_core::wire::Diagnosis;
 use redlatch_types::{Resources, Vote};
 
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is

@@ -7,7 +7,7 @@ use core::fmt;
 
 use super::Client;
 use super::node::Node;
-use crate::wire::diagnosis::Diagnosis;
+use crate::wire::Diagnosis;
 use crate::{Cause, Response};
 
 pub(super) const SILENT: &str = "no answer in time";

@@ -8,7 +8,7 @@ pub mod once;
 pub mod semaphore;
 
 use crate::settings::Refusal;
-use crate::wire::diagnosis::Diagnosis;
+use crate::wire::Diagnosis;
 
 /// A shared lock would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";

@@ -3,6 +3,7 @@
 use super::call::contains;
 
 /// The known cause of an error that a node has answered.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Diagnosis {
     /// The password or token is missing or wrong.

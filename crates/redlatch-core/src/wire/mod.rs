@@ -26,8 +26,7 @@ mod assemble;
 #[doc(hidden)]
 pub mod batch;
 mod call;
-#[doc(hidden)]
-pub mod diagnosis;
+mod diagnosis;
 mod keys;
 mod script;
 
@@ -38,7 +37,7 @@ pub use args::Args;
 use args::Writer;
 pub(crate) use call::contains;
 pub use call::{ScriptCall, ScriptFailure};
-pub use diagnosis::is_denied;
+pub use diagnosis::{Diagnosis, is_denied};
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,

@@ -34,6 +34,6 @@ export async function withHolder(
         ignore,
     );
     return name
-        ? new ContendedError(quoted(names), error.votes, error.retryAfter, printable(name))
+        ? new ContendedError(quoted(names), error.votes, error.retryAfter, false, printable(name))
         : error;
 }

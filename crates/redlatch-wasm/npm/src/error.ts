@@ -58,7 +58,8 @@ export class ContendedError extends AcquireError {
         resources: string,
         votes: readonly Vote[],
         retryAfter: number | undefined,
-        /** @internal */ holder = "another client",
+        isOwn = false,
+        holder = isOwn ? "this client" : "another client",
     ) {
         const time = retryAfter === undefined ? "" : ` for up to ${duration(retryAfter)}`;
         super(`${resources} is locked by ${holder}${time}`, votes);

@@ -479,12 +479,7 @@ export class LockLoop {
                 const { latestGrants } = this.#context;
                 const isOwn = this.#options.resources.some((it) => latestGrants.get(it)?.isHeld);
                 return this.#failed(
-                    new ContendedError(
-                        names,
-                        votes,
-                        time < 0 ? undefined : time,
-                        isOwn ? "this client" : undefined,
-                    ),
+                    new ContendedError(names, votes, time < 0 ? undefined : time, isOwn),
                 );
             }
             case EventKind.FailedNoQuorum:

@@ -16,7 +16,7 @@ use core::time::Duration;
 
 use redlatch_core::lists::{self, Comparison, Registration, Schedule};
 use redlatch_core::recipes::{Failure, once};
-use redlatch_core::wire::diagnosis::Diagnosis;
+use redlatch_core::wire::Diagnosis;
 use redlatch_core::wire::{Dialect, KeyState, LISTS, ScriptCall, ScriptFailure, Value};
 use redlatch_core::{
     Agreement, Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeId, NodeList,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use redlatch_core::wire::diagnosis::{Diagnosis, is_denied};
+use redlatch_core::wire::{Diagnosis, is_denied};
 use redlatch_types::redact;
 
 const PASSWORD: &str =
