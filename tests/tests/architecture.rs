@@ -349,7 +349,7 @@ const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs";
 /// Those of the native driver.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
-    recorder node notify holder engine lease health inspect guard client recipes \
+    recorder node notify holder engine lease health inspect setup guard client recipes \
     builder blocking fake deprecated";
 
 /// The first statement in `file`, a path from `src`, that uses a module above its own.

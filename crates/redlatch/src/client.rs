@@ -24,6 +24,7 @@ use crate::lease::LeaseParts;
 use crate::node::{self, ListRegistry, Node, is_worth_repeating};
 use crate::notify::{Notifications, Waiter, client_of};
 use crate::recorder::{ClientMetrics, End, LockMetrics};
+use crate::setup;
 
 /// A client that takes locks on a majority of independent Redis nodes.
 ///
@@ -219,7 +220,7 @@ impl Redlatch {
     /// Use this only while you set up nodes: a node that has lost its data looks like a new one.
     pub async fn declare_fresh(&self) -> Vec<Arc<str>> {
         let (nodes, key_prefix) = (self.inner.nodes.clone(), self.inner.key_prefix.clone());
-        self.inner.engine.spawn(inspect::declare_fresh(nodes, key_prefix)).await.unwrap_or_default()
+        self.inner.engine.spawn(setup::declare_fresh(nodes, key_prefix)).await.unwrap_or_default()
     }
 
     /// Loads the scripts of Redlatch into the nodes, for users who may not send scripts themselves.
@@ -228,7 +229,7 @@ impl Redlatch {
     /// A server forgets its scripts when it restarts.
     pub async fn load_scripts(&self) -> Vec<(Arc<str>, Result<(), String>)> {
         let nodes = self.inner.nodes.clone();
-        let results = self.inner.engine.spawn(inspect::load_scripts(nodes.clone())).await;
+        let results = self.inner.engine.spawn(setup::load_scripts(nodes.clone())).await;
         let results = results.unwrap_or_else(|| vec![Err(Error::Closed.to_string()); nodes.len()]);
         nodes.iter().map(|node| node.name().clone()).zip(results).collect()
     }

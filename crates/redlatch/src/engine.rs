@@ -28,8 +28,7 @@ pub(crate) use self::lock::{Acquire, LockSession, ManagedLock, Status};
 pub(crate) use self::request::Caller;
 use self::request::Outbox;
 use self::scheduler::Scheduler;
-use crate::node::Socket;
-use crate::node::inbox::{Inbox, LockId, Messages};
+use crate::node::{Inbox, LockId, Messages, Socket};
 use crate::recorder::End;
 use crate::{clock, sync};
 

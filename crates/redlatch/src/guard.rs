@@ -7,17 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use redlatch_core::wire::Compare;
-use redlatch_core::{Fence, Lease, Loss, Ttl, settings};
+use redlatch_core::{Fence, Lease, Loss, Op, Token, Ttl, settings};
 use redlatch_types::{Error, Resources};
 use tokio::sync::watch;
 
 use crate::clock;
 use crate::engine::{ClientDialect, Engine, LockContext, Status};
-use crate::inspect::release_again;
+use crate::inspect::ask;
 use crate::lease::LeaseParts;
-use crate::node::inbox::LockId;
-use crate::node::is_worth_repeating;
+use crate::node::{LockId, is_worth_repeating, run_script};
 use crate::recorder::End;
 
 /// A lock that is held until it is released, dropped, or lost.
@@ -319,4 +320,24 @@ impl fmt::Debug for LeaseView {
             .field("remaining", &self.remaining())
             .finish()
     }
+}
+
+/// Sends a release once more, after its session has given up. Returns whether a majority confirms
+/// it.
+async fn release_again(context: Arc<LockContext>, token: Token) -> bool {
+    let (context, op) = (&*context, &Op::Release { token, position: None });
+    let mut answers = FuturesUnordered::new();
+    for node in &*context.nodes {
+        answers.push(ask(node, move |connection| async move {
+            let command = context.encode(context.dialect.with(connection.compare), op)?;
+            run_script(node, &connection, command).await
+        }));
+    }
+    let mut missing = context.settings.quorum.majority();
+    while missing > 0
+        && let Some(answer) = answers.next().await
+    {
+        missing -= usize::from(answer.is_ok());
+    }
+    missing == 0
 }

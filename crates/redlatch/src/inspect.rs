@@ -7,14 +7,13 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Sighting;
 use redlatch_core::names::{POLLER, POLLER_SCORE};
-use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
-use redlatch_core::{Op, Quorum, Token};
+use redlatch_core::{Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
 
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
 use crate::holder::ClientNames;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::notify::{client_of, parse};
 
 pub(crate) async fn inspect(
@@ -112,7 +111,7 @@ pub(crate) async fn read_key(
 }
 
 pub(crate) fn sighting(answer: &redis::Value) -> Result<Sighting, NodeError> {
-    value::with_value(answer, Sighting::of).ok_or_else(unexpected)
+    resp::with_value(answer, Sighting::of).ok_or_else(unexpected)
 }
 
 async fn name_holder(
@@ -160,63 +159,6 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     let mut waiters: Vec<_> = members.iter().filter_map(waiter).collect();
     waiters.sort_by(|one, other| one.0.total_cmp(&other.0));
     waiters.into_iter().map(|(_, client)| client).collect()
-}
-
-/// Tells the nodes that they are new. Returns the names of those that had not been used before.
-pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
-    let ask = |node| ask(node, |connection| declare_node_fresh(node, connection, &key_prefix));
-    let results = join_all(nodes.iter().map(ask)).await;
-    let fresh = nodes.iter().zip(results).filter(|(_, result)| matches!(result, Ok(true)));
-    fresh.map(|(node, _)| node.name().clone()).collect()
-}
-
-/// Returns `false` if the node has been used before.
-async fn declare_node_fresh(
-    node: &Node,
-    connection: Connection,
-    key_prefix: &[u8],
-) -> Result<bool, NodeError> {
-    let mut buffer = vec![0; 16 + key_prefix.len()];
-    let args = encode_declare_fresh(key_prefix, Form::Sha1, &mut buffer).map_err(NodeError::new)?;
-    let answer = run_script(node, &connection, command(&args)).await?;
-    Ok(value::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
-}
-
-/// Loads our scripts into the nodes.
-pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), String>> {
-    let load = |node| ask(node, |connection| load_node_scripts(node, connection));
-    let results = join_all(nodes.iter().map(load)).await;
-    results.into_iter().map(|result| result.map_err(|error| error.to_string())).collect()
-}
-
-async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
-    // All at once, or a distant node would not be done in time.
-    let load = |text| node.send(&connection, redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
-    let loads: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
-    for result in join_all(loads).await {
-        result?;
-    }
-    Ok(())
-}
-
-/// Sends a release once more, after its session has given up. Returns whether a majority confirms
-/// it.
-pub(crate) async fn release_again(context: Arc<LockContext>, token: Token) -> bool {
-    let (context, op) = (&*context, &Op::Release { token, position: None });
-    let mut answers = FuturesUnordered::new();
-    for node in &*context.nodes {
-        answers.push(ask(node, move |connection| async move {
-            let command = context.encode(context.dialect.with(connection.compare), op)?;
-            run_script(node, &connection, command).await
-        }));
-    }
-    let mut missing = context.settings.quorum.majority();
-    while missing > 0
-        && let Some(answer) = answers.next().await
-    {
-        missing -= usize::from(answer.is_ok());
-    }
-    missing == 0
 }
 
 /// Asks one node something that no lock depends on.

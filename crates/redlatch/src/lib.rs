@@ -95,6 +95,7 @@ mod node;
 mod notify;
 mod recipes;
 mod recorder;
+mod setup;
 mod stream;
 mod sync;
 mod trace;

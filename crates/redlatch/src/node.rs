@@ -6,7 +6,6 @@ mod connect;
 mod custom;
 mod endpoint;
 mod error;
-pub(crate) mod inbox;
 mod list_registry;
 pub(crate) mod lookup;
 mod reporter;
@@ -21,7 +20,6 @@ mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
 mod url;
-pub(crate) mod value;
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -31,8 +29,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use redlatch_core::Instant;
 use redlatch_core::wire::{Compare, ScriptCall};
+use redlatch_core::{CommandId, Instant, NodeId};
+use tokio::sync::mpsc;
 
 pub(crate) use self::batch::Parts;
 pub(crate) use self::connect::Connector;
@@ -43,7 +42,6 @@ pub(crate) use self::custom::Custom;
 pub(crate) use self::endpoint::choose_crypto_provider;
 pub(crate) use self::endpoint::{Endpoint, connect_fn, display};
 pub(crate) use self::error::{NodeError, NodeErrorKind};
-use self::inbox::Inbox;
 pub(crate) use self::list_registry::ListRegistry;
 pub(crate) use self::reporter::{Listener, Reporter};
 #[cfg(fuzzing)]
@@ -66,6 +64,38 @@ use crate::trace;
 const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 /// How often a sentinel is asked whether the primary has moved. A failover takes seconds.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Identifies a lock in the engine. Ids are never used again.
+pub(crate) type LockId = u64;
+
+/// A message from a node to the engine.
+pub(crate) enum Message {
+    /// A command of a lock has come a step further.
+    Request(LockId, CommandId, Progress),
+    /// A node keeps the key for a waiter (R18).
+    Notified { lock: LockId, node: NodeId },
+    /// The client has subscribed to the notifications of a node.
+    Subscribed,
+}
+
+pub(crate) enum Progress {
+    Connected(Connection),
+    /// The node answered, or the connection broke.
+    Answered(redis::RedisResult<redis::Value>),
+    /// The node answered the batch that contained the command.
+    Batched(i64),
+    /// The node has refused that batch, or stopped it half-way.
+    BatchFailed {
+        may_have_run: bool,
+    },
+    /// The command could not be sent.
+    Failed(NodeError),
+}
+
+/// The queue of the engine. It is bounded by what the messages are about: each command has one
+/// answer, and each waiter one unread notification per node.
+pub(crate) type Inbox = mpsc::UnboundedSender<Message>;
+pub(crate) type Messages = mpsc::UnboundedReceiver<Message>;
 
 pub(crate) struct Node {
     name: Arc<str>,
@@ -312,7 +342,7 @@ impl Node {
         connection: &Connection,
         result: redis::RedisResult<redis::Value>,
     ) -> redis::RedisResult<redis::Value> {
-        let result = result.and_then(value::without_errors);
+        let result = result.and_then(resp::without_errors);
         match &result {
             Err(error) if error.is_unrecoverable_error() => self.disconnect(connection, None),
             // The server has become a replica, so the node is probably another server now. If it is

@@ -16,8 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::clock;
-use crate::node::Node;
-use crate::node::inbox::{Inbox, LockId, Message};
+use crate::node::{Inbox, LockId, Message, Node};
 use crate::sync::lock;
 
 /// How long the connections stay open when no lock waits.

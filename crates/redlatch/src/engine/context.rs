@@ -10,7 +10,7 @@ use redlatch_types::Resources;
 
 use crate::clock;
 use crate::node::script::args;
-use crate::node::{ListRegistry, Node, NodeError, value};
+use crate::node::{ListRegistry, Node, NodeError, resp};
 use crate::sync::lock;
 
 /// The context that all commands of a lock share.
@@ -52,7 +52,7 @@ impl LockContext {
         op: &Op,
         answer: &redis::Value,
     ) -> (Answer, Hints) {
-        value::with_value(answer, |value| {
+        resp::with_value(answer, |value| {
             if let Op::Acquire { .. } = op {
                 self.observe_clock(id, value);
             }

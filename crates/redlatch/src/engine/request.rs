@@ -19,10 +19,12 @@ use tokio::task::AbortHandle;
 
 use super::context::{ClientDialect, LockContext, unexpected, without_queue};
 use crate::clock;
-use crate::node::inbox::{Inbox, LockId, Message, Progress};
 use crate::node::resp::{put_array, put_bulk};
 use crate::node::script::Call;
-use crate::node::{Connection, NodeError, NodeErrorKind, Parts, Recipient, Socket};
+use crate::node::{
+    Connection, Inbox, LockId, Message, NodeError, NodeErrorKind, Parts, Progress, Recipient,
+    Socket,
+};
 
 /// How a command has ended.
 pub(crate) type Outcome = Result<(Reply, Hints), NodeError>;

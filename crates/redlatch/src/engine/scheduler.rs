@@ -11,8 +11,7 @@ use rustc_hash::FxHashMap;
 use super::lock::ManagedLock;
 use super::request::{Outbox, Results};
 use crate::clock;
-use crate::node::Socket;
-use crate::node::inbox::{LockId, Message};
+use crate::node::{LockId, Message, Socket};
 
 /// How many locks without an owner may wait for late replies and ask silent nodes again. Beyond
 /// that, the keys on silent nodes expire.

@@ -8,7 +8,7 @@ use redlatch_core::wire::BATCH;
 use redlatch_core::wire::batch::{Kind, MAX_LEN, MIN_LEN, REFUSALS};
 use tokio::sync::oneshot;
 
-use super::inbox::Progress;
+use super::Progress;
 use super::resp::{put_array, put_bulk, put_number};
 
 /// The initial and maximum number of batches to send as single commands after a rejected batch. The

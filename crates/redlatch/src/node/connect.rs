@@ -16,9 +16,9 @@ use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
 
+use super::Inbox;
 use super::endpoint::{Endpoint, Sentinels, display};
 use super::error::NodeError;
-use super::inbox::Inbox;
 use super::resolve::Resolver;
 use super::socket::{Channel, Limited, MAX_IN_FLIGHT, Multiplexed, Socket};
 #[cfg(feature = "tls")]

@@ -1,10 +1,12 @@
-//! Encodes commands, and splits the bytes of a server into answers, within limits.
+//! Encodes commands, splits the bytes of a server into answers within limits, and converts those
+//! into the core's values.
 
 use redis::{Parser, RedisResult, Value};
+use redlatch_core::wire;
 
 /// The most values of one answer. A batch of rejections has 384.
 const MAX_VALUES: usize = 1_024;
-const MAX_USUAL: i64 = redlatch_core::wire::batch::MAX_LEN as i64;
+const MAX_USUAL: i64 = wire::batch::MAX_LEN as i64;
 
 /// Begins a command of so many words.
 pub(crate) fn put_array(out: &mut Vec<u8>, len: usize) {
@@ -99,6 +101,47 @@ pub(super) fn frame_len(input: &[u8]) -> RedisResult<Option<usize>> {
         }
     }
     Ok(Some(at))
+}
+
+/// The longest array in an answer to our commands.
+const MAX_ITEMS: usize = 5;
+
+/// Turns an error anywhere in `value` into the result. redis-rs builds each array anew for that.
+pub(crate) fn without_errors(value: Value) -> RedisResult<Value> {
+    let is_number = |item| matches!(item, &Value::Int(_));
+    let is_plain = matches!(&value, Value::Array(items) if items.iter().all(is_number));
+    if is_plain { Ok(value) } else { value.extract_error() }
+}
+
+/// Passes `value` to `read` in the form of the protocol.
+pub(crate) fn with_value<T>(value: &Value, read: impl FnOnce(&wire::Value<'_>) -> T) -> T {
+    let Value::Array(items) = value else { return read(&scalar(value)) };
+    let mut flat = [wire::Value::Nil; MAX_ITEMS];
+    match flat.get_mut(..items.len()) {
+        Some(flat) => {
+            for (slot, item) in flat.iter_mut().zip(items) {
+                *slot = scalar(item);
+            }
+            read(&wire::Value::Array(flat))
+        }
+        None => read(&UNEXPECTED),
+    }
+}
+
+/// Stands for a value that no command of ours is answered with.
+const UNEXPECTED: wire::Value<'static> = wire::Value::Error(b"");
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are unexpected")]
+fn scalar(value: &Value) -> wire::Value<'_> {
+    match value {
+        Value::Nil => wire::Value::Nil,
+        Value::Int(int) => wire::Value::Int(*int),
+        Value::BulkString(bytes) => wire::Value::Bytes(bytes),
+        Value::SimpleString(text) => wire::Value::Bytes(text.as_bytes()),
+        Value::Okay => wire::Value::Bytes(b"OK"),
+        Value::Boolean(false) => wire::Value::Nil,
+        _ => UNEXPECTED,
+    }
 }
 
 /// Splits `bytes` as a socket does. redis-rs has to agree on where an answer ends.

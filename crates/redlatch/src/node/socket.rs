@@ -22,8 +22,8 @@ use tokio::task::AbortHandle;
 
 use super::batch::{Batcher, Parts};
 use super::error::NodeError;
-use super::inbox::{Inbox, LockId, Message, Progress};
 use super::resp::{self, frame_len, unexpected};
+use super::{Inbox, LockId, Message, Progress};
 use crate::stream::Stream;
 use crate::sync::lock;
 use crate::transport::Messages;

@@ -20,7 +20,7 @@ use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
 use crate::inspect::ask;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::recorder::End;
 
 impl Redlatch {
@@ -125,7 +125,7 @@ async fn store(
             let mut command = redis::cmd("EVALSHA");
             command.arg(script.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
             let answer = run_script(node, &connection, command).await?;
-            Ok(value::with_value(&answer, Replacement::is_accepted))
+            Ok(resp::with_value(&answer, Replacement::is_accepted))
         })
     };
     match run(MARK).await {

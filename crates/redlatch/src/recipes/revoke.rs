@@ -11,7 +11,7 @@ use redlatch_types::{Error, Found, Resources, Vote, Votes};
 use crate::client::Redlatch;
 use crate::engine::LockContext;
 use crate::lease::LeaseParts;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, run_script, value};
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::{clock, inspect};
 
 /// Enough time to release the lock.
@@ -130,7 +130,7 @@ pub(crate) async fn replace_key(
         match run_script(node, &connection, script).await {
             // The user may not send it, and the node has only the scripts of an earlier release.
             Err(error) if error.kind == NodeErrorKind::Forbidden => {}
-            answer => return Ok(value::with_value(&answer?, Replacement::is_accepted)),
+            answer => return Ok(resp::with_value(&answer?, Replacement::is_accepted)),
         }
     }
     let answer = inspect::read_key(key, node, &connection, false).await?;

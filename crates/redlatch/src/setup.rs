@@ -1,0 +1,47 @@
+//! Prepares nodes for their first use.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
+
+use crate::engine::command;
+use crate::inspect::ask;
+use crate::node::{Connection, Node, NodeError, resp, run_script};
+
+/// Tells the nodes that they are new. Returns the names of those that had not been used before.
+pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
+    let ask = |node| ask(node, |connection| declare_node_fresh(node, connection, &key_prefix));
+    let results = join_all(nodes.iter().map(ask)).await;
+    let fresh = nodes.iter().zip(results).filter(|(_, result)| matches!(result, Ok(true)));
+    fresh.map(|(node, _)| node.name().clone()).collect()
+}
+
+/// Returns `false` if the node has been used before.
+async fn declare_node_fresh(
+    node: &Node,
+    connection: Connection,
+    key_prefix: &[u8],
+) -> Result<bool, NodeError> {
+    let mut buffer = vec![0; 16 + key_prefix.len()];
+    let args = encode_declare_fresh(key_prefix, Form::Sha1, &mut buffer).map_err(NodeError::new)?;
+    let answer = run_script(node, &connection, command(&args)).await?;
+    Ok(resp::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
+}
+
+/// Loads our scripts into the nodes.
+pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), String>> {
+    let load = |node| ask(node, |connection| load_node_scripts(node, connection));
+    let results = join_all(nodes.iter().map(load)).await;
+    results.into_iter().map(|result| result.map_err(|error| error.to_string())).collect()
+}
+
+async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
+    // All at once, or a distant node would not be done in time.
+    let load = |text| node.send(&connection, redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
+    let loads: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
+    for result in join_all(loads).await {
+        result?;
+    }
+    Ok(())
+}
