@@ -187,7 +187,7 @@ impl Target {
         let mut buffer = alloc::vec![0; wire.buffer_len()];
         let args = match question {
             Question::Op(op) => wire.encode(op, Form::Sha1, &mut buffer),
-            Question::Look { wants_fence } => wire.encode_look(wants_fence, &mut buffer),
+            Question::Inspect { wants_fence } => wire.encode_look(wants_fence, &mut buffer),
         };
         if let Ok(args) = args {
             read(args.as_slice());
@@ -200,7 +200,7 @@ impl Target {
 pub(crate) enum Question<'a> {
     Op(&'a Op),
     /// Asks who holds the lock.
-    Look {
+    Inspect {
         wants_fence: bool,
     },
 }

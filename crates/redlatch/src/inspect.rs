@@ -22,7 +22,7 @@ pub(crate) async fn inspect(
     names: Arc<ClientNames>,
 ) -> Inspection {
     let nodes = &context.nodes;
-    let ask = |node| ask(node, |connection| sight(&context, node, connection));
+    let ask = |node| ask(node, |connection| read_key_and_queue(&context, node, connection));
     let answers = join_all(nodes.iter().map(ask)).await;
     let sightings: Vec<_> = answers.iter().map(|answer| Some(answer.as_ref().ok()?.0)).collect();
     let (state, holder) = match LockState::of(quorum, &sightings) {
@@ -50,7 +50,7 @@ pub(crate) async fn find_holder(
     names: Arc<ClientNames>,
 ) -> Option<Holder> {
     let find = async {
-        let ask = |node| ask(node, |connection| sight(&context, node, connection));
+        let ask = |node| ask(node, |connection| read_key_and_queue(&context, node, connection));
         let mut sightings: FuturesUnordered<_> = context.nodes.iter().map(ask).collect();
         while let Some(sighting) = sightings.next().await {
             if let Ok((sighting, _)) = sighting
@@ -65,7 +65,10 @@ pub(crate) async fn find_holder(
 }
 
 /// Asks one node for the key of a lock.
-pub(crate) async fn look(context: &LockContext, node: &Arc<Node>) -> Result<Sighting, NodeError> {
+pub(crate) async fn inspect_node(
+    context: &LockContext,
+    node: &Arc<Node>,
+) -> Result<Sighting, NodeError> {
     let read = |connection| async move { read_key(context, node, &connection, false).await };
     match ask(node, read).await {
         Ok(answer) => sighting(&answer),
@@ -82,9 +85,9 @@ pub(crate) async fn read_key(
 ) -> Result<redis::Value, NodeError> {
     let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
     let mut buffer = vec![0; wire.buffer_len()];
-    let look = command(&wire.encode_look(wants_fence, &mut buffer).map_err(NodeError::new)?);
+    let query = command(&wire.encode_look(wants_fence, &mut buffer).map_err(NodeError::new)?);
     if context.dialect.has_scripts(connection.compare) {
-        return run_script(node, connection, look).await;
+        return run_script(node, connection, query).await;
     }
     let name = context.resources.names().next().unwrap_or_default();
     let held = match node
@@ -101,7 +104,7 @@ pub(crate) async fn read_key(
         }
         held => held,
     };
-    let left = node.send(connection, look).await?;
+    let left = node.send(connection, query).await?;
     Ok(match held {
         // The key has gone in between, or the user may only ask how long it lives.
         Ok(_) if left == redis::Value::Int(-2) => left,
@@ -127,7 +130,7 @@ async fn name_holder(
 }
 
 /// Returns the key of a lock on one node, and the ids of the clients that wait for it there.
-async fn sight(
+async fn read_key_and_queue(
     context: &LockContext,
     node: &Node,
     connection: Connection,

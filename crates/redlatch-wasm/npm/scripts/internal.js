@@ -2,7 +2,7 @@
 // application cannot do. No property of an option, an error, a node or the platform may be here.
 const names = [
     // `Core`, and what it calls.
-    "agree compare content contest contest_failure contest_sighting contest_step diagnose input job_ttl set_node_list lead_pause look mark_step may_revoke",
+    "agree compare content contest contest_failure contest_sighting contest_step diagnose input job_ttl set_node_list lead_pause inspect_command mark_step may_revoke",
     "needs_server_check open permit_pause poll_lists postpone_lists queue reply same_server script_after script_after_probe script_is_released script_head script_remembered",
     "arg event granted otherList response after_input wakeAfter",
     // `Client`, `Context` and `Peer`.

@@ -3,7 +3,7 @@ import { ignore } from "./abort.js";
 import type { Context } from "./context.js";
 import { textOf } from "./core.js";
 import { ContendedError, quoted } from "./error.js";
-import { ask, contentOf, look } from "./inspect.js";
+import { ask, contentOf, inspectNodes } from "./inspect.js";
 import { ASK_TIMEOUT, CLIENT_KEY, Content } from "./constants.js";
 
 /** The digits at the start of a token that name its client. */
@@ -27,7 +27,7 @@ export async function withHolder(
     const node = context.nodes[error.votes.findIndex(({ vote }) => vote === "rejected")];
     if (!node || names.some((name) => context.latestGrants.get(name)?.isHeld)) return error;
     const timeout = ASK_TIMEOUT / 4;
-    const [key] = await look({ ...context, nodes: [node] }, names, timeout);
+    const [key] = await inspectNodes({ ...context, nodes: [node] }, names, timeout);
     if (!key?.holder || contentOf(context, key) !== Content.Lock) return error;
     const name = await ask(node, ["GET", nameKey(context, key.holder)], timeout).then(
         textOf,

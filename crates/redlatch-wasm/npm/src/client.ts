@@ -16,7 +16,7 @@ import {
 import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
-import { FREE, type Sighting, agreement, contentOf, look } from "./inspect.js";
+import { FREE, type Sighting, agreement, contentOf, inspectNodes } from "./inspect.js";
 import { type Adopted, LockLoop } from "./loop.js";
 import { Attempts } from "./loop/attempts.js";
 import type { VoteObserver } from "./loop/round.js";
@@ -236,7 +236,7 @@ export class Client {
      */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         const context = await this.ready();
-        const answers = await look(context, namesOf(resources), ASK_TIMEOUT, undefined, true);
+        const answers = await inspectNodes(context, namesOf(resources), ASK_TIMEOUT, undefined, true);
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
         const node = agreement(context, answers);
         const agreed = answers[node];

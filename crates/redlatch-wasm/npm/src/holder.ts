@@ -2,7 +2,7 @@
 import { type Client, namesOf } from "./client.js";
 import { nameKey, printable } from "./client-name.js";
 import { hex } from "./core.js";
-import { agreement, askAll, contentOf, look } from "./inspect.js";
+import { agreement, askAll, contentOf, inspectNodes } from "./inspect.js";
 import { ASK_TIMEOUT, Content } from "./constants.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */
@@ -38,7 +38,7 @@ export interface Holder {
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();
-    const answers = await look(context, namesOf(resource), ASK_TIMEOUT, undefined, true);
+    const answers = await inspectNodes(context, namesOf(resource), ASK_TIMEOUT, undefined, true);
     const agreed = answers[agreement(context, answers)];
     if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
     const { holder: token, fence = 0 } = agreed;

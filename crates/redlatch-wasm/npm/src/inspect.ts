@@ -26,7 +26,7 @@ export interface Sighting {
 }
 
 /** The command that asks who holds a lock. Throws if these names cannot be locked. @internal */
-export function lookCommand(
+export function inspectCommand(
     context: Context,
     names: readonly string[],
     wantsFence?: boolean,
@@ -34,7 +34,7 @@ export function lookCommand(
     const args: string[] = [];
     nameAll(context, names);
     const arg = (text: Uint8Array): number => args.push(decode(text));
-    check(context.core.look({ arg }, !!wantsFence && !context.isPlain));
+    check(context.core.inspect_command({ arg }, !!wantsFence && !context.isPlain));
     return args;
 }
 
@@ -42,7 +42,7 @@ export function lookCommand(
  * Asks all nodes who holds the lock. Resolves when `isEnough` returns true, or when every node has
  * answered or timed out. @internal
  */
-export function look(
+export function inspectNodes(
     context: Context,
     names: readonly string[],
     nodeTimeout: number,
@@ -50,7 +50,7 @@ export function look(
     wantsFence = false,
 ): Promise<(Sighting | undefined)[]> {
     const { nodes } = context;
-    const args = lookCommand(context, names, wantsFence);
+    const args = inspectCommand(context, names, wantsFence);
     const controller = new AbortController();
     return new Promise((resolve) => {
         const answers: (Sighting | undefined)[] = nodes.map(() => undefined);

@@ -31,7 +31,7 @@ impl Redlatch {
         let inner = &self.inner;
         let target = inner.target(&resources.into())?;
         let nodes = 0..inner.nodes.len();
-        let sightings = join_all(nodes.map(|node| inner.sight(node, &target, true))).await;
+        let sightings = join_all(nodes.map(|node| inner.read_key(node, &target, true))).await;
         let answers: Vec<_> = sightings.iter().map(|it| it.as_ref().ok().copied()).collect();
         let (state, holder) = match LockState::of(inner.quorum, &answers) {
             (state, Some(Sighting { key, token: Some(token) })) => {
@@ -55,7 +55,7 @@ pub(super) async fn is_gone(driver: &Rc<Driver<Host>>) -> bool {
     let Some(lease) = driver.session().lease() else { return false };
     let inner = driver.host.client();
     let (nodes, majority) = (inner.nodes.len(), inner.quorum.majority());
-    let asked = (0..nodes).map(|node| inner.sight(node, &driver.target, false));
+    let asked = (0..nodes).map(|node| inner.read_key(node, &driver.target, false));
     let mut sightings: FuturesUnordered<_> = asked.collect();
     let (mut ours, mut others) = (0, 0);
     while let Some(sighting) = sightings.next().await {
@@ -73,19 +73,23 @@ pub(super) async fn is_gone(driver: &Rc<Driver<Host>>) -> bool {
 
 impl Inner {
     /// Asks one node for the key of a lock.
-    pub(super) async fn look(&self, node: usize, target: &Target) -> Result<Sighting, NodeError> {
-        let sighting = self.sight(node, target, false).await;
+    pub(super) async fn inspect_node(
+        &self,
+        node: usize,
+        target: &Target,
+    ) -> Result<Sighting, NodeError> {
+        let sighting = self.read_key(node, target, false).await;
         sighting.or_else(|error| Sighting::of_error(error.to_string().as_bytes()).ok_or(error))
     }
 
-    async fn sight(
+    async fn read_key(
         &self,
         node: usize,
         target: &Target,
         wants_fence: bool,
     ) -> Result<Sighting, NodeError> {
         let mut command = Vec::new();
-        target.encode(Question::Look { wants_fence }, |args| command = owned(args));
+        target.encode(Question::Inspect { wants_fence }, |args| command = owned(args));
         let answer = self.ask(node, command).await?;
         answer.lend(Sighting::of).ok_or_else(|| NodeError::new("unexpected answer"))
     }

@@ -107,7 +107,7 @@ struct Js {
     pending: RefCell<Vec<(u32, Command)>>,
     last_id: Cell<u32>,
     /// The command whose arguments JavaScript has.
-    told: Cell<Option<redlatch_core::Op>>,
+    encoded: Cell<Option<redlatch_core::Op>>,
 }
 
 /// The fallback for an invalid node count, which JavaScript has already ruled out.
@@ -300,10 +300,10 @@ impl Core {
 
     /// Passes JavaScript the command that asks a node who holds a lock. Pass the resources to
     /// `name` first. Returns a [`Problem`].
-    pub fn look(&self, this: &Loop, wants_fence: bool) -> u32 {
+    pub fn inspect_command(&self, this: &Loop, wants_fence: bool) -> u32 {
         let names = self.0.names.take();
         let target = Target { names, key_prefix: 0, dialect: Dialect::SCRIPTS };
-        target.encode(Question::Look { wants_fence }, |args| pass(this, args));
+        target.encode(Question::Inspect { wants_fence }, |args| pass(this, args));
         Invalid::number(target.wire().map_err(Into::into))
     }
 
@@ -478,7 +478,7 @@ impl Client {
             number,
             pending: RefCell::default(),
             last_id: Cell::new(0),
-            told: Cell::new(None),
+            encoded: Cell::new(None),
         };
         if let Some(place) = locks.get_mut(number) {
             *place = Some(Driver::new(host, target, session));
@@ -528,7 +528,7 @@ impl Host for Js {
 
     fn send(driver: &Rc<Driver<Self>>, command: Command) {
         let host = &driver.host;
-        if host.told.replace(Some(command.op)) != Some(command.op) {
+        if host.encoded.replace(Some(command.op)) != Some(command.op) {
             driver.target.encode(Question::Op(&command.op), |args| pass(&host.this, args));
         }
         let id = host.last_id.get().wrapping_add(1);

@@ -126,7 +126,7 @@ pub(super) enum EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepKind {
     Attempt,
-    Look,
+    Inspect,
     Done,
     Running,
     Blocked,

@@ -119,7 +119,7 @@ impl Core {
         let Some(contest) = &mut *self.0.contest.borrow_mut() else { return 0 };
         let (kind, after, detail) = match contest.next(self.0.now(), random) {
             Step::Attempt { after } => (StepKind::Attempt, after, contest.spent_requests()),
-            Step::Look { after, nodes } => (StepKind::Look, after, nodes.iter().map(bit).sum()),
+            Step::Look { after, nodes } => (StepKind::Inspect, after, nodes.iter().map(bit).sum()),
             Step::Done => (StepKind::Done, Duration::ZERO, 0),
             Step::Running => (StepKind::Running, Duration::ZERO, 0),
             Step::Blocked(obstacle) => (StepKind::Blocked, Duration::ZERO, obstacle as u32),

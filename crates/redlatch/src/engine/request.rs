@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 use super::context::{ClientDialect, LockContext, unexpected, without_queue};
 use crate::clock;
 use crate::node::resp::{put_array, put_bulk};
-use crate::node::script::Call;
+use crate::node::script::ScriptAttempt;
 use crate::node::{
     Connection, Inbox, LockId, Message, NodeError, NodeErrorKind, Parts, Progress, Recipient,
     Socket,
@@ -49,7 +49,7 @@ pub(crate) struct Requests {
 struct Request {
     command: Command,
     /// The way the script is called. Set when the command is first sent.
-    call: Option<Call>,
+    call: Option<ScriptAttempt>,
     /// `None` while connecting. Keeps the connection open until the answer arrives.
     connection: Option<Connection>,
     /// A connection broke after the command was sent.
@@ -174,7 +174,7 @@ impl Requests {
             }));
         };
         let dialect = self.context.dialect.with(connection.compare);
-        let call = request.call.get_or_insert_with(|| Call::to(node));
+        let call = request.call.get_or_insert_with(|| ScriptAttempt::to(node));
         let encode = || {
             let command = self.context.encode(dialect, &op)?;
             Ok::<_, NodeError>(call.adapt(if request.is_moving {

@@ -16,7 +16,7 @@ pub(crate) async fn run_script(
     connection: &Connection,
     command: redis::Cmd,
 ) -> Result<redis::Value, NodeError> {
-    let mut call = Call::to(node);
+    let mut call = ScriptAttempt::to(node);
     loop {
         match node.send(connection, call.adapt(command.clone())).await {
             Ok(answer) => {
@@ -29,13 +29,13 @@ pub(crate) async fn run_script(
 }
 
 /// The tries of one command.
-pub(crate) struct Call {
+pub(crate) struct ScriptAttempt {
     way: ScriptCall,
     /// The reason for a failed try: the first permission error, if there was one.
     refusal: Option<NodeError>,
 }
 
-impl Call {
+impl ScriptAttempt {
     pub(crate) fn to(node: &Node) -> Self {
         let way = ScriptCall::from_bits(node.script_call.load(Ordering::Relaxed));
         Self { way, refusal: None }
@@ -133,7 +133,7 @@ impl Connection {
     /// Fails if the server runs no version of our scripts for this user. Writes nothing.
     pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
         let sha1 = redlatch_core::wire::EXTEND.sha1;
-        let mut call = Call { way: ScriptCall::HASH, refusal: None };
+        let mut call = ScriptAttempt { way: ScriptCall::HASH, refusal: None };
         let command = without_keys("EVALSHA", sha1);
         while let Some(error) = self.error_of(call.adapt(command.clone())).await {
             match call.failed(&command, error) {

@@ -101,7 +101,7 @@ impl Redlatch {
             contest.handle_sighting(node, sighting);
             contest.is_done().is_some()
         };
-        self.look(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
+        self.read_state(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
         Ok(contest.is_done() == Some(true))
     }
 
@@ -125,7 +125,7 @@ impl Redlatch {
                 }
                 Step::Look { after, nodes } => {
                     self.pause(after).await?;
-                    self.look(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
+                    self.read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
                         .await?;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
@@ -154,7 +154,7 @@ impl Redlatch {
 
     /// Inspects a lock on these nodes, until an answer `is_enough` or all have answered or timed
     /// out.
-    async fn look(
+    async fn read_state(
         &self,
         name: &Resources,
         nodes: NodeSet,
@@ -162,13 +162,13 @@ impl Redlatch {
     ) -> Result<(), Error> {
         let context = self.context(name.prefixed(&self.inner.key_prefix));
         context.resources.keys()?;
-        let look = |id: NodeId| {
+        let read = |id: NodeId| {
             let context = context.clone();
-            self.spawn(
-                async move { (id, inspect::look(&context, &context.nodes[id.index()]).await) },
-            )
+            self.spawn(async move {
+                (id, inspect::inspect_node(&context, &context.nodes[id.index()]).await)
+            })
         };
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(look).collect();
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(read).collect();
         while let Some(answer) = answers.next().await {
             if let (node, Ok(sighting)) = answer?
                 && is_enough(node, &sighting)

@@ -99,7 +99,7 @@ impl Redlatch {
 async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Content, NodeError> {
     let mut worst = Content::Free;
     for key in keys {
-        worst = worst.max(inspect::look(key, node).await?.content());
+        worst = worst.max(inspect::inspect_node(key, node).await?.content());
     }
     Ok(worst)
 }

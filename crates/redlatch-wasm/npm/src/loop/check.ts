@@ -1,7 +1,7 @@
 // Asks the nodes whether they still have a lock.
 import type { Context } from "../context.js";
 import type { Vote } from "../error.js";
-import { READERS, type Sighting, look, understood } from "../inspect.js";
+import { READERS, type Sighting, inspectNodes, understood } from "../inspect.js";
 import { READER_DIGIT } from "../constants.js";
 
 /** Resolves to the votes if they prove that no majority has the token any more. */
@@ -17,7 +17,7 @@ export async function proofOfLoss(
     // A node without an answer may still have the key, so it proves nothing.
     const isGone = (answers: readonly Sighting[]): boolean =>
         answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
-    const answers = await look(context, names, nodeTimeout, (all) => {
+    const answers = await inspectNodes(context, names, nodeTimeout, (all) => {
         const answers = understood(all);
         const ours = answers.filter(({ holder }) => holder === token).length;
         return ours >= majority || isGone(answers);

@@ -12,7 +12,7 @@ import {
     traced,
 } from "../error.js";
 import { Lock } from "../lock.js";
-import { keyOf, look } from "../inspect.js";
+import { keyOf, inspectNodes } from "../inspect.js";
 import { noQuorum } from "../loop/votes.js";
 import { markDone } from "./mark.js";
 import { type JobOptions, type LockOptions, number, shown } from "../options.js";
@@ -105,7 +105,7 @@ export async function isDone(
 ): Promise<boolean> {
     const context = await redlatch.ready();
     const progress = await withContest(context, (begin) =>
-        lookFor(Progress.NotDone, context, begin(ALWAYS, 0), nameOf(job, run), context.nodes),
+        readStateUntil(Progress.NotDone, context, begin(ALWAYS, 0), nameOf(job, run), context.nodes),
     );
     return progress === Progress.Done;
 }
@@ -177,8 +177,8 @@ async function compete(
                 `job \`${name}\` was not run: ${OBSTACLES[detail]}`,
                 lastError?.votes,
             );
-        if (contest && step === StepKind.Look) {
-            await lookFor(
+        if (contest && step === StepKind.Inspect) {
+            await readStateUntil(
                 Progress.Enough,
                 context,
                 contest,
@@ -232,7 +232,7 @@ async function withContest<T>(
  * Reads a run's key on these nodes, until the contest reaches `goal` or every node has answered or
  * timed out.
  */
-async function lookFor(
+async function readStateUntil(
     goal: Progress,
     context: Context,
     contest: Core,
@@ -240,7 +240,7 @@ async function lookFor(
     nodes: readonly Peer[],
 ): Promise<Progress> {
     let progress = Progress.Open;
-    await look({ ...context, nodes }, [name], ASK_TIMEOUT, (answers, index) => {
+    await inspectNodes({ ...context, nodes }, [name], ASK_TIMEOUT, (answers, index) => {
         const [key, node] = [keyIn(answers[index]), context.nodes.indexOf(nodes[index] as Peer)];
         if (key) progress = contest.contest_sighting(...keyOf(key), node);
         return progress >= goal;

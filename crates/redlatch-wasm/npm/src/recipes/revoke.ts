@@ -3,9 +3,9 @@ import { type Client, namesOf } from "../client.js";
 import type { Context } from "../context.js";
 import { hex } from "../core.js";
 import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "../error.js";
-import { type Sighting, ask, contentOf, keyOf, look, lookCommand } from "../inspect.js";
+import { type Sighting, ask, contentOf, keyOf, inspectNodes, inspectCommand } from "../inspect.js";
 import { isDenied } from "../loop/votes.js";
-import { keyIn, lookAt } from "./shared.js";
+import { keyIn, inspectNode } from "./shared.js";
 import type { Peer } from "../peer.js";
 import {
     ANY_TEXT,
@@ -40,10 +40,10 @@ export async function revoke(
     const names = namesOf(resources);
     const label = quoted(names);
     // Rejects names that cannot be locked together.
-    lookCommand(context, names);
+    inspectCommand(context, names);
     // For each name, the key on each node.
     const keys = await Promise.all(
-        names.map(async (name) => (await look(context, [name], ASK_TIMEOUT)).map(keyIn)),
+        names.map(async (name) => (await inspectNodes(context, [name], ASK_TIMEOUT)).map(keyIn)),
     );
     const others = keys
         .flat()
@@ -106,7 +106,7 @@ export async function replace(
         // version.
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
-    const { holder, remaining } = (await lookAt(context, node, name)) ?? {};
+    const { holder, remaining } = (await inspectNode(context, node, name)) ?? {};
     if (holder === undefined) throw overdue();
     const matches =
         pattern === ANY_TEXT || (holder?.length === TOKEN_DIGITS && holder.match(pattern));

@@ -164,16 +164,16 @@ class Search {
         const { wait = WAIT } = this.#options;
         const canWait = this.#canWait;
         const [first = ""] = this.#permits;
-        let look = Promise.resolve<View>({ answering: [], free: this.#permits, hasWaiter: false });
+        let view = Promise.resolve<View>({ answering: [], free: this.#permits, hasWaiter: false });
         let lock = await this.#try([first], {
             maxOutage: canWait ? wait : 0,
             onAttempt: (outage) => {
                 this.#giveUpAt = clock.performance() + wait - outage;
                 onAttempt();
-                if (isHttp) look = this.#look(nodes);
+                if (isHttp) view = this.#readPermits(nodes);
             },
         });
-        const { answering, free, hasWaiter } = await look;
+        const { answering, free, hasWaiter } = await view;
         const others = free.filter((permit) => permit !== first);
         if (canWait && hasWaiter && others.length < SPARE_PERMITS) {
             await lock?.release().catch(ignore);
@@ -260,18 +260,18 @@ class Search {
             const isLast = this.#left() === 0;
             // The nodes take turns, because one of them may have a stale key.
             const node = answering[count % answering.length];
-            let view = node && (await this.#look([node]));
-            if (!view?.answering.length) ({ answering } = view = await this.#look(nodes));
+            let view = node && (await this.#readPermits([node]));
+            if (!view?.answering.length) ({ answering } = view = await this.#readPermits(nodes));
             const lock = await this.#try(view.free);
             if (view.free.length === 0 && !isContended(this.#refusal)) this.#refusal = undefined;
             if (lock || isLast || !turn) return lock;
-            const looks = MAX_REQUESTS - this.#requests - turn.loop.commands - nodes.length;
+            const reads = MAX_REQUESTS - this.#requests - turn.loop.commands - nodes.length;
             const time = core.permit_pause(
-                Math.max(looks, 0),
+                Math.max(reads, 0),
                 clock.performance() - since,
                 this.#left(),
             );
-            // A timer may fire a moment early, which would cost one more look.
+            // A timer may fire a moment early, which would cost one more read.
             if (time >= this.#left() - 1) this.#giveUpAt = 0;
             await pause(time, signal);
             if (signal?.aborted) throw signal.reason;
@@ -282,7 +282,7 @@ class Search {
      * Reads all keys on a majority of these nodes. If `MGET` is denied, or fails in a cluster, all
      * permits count as free and are tried.
      */
-    async #look(nodes: readonly Peer[]): Promise<View> {
+    async #readPermits(nodes: readonly Peer[]): Promise<View> {
         const names = [keyOf(this.#name, NEXT_PERMIT), ...this.#permits];
         const command = ["MGET", ...names.map((name) => this.#context.keyPrefix + name)];
         const answers = new Map<Peer, readonly unknown[]>();

@@ -8,7 +8,7 @@ import {
     DeadlineExceededError,
     InvalidRequestError,
 } from "../error.js";
-import { type Sighting, look } from "../inspect.js";
+import { type Sighting, inspectNodes } from "../inspect.js";
 import { denialOf } from "../loop/votes.js";
 import type { Signal } from "../node.js";
 import type { LockOptions } from "../options.js";
@@ -35,12 +35,12 @@ export function keyIn(answer: Sighting | undefined): Sighting | undefined {
 }
 
 /** Asks one node for the key of a lock. */
-export async function lookAt(
+export async function inspectNode(
     context: Context,
     node: Peer,
     name: string,
 ): Promise<Sighting | undefined> {
-    const [answer] = await look({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
+    const [answer] = await inspectNodes({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
     return answer;
 }
 

@@ -82,7 +82,7 @@ impl Redlatch {
             contest.handle_sighting(node, sighting);
             contest.is_done().is_some()
         };
-        self.look(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
+        self.read_state(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
         Ok(contest.is_done() == Some(true))
     }
 
@@ -115,7 +115,7 @@ impl Redlatch {
                 }
                 Step::Look { after, nodes } => {
                     inner.pause(after).await;
-                    self.look(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
+                    self.read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
                         .await?;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
@@ -144,15 +144,16 @@ impl Redlatch {
 
     /// Reads a lock on these nodes, until `is_enough` returns true or every node has answered or
     /// timed out.
-    async fn look(
+    async fn read_state(
         &self,
         name: &Resources,
         nodes: NodeSet,
         mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
     ) -> Result<(), Error> {
         let target = self.inner.target(name)?;
-        let look = async |node: NodeId| (node, self.inner.look(node.index(), &target).await);
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(look).collect();
+        let read =
+            async |node: NodeId| (node, self.inner.inspect_node(node.index(), &target).await);
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(read).collect();
         while let Some((node, answer)) = answers.next().await {
             if answer.is_ok_and(|sighting| is_enough(node, &sighting)) {
                 break;

@@ -105,7 +105,7 @@ impl Inner {
     async fn look_at(&self, node: usize, resources: &Resources) -> Result<Content, NodeError> {
         let mut worst = Content::Free;
         for name in resources.names() {
-            worst = worst.max(self.look(node, &self.key(name)?).await?.content());
+            worst = worst.max(self.inspect_node(node, &self.key(name)?).await?.content());
         }
         Ok(worst)
     }
@@ -126,7 +126,7 @@ impl Inner {
                 // earlier version.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
-                    replacement.applies_to(&self.look(node, &self.key(name)?).await?)
+                    replacement.applies_to(&self.inspect_node(node, &self.key(name)?).await?)
                         && self.ask(node, owned(&set)).await? != Value::Nil
                 }
                 answer => answer?.lend(Replacement::is_accepted),

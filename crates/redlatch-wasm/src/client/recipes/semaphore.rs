@@ -158,9 +158,9 @@ impl Search<'_> {
         self.give_up_at = inner.now().saturating_add(wait);
         self.semaphore.compare_permits();
         let (single, can_wait) = (self.options.clone().once(), self.options.can_wait());
-        let look = self.look(0..if inner.is_http { inner.nodes.len() } else { 0 });
+        let view = self.read_permits(0..if inner.is_http { inner.nodes.len() } else { 0 });
         let (result, mut view) =
-            join(redlatch.start_in(slot, first, &single, self.others()), look).await;
+            join(redlatch.start_in(slot, first, &single, self.others()), view).await;
         view.free.retain(|permit| *permit != self.permits[0]);
         let must_queue = can_wait && view.has_waiter && view.free.len() < SPARE_PERMITS;
         let result = match result {
@@ -228,9 +228,9 @@ impl Search<'_> {
         let (inner, nodes) = (self.inner, self.inner.nodes.len());
         let (since, mut is_last) = (inner.now(), self.left().is_zero());
         loop {
-            let mut view = self.look(answering.first().copied()).await;
+            let mut view = self.read_permits(answering.first().copied()).await;
             if view.answering.is_empty() {
-                view = self.look(0..nodes).await;
+                view = self.read_permits(0..nodes).await;
                 answering = view.answering;
             } else {
                 // The nodes take turns, because one of them may have a stale key.
@@ -242,10 +242,10 @@ impl Search<'_> {
                 result => return result,
             };
             let Some(turn) = turn.filter(|_| !is_last) else { return Err(refusal) };
-            let looks =
+            let reads =
                 MAX_REQUESTS.saturating_sub(self.requests.get() + turn.commands() + nodes as u32);
             let pause =
-                semaphore::pause(looks, inner.now().saturating_duration_since(since), self.left());
+                semaphore::pause(reads, inner.now().saturating_duration_since(since), self.left());
             is_last = pause >= self.left();
             inner.pause(pause).await;
         }
@@ -253,7 +253,7 @@ impl Search<'_> {
 
     /// Reads all keys on a majority of these nodes. If `MGET` is denied, or fails in a cluster, all
     /// permits count as free and are tried.
-    async fn look(&self, nodes: impl IntoIterator<Item = usize>) -> View {
+    async fn read_permits(&self, nodes: impl IntoIterator<Item = usize>) -> View {
         let turn = self.semaphore.lock(NEXT_PERMIT);
         let names = iter::once(&turn).chain(&self.permits);
         let keys = names.map(|name| [&self.inner.key_prefix, name.as_bytes()].concat());
