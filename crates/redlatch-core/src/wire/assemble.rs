@@ -3,6 +3,7 @@
 //! | in the source | in the script |
 //! | --- | --- |
 //! | a line `--@include NAME` | the lines of `lua/parts/NAME.lua` |
+//! | lines `--@reads NAMES` and `--@sets NAMES` of a part | nothing |
 //! | a word in capitals | the `CODE` of the script's line `--@ WORD CODE`, or else a [constant](CONSTANTS) |
 //! | a name that `short_names!` lists | its short name |
 //! | other comments | nothing |
@@ -10,6 +11,14 @@
 //!
 //! Keys are words that are replaced, and not variables, because some hosts accept only scripts
 //! that pass `KEYS[1]` literally. A mistake in a source is an error of the compiler.
+//!
+//! A part lists the variables and functions of the including file that it reads, and those that it
+//! sets: by assignment, or by defining them for that file. `NAME?` is read only by code that a
+//! script can switch off. `assemble/variables.rs` checks the lists. It runs with the tests, because
+//! evaluating it as a constant would slow down every build of this crate.
+
+#[cfg(test)]
+mod variables;
 
 use crate::names::{CONSTANTS, Constant};
 

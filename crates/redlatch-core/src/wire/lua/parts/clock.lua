@@ -1,5 +1,8 @@
 -- Returns this node's wall clock in ms, or false if the user may not read it. The rights of the
 -- plain dialect lack TIME, so a release asks only when a waiter's place depends on it.
+--
+--@sets  clock now
+
 local now
 local function clock()
   if now == nil then

@@ -1,5 +1,8 @@
 -- Reserves the free key for the first live waiter, and sets `held` (R18). However many waiters are
 -- gone, one release removes a bounded number of them.
+--
+--@reads held listens remove set_deadline waiter_behind
+--@sets  held
 
 -- A client removes its own mark with its next release, which never comes if it has ended. Without a
 -- subscription it gets no reservation anyway.

@@ -1,5 +1,9 @@
 -- Puts the waiter with this `nonce` into the queue, or takes it out (R18). Sets `kind`, `place_ms`
 -- and `since` from what it says, and `has_left` and `is_queued`.
+--
+--@reads held nonce add listens remove set_deadline sweep waiter_behind
+--@sets  done held has_left is_queued kind place_ms since
+
 local kind, place_ms, since = string.match(WAIT or '', '^(%a)(%d+)/(%d+)$')
 local client = string.sub(nonce, 1, CLIENT_DIGITS)
 if kind == LISTENS then

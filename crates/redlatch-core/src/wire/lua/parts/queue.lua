@@ -1,5 +1,8 @@
 -- Functions that read a queue. Its members lie in bands of scores (see names.rs), so each of them
 -- reads a bounded part, and needs no right but ZRANGE.
+--
+--@sets  first_writer lapsed range waiter_behind wanted
+
 local function range(from, to, skip, limit)
   return redis.call('ZRANGE', QUEUE, from, to, 'BYSCORE', 'LIMIT', skip, limit, 'WITHSCORES')
 end

@@ -1,4 +1,7 @@
 -- Functions that change a queue.
+--
+--@reads lapsed wanted
+--@sets  add keep_readers_out listens remove set_deadline sweep
 
 -- Takes a waiter of either kind out. Returns whether it was there.
 local function remove(waiter)

@@ -1,5 +1,9 @@
 -- Raises `fence` for a new owner (R15). Sets `digits` and `expiry` to what has to be stored.
 -- Formatting numbers takes long, and the usual case needs none.
+--
+--@reads fence is_clock_off now proposal
+--@sets  digits expiry fence
+
 local digits, expiry = PROPOSAL, FENCE_EXPIRY
 if is_clock_off or fence >= proposal then
   -- Above the stored number whatever the clocks say, or two tokens could get one fence.

@@ -1,5 +1,9 @@
 -- Releases a key that is `held`, in any case but the usual one. Returns, unless it has queued a
 -- poller.
+--
+--@reads held
+--@sets  held nonce since clock lapsed range wanted
+
 local nonce, done = string.sub(TOKEN, 1, NONCE_DIGITS), REJECTED
 --@include undo
 if not QUEUE then return {done} end

@@ -1,4 +1,7 @@
 -- Ends the script while this node may have forgotten a lock that is still held (R16).
+--
+-- It shares no variable with the including file.
+
 if MAX_TTL ~= '0' then
   -- The quarantine would end before a forgotten lock with this ttl.
   if tonumber(TTL) > tonumber(MAX_TTL) then

@@ -1,5 +1,8 @@
 -- Sets `run_id` to an id that changes with each start of the server. Dragonfly has no run_id, but
 -- draws its replication id anew at each start.
+--
+--@sets  run_id server
+
 local server = redis.pcall('INFO', 'server')
 if type(server) == 'table' then return redis.error_reply('ERR scripts may not call INFO: ' .. server.err) end
 local run_id = string.match(server, 'run_id:(%x+)')

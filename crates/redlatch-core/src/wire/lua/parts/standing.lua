@@ -1,5 +1,8 @@
 -- Ends the script with the standing of the poller with this `nonce` and `since`, and the ms for
 -- which the key is still `held`.
+--
+--@reads held nonce since lapsed may_read? range wanted
+
 local gone = lapsed()
 -- A poller stays in the queue for a moment after its turn has come.
 if held then gone[string.sub(held, 1, NONCE_DIGITS)] = true end
