@@ -381,6 +381,13 @@ impl Drift {
         Some(Self { parts_per_million })
     }
 
+    /// The two parts of a margin: the parts per million of the ttl, and the fixed time.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn parts(self) -> (u32, Duration) {
+        (self.parts_per_million, Duration::from_nanos(Self::GRANULARITY_NANOS))
+    }
+
     /// The margin for `ttl`.
     #[must_use]
     pub const fn margin(self, ttl: Ttl) -> Duration {

@@ -4,6 +4,7 @@ import { execFileSync } from "node:child_process";
 import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
+import { pathToFileURL } from "node:url";
 import { constantsSource } from "./constants.js";
 import { internalNames } from "./internal.js";
 
@@ -29,40 +30,9 @@ Object.assign(manifest, {
 });
 writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);
 
-/** Parts of what wasm-bindgen writes that this package can do without, and what replaces them. */
-const needless = [
-    // The garbage collector frees a client.
-    [/\w+\(\)\{const ptr=this[^}]*\}free\(\)\{[^}]*\}/, ""],
-    [/,unregister:\(\)=>\{\}/, ""],
-    [/typeof FinalizationRegistry==="undefined"\?\{register:\(\)=>\{\}\}:(new .*?;)/, "globalThis.FinalizationRegistry&&$1"],
-    [/(Finalization)(\.register\(this,this\.\w+),this\);return this/, "$1?$2)"],
-    [/if\(Symbol\.dispose\)[^;]*;/, ""],
-    // Creates a view of the memory on first use, and after the memory has grown.
-    [/(cached\w+)===null\|\|\1\.byteLength===0/g, "!$1?.length"],
-    [/(?<!var )cached\w+=null;/g, ""],
-    [/(var cached\w+)=null/g, "$1"],
-    // The only texts that it decodes are those of its own errors.
-    [/var cachedTextDecoder=.*?return cachedTextDecoder\.decode\(bytes\)\}/, "function decodeText(bytes){return new TextDecoder().decode(bytes)}"],
-    [/getStringFromWasm0\(arg0,arg1\)/, "decodeText(getArrayU8FromWasm0(arg0,arg1))"],
-    // The package passes numbers where numbers are expected. A method converts up to two.
-    ...Array(2).fill([/const (val\d)=\+(\w+);(.*?)\b\1\b/g, "$3$2"]),
-    // Unsigned numbers are small, or only their bits count.
-    [/\b(ret|arg\d)>>>0/g, "$1"],
-    [/(var )?wasm(Instance|Module)(=\w+)?;/g, ""],
-    [/;return wasm\}/, "}"],
-    [/[*/]1\b/g, ""],
-    [/__proto__:null,/g, ""],
-    [/:function\(([\w,]*)\)\{/g, ":($1)=>{"],
-    // Passing an array of bytes does not throw.
-    [/try\{(ptr0=[^}]*)\}catch\(e\)\{.*?throw e\}/g, "$1;"],
-    // Arguments are evaluated in order, so an array and its length need no variables.
-    [/let ptr0,len0,ptr1,len1;/g, ""],
-    ...Array(2).fill([/(?:const )?ptr(\d)=([^;]+);(?:const )?len\1=WASM_VECTOR_LEN;([^}]*?)ptr\1,len\1/g, "$3$2,WASM_VECTOR_LEN"]),
-];
-
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
-writeFileSync(join(here, "src/constants.ts"), constantsSource());
+writeFileSync(join(here, "src/constants.ts"), constantsSource() + readFileSync(join(made, "defaults.ts"), "utf8"));
 copyFileSync(join(made, "batch.ts"), join(here, "src/batch/script.ts"));
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
@@ -104,19 +74,23 @@ function minifyModule() {
  * of it.
  */
 async function writeGlue(names) {
-    const { outputFiles: [{ text }] } = await build({
-        stdin: { contents: 'export { Core, initSync } from "./core.js";', resolveDir: made }, bundle: true, write: false, format: "esm",
-        target: "es2022", mangleProps: new RegExp(`^(${Object.keys(names).join("|")}|__.+_.+)$`), mangleCache: names, minifyWhitespace: true,
+    // As `initSync`, which rejects a module from another realm, as Next.js passes it. wasm-opt has
+    // renamed the module of the imports to `a`.
+    const start = `export function start(module) {
+        __wbg_finalize_init(new WebAssembly.Instance(module, { a: __wbg_get_imports()["./core_bg.js"] }));
+        return Core;
+    }`;
+    writeFileSync(join(made, "start.js"), readFileSync(join(made, "core.js"), "utf8") + start);
+    const outfile = join(here, "src/glue.js");
+    await build({
+        stdin: { contents: 'import { start } from "./start.js"; started = start(compiled);', resolveDir: made },
+        banner: { js: "export function load(compiled) { let started;" }, footer: { js: "return started; }" },
+        outfile, bundle: true, format: "esm", target: "es2022", minifyWhitespace: true,
+        mangleProps: new RegExp(`^(${Object.keys(names).join("|")}|__.+_.+)$`), mangleCache: names,
     });
-    const [, body] = text.match(/^([^]*"\.\/core_bg\.js"[^]*)function initSync\([^]*export\{Core,initSync\};\s*$/) ?? [];
-    if (body === undefined) throw new Error("build: wasm-bindgen writes something new, which has no place in src/glue.js");
-    const glue = needless.reduce((code, [part, instead]) => code.replace(part, instead), body.replace('"./core_bg.js"', "a"));
-    // As `initSync`, which does not know a module that comes from another realm, as in Next.js.
-    const start = "__wbg_finalize_init(new WebAssembly.Instance(module, __wbg_get_imports()));";
-    // In quotes, so that esbuild may give these short names to the package's own properties, too.
-    const quoted = glue.replace(/\bwasm\.(\w+)/g, 'wasm["$1"]').replace(/(?<=[{,])(\w):(?=\(|import0)/g, '"$1":');
-    writeFileSync(join(here, "src/glue.js"), `export function load(module) {\n${quoted}${start}\nreturn Core;\n}\n`);
-    const types = readFileSync(join(made, "core.d.ts"), "utf8").match(/^export class Core \{[^]*?^\}$/m)[0];
+    // Fails the build if wasm-bindgen has renamed the functions that `start` calls.
+    (await import(pathToFileURL(outfile))).load(new WebAssembly.Module(readFileSync(join(dist, "core.wasm"))));
+    const types = readFileSync(join(made, "core.d.ts"), "utf8");
     writeFileSync(join(here, "src/glue.d.ts"), `${types}\nexport function load(module: WebAssembly.Module): typeof Core;\n`);
 }
 
@@ -126,8 +100,6 @@ function bundle(runtime, options) {
     const loader = {
         name: "module",
         setup({ onResolve }) {
-            onResolve({ filter: /\/module\/inlined\.js$/ }, () => ({ path: join(here, "src/module", `${runtime}.ts`) }));
-            if (runtime === "node") onResolve({ filter: /\/batch\/none\.js$/ }, () => ({ path: join(here, "src/batch/batcher.ts") }));
             // Node's is one file; the others have the module beside them.
             onResolve({ filter: /\/core(.*\.wasm|_deflated\.js)/ }, ({ path }) =>
                 path.endsWith("?bytes") ? { path: join(dist, "core.wasm") } : { path: path.replace("../", "./"), external: true });
@@ -136,6 +108,8 @@ function bundle(runtime, options) {
     return build({
         absWorkingDir: here, outdir: "dist", entryNames: `[name]${suffix}`, bundle: true, splitting: true, chunkNames: "[name]-[hash]", format: "esm",
         target: "es2022", charset: "utf8", sourcemap: true, external: ["events"], plugins: [loader], logLevel: "warning",
+        // Chooses `#module` and `#batch` in src/package.json.
+        conditions: [runtime],
         // The minifier of an application cannot inline constants: in a bundle they are variables.
         mangleProps: internalNames, minifySyntax: true,
         ...options,

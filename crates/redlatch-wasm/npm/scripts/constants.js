@@ -14,8 +14,8 @@ function enums() {
 
 /** A duration becomes milliseconds, and a script its hash. Bundles drop those that are unused. */
 function constants() {
-    const literal = /^(\d[\d_]*|"[^"]*"|\[[^]*\])$/;
-    return [...text.matchAll(/^pub const (\w+): [^=]+=\s+((?:"[^"]*"|[^;"])+);$/gm)].flatMap(([, name, code]) => {
+    const literal = /^(-?\d[\d_]*|"[^"]*"|\[[^]*\])$/;
+    return [...text.matchAll(/^pub(?:\(super\))? const (\w+): [^=]+=\s+((?:"[^"]*"|[^;"])+);$/gm)].flatMap(([, name, code]) => {
         const value = code
             .replace(/^Duration::from_secs\((.*)\)$/, "$1_000")
             .replace(/^Duration::from_millis\((.*)\)$/, "$1")

@@ -1,27 +1,29 @@
 import { ignore, onAbort } from "./abort.js";
-import { expectRelease } from "./batch/none.js";
+import { expectRelease } from "#batch";
 import { withHolder } from "./client-name.js";
 import { systemTime } from "./clock.js";
 import type { Context } from "./context.js";
-import { createCore, encode, instantiate } from "./core.js";
+import { createCore, decode, encodeAll, instantiate } from "./core.js";
 import {
     ContendedError,
     InvalidRequestError,
     type NodeError,
     type Vote,
     OverloadedError,
+    check,
     quoted,
     traced,
 } from "./error.js";
 import { Lines } from "./line.js";
 import { checkServers } from "./lists.js";
 import { Lock } from "./lock.js";
-import { FREE, type Sighting, agreement, contentOf, inspectNodes } from "./inspect.js";
+import { type Sighting, agreement, contentOf, inspectNodes } from "./inspect.js";
 import { type Adopted, LockLoop } from "./loop.js";
 import { Attempts } from "./loop/attempts.js";
 import type { VoteObserver } from "./loop/round.js";
 import { noQuorum } from "./loop/votes.js";
 import type { Node, Signal } from "./node.js";
+import { type NamedNode, isIterable, listOf, named } from "./node-list.js";
 import { Notifications } from "./notify.js";
 import {
     type ClientOptions,
@@ -39,6 +41,7 @@ import { Window } from "./window.js";
 import {
     ASK_TIMEOUT,
     Content,
+    FREE,
     OVERLOADED,
     PIPELINE_SLOTS,
     REQUEST_SLOTS,
@@ -100,8 +103,6 @@ export interface Extras extends Request {
     readonly outlivesCaller?: boolean;
     readonly isInternal?: boolean;
 }
-
-type NamedNode = Node & { readonly name: string };
 
 /** @internal */
 export type ModuleLoader = () => WebAssembly.Module | Promise<WebAssembly.Module>;
@@ -236,7 +237,13 @@ export class Client {
      */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         const context = await this.ready();
-        const answers = await inspectNodes(context, namesOf(resources), ASK_TIMEOUT, undefined, true);
+        const answers = await inspectNodes(
+            context,
+            namesOf(resources),
+            ASK_TIMEOUT,
+            undefined,
+            true,
+        );
         const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
         const node = agreement(context, answers);
         const agreed = answers[node];
@@ -282,9 +289,7 @@ export class Client {
         const key = names.join("\0");
         let wait = settings[Setting.Wait] ?? WAIT;
         const canWait = wait > 0 && !hasIsolatedRequests();
-        // This copies the core's default, and ignores the longer default of HTTP nodes.
-        const timeout = options.nodeTimeout ?? Math.min(Math.max(ttl / 10, 50), 500);
-        const patience = timeOfAttempts(options, timeout);
+        const patience = timeOfAttempts(context, names, settings, options);
         const windows = extras.isRetry ? context.retryWindow : context.firstWindow;
         // Even with a free slot, this lets the application start its other calls before the clock
         // of this one runs.
@@ -298,7 +303,7 @@ export class Client {
         if (isFirst && !this.#lines.tryEnter(key)) {
             admission.window?.leave();
             // Refuses an invalid call before the wait.
-            openLoop(context, names, settings, options, extras).detach();
+            validate(context, names, settings);
             const enteredAt = clock.performance() - admission.outage;
             isFirst = await this.#lines.enter(key, wait - admission.outage, signal);
             wait -= clock.performance() - enteredAt;
@@ -312,7 +317,8 @@ export class Client {
                 throw signal?.aborted
                     ? signal.reason
                     : notAdmitted(context, extras.label ?? names, votes);
-            if (needsServerCheck(context)) await checkServers(context, timeout);
+            if (needsServerCheck(context))
+                await checkServers(context, validate(context, names, settings));
             settings[Setting.Wait] = Math.max(wait - outage, 0);
             loop = openLoop(context, names, settings, options, extras);
             try {
@@ -327,7 +333,8 @@ export class Client {
                 await acquired;
             } finally {
                 // Also after a failure: with `plain`, a server that is listed twice rejects once.
-                if (needsServerCheck(context)) await checkServers(context, timeout);
+                if (needsServerCheck(context))
+                    await checkServers(context, validate(context, names, settings));
             }
         } catch (error) {
             attempts?.end();
@@ -391,9 +398,13 @@ export class Client {
             const id = this.#platform.random(8);
             const addresses = nodes.flatMap(({ address }) => address || []);
             if (!acceptOtherNodes) {
-                for (const address of addresses) core.name(encode(address));
                 const view = new DataView(id.buffer);
-                view.setUint32(0, core.set_node_list(this.#isHttp, view.getUint32(0)));
+                const marked = core.set_node_list(
+                    encodeAll(addresses),
+                    this.#isHttp,
+                    view.getUint32(0),
+                );
+                view.setUint32(0, marked);
             }
             const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
             const ofHttp = sharesRequests ? PIPELINE_SLOTS : REQUEST_SLOTS;
@@ -448,12 +459,29 @@ function openLoop(
     });
 }
 
+/** Throws if the module would refuse this lock. Returns its node timeout. */
+function validate(
+    { core, keyPrefix }: Context,
+    names: readonly string[],
+    settings: Settings,
+): number {
+    let reason: string | undefined;
+    const arg = (text: Uint8Array): string => (reason = decode(text));
+    const timeout = core.validate({ arg }, encodeAll(names, keyPrefix), settings);
+    if (timeout < 0) check(-timeout, reason);
+    return timeout;
+}
+
 /** How long the attempts of a call take during an outage, if it limits them. */
 function timeOfAttempts(
-    { maxAttempts = Infinity, retryDelay }: LockOptions,
-    nodeTimeout: number,
+    context: Context,
+    names: readonly string[],
+    settings: Settings,
+    { maxAttempts, retryDelay, nodeTimeout }: LockOptions,
 ): number {
-    return maxAttempts === 1 ? 0 : maxAttempts * (nodeTimeout + (retryDelay?.[1] ?? Infinity));
+    if (maxAttempts === 1) return 0;
+    if (!maxAttempts || !retryDelay) return Infinity;
+    return maxAttempts * ((nodeTimeout ?? validate(context, names, settings)) + retryDelay[1]);
 }
 
 /** The error of a call that got no slot. It has `votes` if the reason is an outage. */
@@ -521,65 +549,4 @@ export function namesOf(resources: string | Iterable<string>): readonly string[]
         }
     }
     return names;
-}
-
-function isIterable(value: unknown): value is Iterable<unknown> {
-    return typeof value === "object" && value !== null && Symbol.iterator in value;
-}
-
-const MAX_NODES = 16;
-
-function listOf(nodes: Iterable<Node>): readonly Node[] {
-    if (!isIterable(nodes)) {
-        throw new InvalidRequestError(
-            "the nodes must be a list, such as `[upstash({ url, token })]`",
-        );
-    }
-    const list = [...nodes];
-    if (list.length === 0 || list.length > MAX_NODES) {
-        throw new InvalidRequestError(`a lock takes 1 to ${MAX_NODES} nodes, not ${list.length}`);
-    }
-    return list;
-}
-
-function named(nodes: readonly Node[]): NamedNode[] {
-    const names = new Set<string>();
-    return nodes.map((node, index) => {
-        if (typeof node?.send !== "function")
-            throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
-        // The path in the address of a proxy may be a secret.
-        const isUnique =
-            !node.isHttp && nodes.filter((it) => it?.address === node.address).length === 1;
-        const name = node.name ?? ((isUnique && node.address) || `node ${index + 1}`);
-        if (names.has(name)) {
-            throw new InvalidRequestError(
-                `the node ${name} is given twice; a majority needs independent servers. If they are two, give each a name`,
-            );
-        }
-        names.add(name);
-        return {
-            name,
-            address: node.address,
-            prefersHashes: node.prefersHashes,
-            scriptHeader: node.scriptHeader,
-            timeoutHint: node.timeoutHint,
-            isHttp: node.isHttp,
-            sharesRequests: node.sharesRequests,
-            isOrdered: node.isOrdered,
-            allowsBatches: node.allowsBatches,
-            send: (args, options) => node.send(args, options),
-            subscribe: node.subscribe?.bind(node),
-        } as NamedNode;
-    });
-}
-
-function adviceFor(node: unknown): string {
-    if (typeof node === "string")
-        return "is a text; make a node of it, for example with `upstash({ url, token })`";
-    const { call, sendCommand } = (node ?? {}) as { call?: unknown; sendCommand?: unknown };
-    if (typeof call === "function") return "is a client of ioredis; wrap it: `ioredis(client)`";
-    if (typeof sendCommand === "function")
-        return "is a client of node-redis; wrap it: `nodeRedis(client)`";
-    if ("evalsha" in Object(node)) return "is a client of Upstash; wrap it: `upstash(client)`";
-    return "has no method `send`";
 }

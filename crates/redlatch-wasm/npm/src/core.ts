@@ -1,3 +1,4 @@
+import { END_OF_TEXT } from "./constants.js";
 import { type Core, load } from "./glue.js";
 
 export type { Core } from "./glue.js";
@@ -19,6 +20,19 @@ let encoder: TextEncoder | undefined;
 export function encode(text: string): Uint8Array<ArrayBuffer> {
     encoder ??= new TextEncoder();
     return encoder.encode(text);
+}
+
+/** Encodes a list of strings as one argument of the module. */
+export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): Uint8Array {
+    const parts = texts.map((text = "") => encode(prefix + text));
+    const bytes = new Uint8Array(parts.reduce((sum, part) => sum + part.length + 1, 0));
+    let end = 0;
+    for (const part of parts) {
+        bytes.set(part, end);
+        end += part.length;
+        bytes[end++] = END_OF_TEXT;
+    }
+    return bytes;
 }
 
 let decoder: TextDecoder | undefined;

@@ -1,6 +1,6 @@
-// The build replaces this import with the runtime's loader from src/module. It comes first, because
-// gzip compresses worse with the wasm module in the middle of the JavaScript.
-import { loadModule } from "./module/inlined.js";
+// This import comes first, because gzip compresses worse with the wasm module in the middle of the
+// JavaScript. The package.json beside this file maps it to the loader of each runtime.
+import { loadModule } from "#module";
 import { Client } from "./client.js";
 import type { Node } from "./node.js";
 import type { ClientOptions } from "./options.js";

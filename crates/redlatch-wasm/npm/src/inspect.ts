@@ -1,7 +1,7 @@
 // Queries to the nodes outside the lock protocol.
 import { inBackground, wakeAfter } from "./clock.js";
 import type { Context } from "./context.js";
-import { decode, encode, textOf } from "./core.js";
+import { decode, encode, encodeAll, textOf } from "./core.js";
 import { type NodeError, check, nodeError, overdue, unexpected } from "./error.js";
 import type { Reply, Signal } from "./node.js";
 import type { Peer } from "./peer.js";
@@ -9,11 +9,6 @@ import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./constan
 
 /** The value of a lock key that readers hold. */
 export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");
-
-/** Passes resource names to the wasm module for the next `open` or `look`. */
-export function nameAll({ core, keyPrefix }: Context, names: readonly string[]): void {
-    for (const name of names) core.name(encode(keyPrefix + name));
-}
 
 /** A lock as one node sees it, or why the node did not say. @internal */
 export interface Sighting {
@@ -27,14 +22,13 @@ export interface Sighting {
 
 /** The command that asks who holds a lock. Throws if these names cannot be locked. @internal */
 export function inspectCommand(
-    context: Context,
+    { core, keyPrefix, isPlain }: Context,
     names: readonly string[],
     wantsFence?: boolean,
 ): string[] {
     const args: string[] = [];
-    nameAll(context, names);
     const arg = (text: Uint8Array): number => args.push(decode(text));
-    check(context.core.inspect_command({ arg }, !!wantsFence && !context.isPlain));
+    check(core.inspect_command({ arg }, encodeAll(names, keyPrefix), !!wantsFence && !isPlain));
     return args;
 }
 
@@ -85,7 +79,7 @@ export function inspectNodes(
 
 /**
  * Returns the index of a node whose key has the majority's token and remaining time. Returns
- * {@link FREE} if the lock is free, or another negative number if the nodes disagree. @internal
+ * `FREE` if the lock is free, or `UNDECIDED` if the nodes disagree. @internal
  */
 export function agreement({ core }: Context, answers: readonly (Sighting | undefined)[]): number {
     const holders = answers.map((answer) => answer?.holder);
@@ -96,9 +90,6 @@ export function agreement({ core }: Context, answers: readonly (Sighting | undef
         answers.flatMap((answer) => [number(answer?.holder), answer?.remaining ?? Infinity]),
     );
 }
-
-/** @internal */
-export const FREE = -1;
 
 /** A key in the form that the module takes. @internal */
 export function keyOf({ holder, remaining = Infinity }: Sighting): [Uint8Array, number] {

@@ -1,4 +1,5 @@
 // Hands a lock to another invocation or process, in the formats of the CLI's lease files.
+import { DRIFT_PPM, MIN_MARGIN } from "./constants.js";
 import { type Client, namesOf } from "./client.js";
 import { InvalidRequestError, LostError } from "./error.js";
 import { Lock } from "./lock.js";
@@ -56,16 +57,12 @@ export async function adopt(
     const names = namesOf(resources);
     const context = await redlatch.ready();
     // Two wall clocks were read, so this takes the allowance for drift off once more.
-    const margin = ttl * (options.drift ?? DRIFT) + MIN_MARGIN_MS;
+    const margin = ttl * (options.drift ?? DRIFT_PPM / 1e6) + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
     if (remaining < 1) throw new LostError(`\`${names.join("`, `")}\``, [], "expired");
     const adopted = { token, remaining, fence: fence ?? 0 };
     return new Lock(names, redlatch.adoptLoop(context, names, ttl, options, adopted, {}), options);
 }
-
-/** The two parts of `Drift::DEFAULT`. */
-const DRIFT = 0.01;
-const MIN_MARGIN_MS = 2;
 
 /** The errors do not repeat the input, which has a token. */
 function read(given: Lease | string): Lease {

@@ -1,14 +1,10 @@
 // Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
 // module `lists` of the core decides.
 import { inBackground, wakeAfter } from "./clock.js";
-import { decode, encode, textOf } from "./core.js";
+import { decode, encode, encodeAll, textOf } from "./core.js";
 import { InvalidRequestError } from "./error.js";
 import type { Context } from "./context.js";
-import { SETTINGS_KEY } from "./constants.js";
-
-/** `lists::TIMEOUT` and `lists::GRACE`. */
-const TIMEOUT_MS = 2000;
-const GRACE_MS = 200;
+import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "./constants.js";
 
 /** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
 type Answers = (string | undefined)[];
@@ -24,7 +20,7 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     if (same.length === 0 || same[0]?.isHttp) {
         const answers = await ask(context, commandsOf(context), timeout);
         const isConclusive = isMost(answers, (answer) => answer !== undefined);
-        const bits = sameServer(context, answers, isConclusive);
+        const bits = context.core.same_server(encodeAll(answers), isConclusive);
         same = nodes.filter((_, index) => (bits >> index) & 1);
         if (isConclusive) context.hasTwins = false;
     }
@@ -48,9 +44,9 @@ export async function register(
     const keep = context.registers ? core.poll_lists(ttl) : -1;
     if (keep < 0) return;
     const first =
-        context.firstRound ?? (await ask(context, commandsOf(context), TIMEOUT_MS, isInUse));
+        context.firstRound ?? (await ask(context, commandsOf(context), LISTS_TIMEOUT, isInUse));
     context.firstRound = undefined;
-    if (sameServer(context, first, false)) return;
+    if (core.same_server(encodeAll(first), false)) return;
     if (!isInUse()) {
         // The next lock goes on from here. Short locks would never get to the second round.
         context.firstRound = first;
@@ -58,7 +54,7 @@ export async function register(
     } else if (isMost(first, Boolean)) {
         const commands = commandsOf(context, first, keep);
         const toAnswered = commands.map((command, node) => (first[node] ? command : undefined));
-        await ask(context, toAnswered, TIMEOUT_MS, isInUse);
+        await ask(context, toAnswered, LISTS_TIMEOUT, isInUse);
     }
 }
 
@@ -69,19 +65,18 @@ function commandsOf(context: Context, first: Answers = [], keep = 0): string[][]
     const commands: string[][] = [];
     const arg = (text: Uint8Array, isFirst: boolean): unknown =>
         isFirst ? commands.push([decode(text)]) : commands.at(-1)?.push(decode(text));
-    nameAll(context, [key, name, ...nodes.map(({ address }) => address), ...first]);
-    core.compare({ arg }, Math.random(), restartGuard, keep);
+    const addresses = encodeAll(nodes.map(({ address }) => address));
+    core.compare(
+        { arg },
+        encode(key),
+        encode(name ?? ""),
+        addresses,
+        encodeAll(first),
+        Math.random(),
+        restartGuard,
+        keep,
+    );
     return commands;
-}
-
-/** Two nodes that are one server, as bits, or 0. */
-function sameServer(context: Context, answers: Answers, isConclusive: boolean): number {
-    nameAll(context, answers);
-    return context.core.same_server(isConclusive);
-}
-
-function nameAll({ core }: Context, texts: Answers): void {
-    for (const text of texts) core.name(encode(text ?? ""));
 }
 
 function isMost(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
@@ -124,7 +119,7 @@ function ask(
             left -= 1;
             if (left === 0) return end();
             if (left < nodes.length / 2 && !options.signal.aborted)
-                timers.push(wakeAfter(GRACE_MS, end));
+                timers.push(wakeAfter(LISTS_GRACE, end));
             if (isInUse) timers.forEach(inBackground);
         });
     });

@@ -3,7 +3,7 @@
 import { onAbort } from "./abort.js";
 import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
 import type { Context } from "./context.js";
-import { decode, encode, hex } from "./core.js";
+import { decode, encode, encodeAll, hex } from "./core.js";
 import {
     type AcquireError,
     AtRiskError,
@@ -20,7 +20,6 @@ import {
 } from "./error.js";
 import { type EventName, publish } from "./events.js";
 import { register } from "./lists.js";
-import { nameAll } from "./inspect.js";
 import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
 import type { Attempts } from "./loop/attempts.js";
 import { proofOfLoss } from "./loop/check.js";
@@ -38,7 +37,15 @@ import {
 import type { Signal } from "./node.js";
 import { type Settings, number } from "./options.js";
 import type { Peer } from "./peer.js";
-import { ABOVE_GUARD, type Vote as Answer, EventKind, Input, Op, Setting } from "./constants.js";
+import {
+    ABOVE_GUARD,
+    type Vote as Answer,
+    EventKind,
+    Input,
+    MAX_RETRY_DELAY,
+    Op,
+    Setting,
+} from "./constants.js";
 
 /** The options of one lock's event loop. @internal */
 export interface LoopOptions {
@@ -66,9 +73,6 @@ export interface Adopted {
     /** For each node, the answer that the first command waits for. */
     readonly after?: readonly Promise<unknown>[];
 }
-
-/** The longest delay between two attempts, by default. */
-const MOMENT_MS = 200;
 
 interface Promised {
     resolve(): void;
@@ -132,9 +136,7 @@ export class LockLoop {
         const { waitUntil } = options;
         this.#keepAlive = waitUntil && new KeepAlive(() => waitUntil(this.settled()));
         forgetAbandoned();
-        // No `await` before `open`: the module gives these names to the next lock that it opens.
-        nameAll(context, names);
-        const lock = context.core.open(this, settings);
+        const lock = context.core.open(this, encodeAll(names, context.keyPrefix), settings);
         if (lock < 0) check(-lock, this.#sender.args[0]);
         this.#sender.lock = lock;
     }
@@ -190,14 +192,14 @@ export class LockLoop {
         this.#input(Input.Notify, node);
     }
 
-    /** Calls back once, when the lock is released, or has been held for a moment. */
+    /** Calls back once, when the lock is released, or has been held for one retry delay. */
     afterHold(callback: () => void): void {
         this.#afterHold = () => {
             this.#afterHold = undefined;
             clearTimeout(timer);
             callback();
         };
-        const timer = wakeAfter(MOMENT_MS, this.#afterHold);
+        const timer = wakeAfter(MAX_RETRY_DELAY, this.#afterHold);
     }
 
     /** Takes over a lease. */

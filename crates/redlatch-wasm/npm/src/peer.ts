@@ -1,7 +1,7 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
-import { addBatches } from "./batch/none.js";
+import { addBatches } from "#batch";
 import { type Core, decode, encode, hex } from "./core.js";
-import { RELEASE, SCRIPT_RECHECK } from "./constants.js";
+import { RELEASE, SCRIPT_FAILED, SCRIPT_MISSING, SCRIPT_RECHECK } from "./constants.js";
 import { ask } from "./inspect.js";
 import { NodeError, nodeError } from "./error.js";
 import { Backlog } from "./loop/backlog.js";
@@ -26,12 +26,6 @@ export interface Peer extends Node {
     ): Promise<Reply>;
 }
 
-/** `ScriptCall::HASH` and `ScriptCall::TEXT`. */
-const HASH = 0;
-const TEXT = 1;
-/** `ScriptFailure::Other`. The only other number below zero is `ScriptFailure::Missing`. */
-const OTHER_FAILURE = -1;
-
 /** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
 const heads: Record<string, string[]> = {};
 /** The hashes of scripts with a header, by header and hash. */
@@ -40,7 +34,8 @@ const hashes: Record<string, string> = {};
 /** Wraps a node, so that it runs each `EVALSHA` of the module. @internal */
 export function peerOf(core: Core, node: Node & { readonly name: string }): Peer {
     const { scriptHeader } = node;
-    let remembered = node.prefersHashes ? HASH : TEXT;
+    const [byHash, byText] = [core.script_call(true), core.script_call(false)];
+    let remembered = node.prefersHashes ? byHash : byText;
     // The scripts that the node was sent since it last lacked one. It probably lacks the others,
     // too, and the second try of a release could come after the application's QUIT.
     let loaded: Set<string> | undefined;
@@ -61,36 +56,37 @@ export function peerOf(core: Core, node: Node & { readonly name: string }): Peer
             if (args[0] !== "EVALSHA") return node.send([...args], options);
             const sha1 = args[1] as string;
             if (
-                remembered !== HASH &&
+                remembered !== byHash &&
                 core.script_is_released(remembered) &&
                 performance.now() >= recheckAt
             )
                 recheck();
-            const first = remembered === HASH && loaded && !loaded.has(sha1) ? TEXT : remembered;
+            const first =
+                remembered === byHash && loaded && !loaded.has(sha1) ? byText : remembered;
             for (let call = first; ; peer.retries += 1) {
                 try {
                     const sent = args.slice();
-                    if (call !== HASH) sent.splice(0, 2, ...headOf(core, call, sha1));
+                    if (call !== byHash) sent.splice(0, 2, ...headOf(core, call, sha1));
                     if (scriptHeader && sent[1] === sha1) {
                         sent[1] = hashes[scriptHeader + sha1] ??= await hashOf(
-                            scriptHeader + headOf(core, TEXT, sha1)[1],
+                            scriptHeader + headOf(core, byText, sha1)[1],
                         );
                     }
                     const reply = await node.send(sent, options);
                     if (call !== first) {
                         remembered = core.script_remembered(call);
                         recheckAt ||= performance.now() + SCRIPT_RECHECK;
-                        // The low byte of `call` differs from `remembered` only if the script's
-                        // text was sent because the node lacked its hash.
-                        loaded = (call & 0xff) === remembered ? undefined : new Set();
+                        const wasMissing =
+                            remembered === byHash && headOf(core, call, sha1)[0] === "EVAL";
+                        loaded = wasMissing ? new Set() : undefined;
                     }
                     loaded?.add(sha1);
                     return reply;
                 } catch (error) {
                     const { message } = nodeError(error);
                     call = core.script_after(call, encode(sha1), encode(message));
-                    if (call === OTHER_FAILURE || isWanted?.() === false) throw error;
-                    if (call < 0) {
+                    if (call === SCRIPT_FAILED || isWanted?.() === false) throw error;
+                    if (call === SCRIPT_MISSING) {
                         const text = `has no scripts (run \`redlatch load-scripts\`): ${message}`;
                         throw new NodeError(text, "NOPERM");
                     }

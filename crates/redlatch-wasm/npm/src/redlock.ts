@@ -1,12 +1,12 @@
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
 import { Client, type Extras, namesOf } from "./client.js";
-import { Op, QUEUE, Vote } from "./constants.js";
+import { MAX_TTL, Op, QUEUE, Vote } from "./constants.js";
 import { AtRiskError, InvalidRequestError, type LostError } from "./error.js";
 import type { Context } from "./context.js";
 import type { LockLoop } from "./loop.js";
 import type { VoteObserver, VoteRecorder } from "./loop/round.js";
-import { loadModule } from "./module/inlined.js";
+import { loadModule } from "#module";
 import type { Node, Signal } from "./node.js";
 import { type IoredisLike, commands, hasKeyPrefix, isMock } from "./nodes/clients.js";
 import { firstKey } from "./nodes/detour.js";
@@ -133,8 +133,6 @@ const QUORUM_MESSAGE = "The operation was unable to achieve a quorum during its 
 
 /** The duration that stands for node-redlock's unlimited waits and renewals. */
 const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
-/** A hundred years, the longest ttl. */
-const MAX_DURATION_MS = 36_525 * 86_400_000;
 /** The most retries. At one a millisecond they take weeks. */
 const RETRIES_ENDLESS = 2 ** 31;
 
@@ -323,7 +321,7 @@ export default class Redlock extends EventEmitter {
         try {
             loop = await this.#client.acquireLoop(
                 keysOf(resources),
-                Math.min(duration, MAX_DURATION_MS),
+                Math.min(duration, MAX_TTL),
                 options,
                 extras(resources, statistics),
             );
@@ -355,7 +353,7 @@ export default class Redlock extends EventEmitter {
         // A lock that has ended keeps its loop, which knows why it ended.
         if (remaining === 0 && known) return known;
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
-        const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_DURATION_MS);
+        const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_TTL);
         const options = lockOptions(settings, false);
         const lease = { token: lock.value, remaining, isContinued: known !== undefined };
         const loop = this.#client.adoptLoop(

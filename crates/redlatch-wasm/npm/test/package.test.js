@@ -133,10 +133,10 @@ test("both forms of the module are the same", async () => {
 
 /** In bytes with gzip: what there is, with some room. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 60_000],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 17_000],
-    ["all that there is", 'export * from "redlatch"', {}, 70_000],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 62_500],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 61_000],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 17_500],
+    ["all that there is", 'export * from "redlatch"', {}, 71_500],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 63_500],
 ];
 
 for (const [what, code, options, max] of bundles) {

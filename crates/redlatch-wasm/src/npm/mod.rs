@@ -1,7 +1,8 @@
 //! The driver as the TypeScript of the npm package sees it: a client with numbered locks, which
 //! calls back an object for each.
 //!
-//! All times are in milliseconds. An answer of a node is a list of numbers, see [`value`].
+//! All times are in milliseconds. An answer of a node is a list of numbers, see [`value`]. A
+//! list of strings is one array of bytes, see [`texts`].
 
 mod millis;
 mod names;
@@ -25,7 +26,9 @@ use redlatch_core::{
 use wasm_bindgen::prelude::*;
 
 use self::millis::{duration, millis};
-use self::names::{EventKind, Input, Op, Shape, Vote};
+use self::names::{
+    END_OF_TEXT, EventKind, FREE, Input, Op, SCRIPT_FAILED, SCRIPT_MISSING, Shape, UNDECIDED, Vote,
+};
 use self::problem::{Invalid, Problem};
 use self::settings::Settings;
 use crate::clock::Clock;
@@ -88,8 +91,6 @@ struct Client {
     schedule: RefCell<Schedule>,
     /// Nodes that have not answered since they were overdue.
     silent: Cell<NodeSet>,
-    /// The names for the next lock.
-    names: RefCell<Vec<Vec<u8>>>,
     locks: RefCell<Vec<Option<Rc<Driver<Js>>>>>,
     /// Numbers of locks that are over.
     free: RefCell<Vec<usize>>,
@@ -130,7 +131,6 @@ impl Core {
             quorum,
             clock: Clock::new(quorum),
             silent: Cell::new(NodeSet::EMPTY),
-            names: RefCell::default(),
             list: RefCell::new(NodeList::unchecked(quorum)),
             schedule: RefCell::default(),
             locks: RefCell::default(),
@@ -139,18 +139,12 @@ impl Core {
         }))
     }
 
-    /// Adds a string for the next `open`, `look`, `set_node_list`, `same_server` or `compare`.
-    pub fn name(&self, name: &[u8]) {
-        self.0.names.borrow_mut().push(name.to_vec());
-    }
-
-    /// Stores the node list. Pass each node's address to `name` first. The first lock waits for all
-    /// nodes unless `is_in_a_hurry` is set.
+    /// Stores the node list. The first lock waits for all nodes unless `is_in_a_hurry` is set.
     ///
     /// Takes the first four random bytes of the client's id, and returns them after
     /// [`NodeList::mark`].
-    pub fn set_node_list(&self, is_in_a_hurry: bool, id: u32) -> u32 {
-        let mut list = NodeList::new(self.0.quorum, self.0.names.take().iter().map(|it| &**it));
+    pub fn set_node_list(&self, addresses: &[u8], is_in_a_hurry: bool, id: u32) -> u32 {
+        let mut list = NodeList::new(self.0.quorum, texts(addresses).iter().map(|it| &**it));
         if is_in_a_hurry {
             list = list.with_first_wait(Duration::ZERO);
         }
@@ -165,20 +159,29 @@ impl Core {
         self.0.list.borrow().needs_server_check()
     }
 
-    /// Returns a bit mask of two nodes that are the same server, or 0. Pass each node's answer to a
-    /// [`Comparison`] or to `INFO server` to `name` first. The answers rule out a duplicate only if
-    /// `are_conclusive` is set.
-    pub fn same_server(&self, are_conclusive: bool) -> u32 {
-        let same = lists::same_server(&self.0.names.take());
+    /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are those to
+    /// a [`Comparison`] or to `INFO server`. They rule out a duplicate only if `are_conclusive`.
+    pub fn same_server(&self, answers: &[u8], are_conclusive: bool) -> u32 {
+        let same = lists::same_server(&texts(answers));
         if are_conclusive || same.is_some() {
             self.0.list.borrow_mut().set_same_server(same.is_some());
         }
         same.map_or(0, |(one, other)| bit(one) | bit(other))
     }
 
+    /// Checks the arguments of [`open`](Self::open). Returns the node timeout that the lock would
+    /// have, or a [`Problem`] below zero.
+    pub fn validate(&self, this: Loop, names: &[u8], settings: &[f64]) -> f64 {
+        let number = self.open(this, names, settings);
+        let driver = usize::try_from(number).ok().and_then(|number| self.0.lock(number));
+        let Some(driver) = driver else { return number.into() };
+        self.0.close(driver.host.number);
+        millis(driver.session().config().node_timeout())
+    }
+
     /// Creates a lock. Returns its number, or a [`Problem`] below zero.
-    pub fn open(&self, this: Loop, settings: &[f64]) -> i32 {
-        match self.0.open(this, &Settings(settings)) {
+    pub fn open(&self, this: Loop, names: &[u8], settings: &[f64]) -> i32 {
+        match self.0.open(this, names, &Settings(settings)) {
             Ok(number) => number as i32,
             Err(Invalid(problem)) => -(problem as i32),
         }
@@ -298,16 +301,20 @@ impl Core {
         }) as u32
     }
 
-    /// Passes JavaScript the command that asks a node who holds a lock. Pass the resources to
-    /// `name` first. Returns a [`Problem`].
-    pub fn inspect_command(&self, this: &Loop, wants_fence: bool) -> u32 {
-        let names = self.0.names.take();
-        let target = Target { names, key_prefix: 0, dialect: Dialect::SCRIPTS };
+    /// Passes JavaScript the command that asks a node who holds a lock. Returns a [`Problem`].
+    pub fn inspect_command(&self, this: &Loop, names: &[u8], wants_fence: bool) -> u32 {
+        let target = Target { names: texts(names), key_prefix: 0, dialect: Dialect::SCRIPTS };
         target.encode(Question::Inspect { wants_fence }, |args| pass(this, args));
         Invalid::number(target.wire().map_err(Into::into))
     }
 
-    /// Passes on [`ScriptCall::head`]. A call is a number: 0 for the hash, 1 for the text.
+    /// Returns [`ScriptCall::HASH`] or [`ScriptCall::TEXT`]. JavaScript only compares such numbers,
+    /// and passes them back.
+    pub fn script_call(&self, is_by_hash: bool) -> u16 {
+        (if is_by_hash { ScriptCall::HASH } else { ScriptCall::TEXT }).to_bits()
+    }
+
+    /// Passes on [`ScriptCall::head`].
     pub fn script_head(&self, this: &Loop, call: u16, sha1: &[u8]) {
         if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
             this.arg(command.as_bytes(), true);
@@ -315,13 +322,12 @@ impl Core {
         }
     }
 
-    /// As [`ScriptCall::after`]: -1 if the error is about something else, -2 if the script is
-    /// missing.
+    /// As [`ScriptCall::after`]. A failure is [`SCRIPT_FAILED`] or [`SCRIPT_MISSING`].
     pub fn script_after(&self, call: u16, sha1: &[u8], error: &[u8]) -> i32 {
         match ScriptCall::from_bits(call).after(sha1, error) {
             Ok(call) => call.to_bits().into(),
-            Err(ScriptFailure::Forbidden | ScriptFailure::Other) => -1,
-            Err(ScriptFailure::Missing) => -2,
+            Err(ScriptFailure::Forbidden | ScriptFailure::Other) => SCRIPT_FAILED,
+            Err(ScriptFailure::Missing) => SCRIPT_MISSING,
         }
     }
 
@@ -350,18 +356,27 @@ impl Core {
         self.0.schedule.borrow_mut().finish(false);
     }
 
-    /// Passes JavaScript each node's command for a round of a [`Comparison`]. First pass to `name`,
-    /// in order: the key, the client's name, the nodes' addresses, and any first-round answers.
-    pub fn compare(&self, this: &Loop, random: f64, restart_guard: f64, keep: f64) {
-        let (texts, nodes) = (self.0.names.take(), self.0.quorum.nodes());
-        let [key, client, rest @ ..] = &*texts else { return };
-        let Some((names, answers)) = rest.split_at_checked(nodes.len()) else { return };
+    /// Passes JavaScript each node's command for a round of a [`Comparison`]. The first round has
+    /// no `answers`; the second has those to the first.
+    #[expect(clippy::too_many_arguments, reason = "a struct would be a class in every bundle")]
+    pub fn compare(
+        &self,
+        this: &Loop,
+        key: &[u8],
+        client: &[u8],
+        addresses: &[u8],
+        answers: &[u8],
+        random: f64,
+        restart_guard: f64,
+        keep: f64,
+    ) {
+        let (addresses, answers) = (texts(addresses), texts(answers));
         let mut comparison =
-            Comparison::new(self.0.quorum, names.iter().map(|it| &**it), random.to_bits());
+            Comparison::new(self.0.quorum, addresses.iter().map(|it| &**it), random.to_bits());
         let own =
             Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
-        comparison.note_ids(answers);
-        for node in nodes {
+        comparison.note_ids(&answers);
+        for node in self.0.quorum.nodes() {
             let registration = (!answers.is_empty()).then_some(&own);
             let mut head = [b"EVALSHA", LISTS.sha1.as_bytes()].into_iter();
             comparison.encode(key, node, registration, &mut |arg| {
@@ -371,9 +386,9 @@ impl Core {
         }
     }
 
-    /// Returns the index of a node whose key has the majority's token and remaining time; -1 if the
-    /// lock is free, or -2 if the nodes disagree. `sightings` has two numbers per node: an id for
-    /// its token (0 without a key, negative without an answer), and the key's remaining time.
+    /// Returns the index of a node whose key has the majority's token and remaining time, or else
+    /// [`FREE`] or [`UNDECIDED`]. `sightings` has two numbers per node: an id for its token (0
+    /// without a key, negative without an answer), and the key's remaining time.
     pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {
@@ -386,8 +401,8 @@ impl Core {
         let nodes = self.0.quorum.nodes().len();
         match Agreement::of(self.0.quorum, &keys[..nodes]) {
             Agreement::Held { node, .. } => node.index() as i32,
-            Agreement::Free => -1,
-            Agreement::Undecided => -2,
+            Agreement::Free => FREE,
+            Agreement::Undecided => UNDECIDED,
         }
     }
 }
@@ -410,6 +425,16 @@ fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a>
         (shape, []) if shape == Shape::Nil as u32 => Value::Nil,
         _ => Value::Error(b""),
     }
+}
+
+/// Splits the result of `encodeAll` in core.ts into its strings.
+fn texts(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let (mut texts, mut rest) = (Vec::new(), bytes);
+    while let Some(end) = rest.iter().position(|byte| *byte == END_OF_TEXT) {
+        texts.push(rest[..end].to_vec());
+        rest = &rest[end + 1..];
+    }
+    texts
 }
 
 fn pass(this: &Loop, args: &[&[u8]]) {
@@ -452,15 +477,19 @@ impl Client {
         Some((driver, command))
     }
 
-    fn open(self: &Rc<Self>, this: Loop, settings: &Settings<'_>) -> Result<usize, Invalid> {
-        let names = self.names.take();
+    fn open(
+        self: &Rc<Self>,
+        this: Loop,
+        names: &[u8],
+        settings: &Settings<'_>,
+    ) -> Result<usize, Invalid> {
         let (config, max_commands) = settings.config(self.quorum)?;
         let dialect = settings.dialect(config.ttl()).map_err(|reason| {
             this.arg(reason.as_bytes(), true);
             Problem::Refused
         })?;
         let config = if settings.is_claim() { once::claim(config) } else { config };
-        let target = Target { names, key_prefix: settings.key_prefix(), dialect };
+        let target = Target { names: texts(names), key_prefix: settings.key_prefix(), dialect };
         let wire = target.wire()?;
         if config.is_shared() {
             wire.check_shared()?;

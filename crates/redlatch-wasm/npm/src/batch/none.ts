@@ -1,5 +1,5 @@
-// Edge runtimes get no batches, so that their bundles need not carry the code and the script. The
-// build for Node puts `batcher.ts` in place of this file; the others drop the calls.
+// Edge runtimes get no batches, so that their bundles need not carry the code and the script. This
+// file is their `#batch`, and `batcher.ts` is that of Node: see src/package.json.
 
 export function addBatches(_peer: object, _node: object): void {}
 

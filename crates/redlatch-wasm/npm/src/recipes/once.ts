@@ -105,7 +105,13 @@ export async function isDone(
 ): Promise<boolean> {
     const context = await redlatch.ready();
     const progress = await withContest(context, (begin) =>
-        readStateUntil(Progress.NotDone, context, begin(ALWAYS, 0), nameOf(job, run), context.nodes),
+        readStateUntil(
+            Progress.NotDone,
+            context,
+            begin(ALWAYS, 0),
+            nameOf(job, run),
+            context.nodes,
+        ),
     );
     return progress === Progress.Done;
 }

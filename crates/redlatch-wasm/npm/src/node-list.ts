@@ -1,0 +1,65 @@
+// Checks the nodes that a client is given, and names them.
+import { MAX_NODES } from "./constants.js";
+import { InvalidRequestError } from "./error.js";
+import type { Node } from "./node.js";
+
+export type NamedNode = Node & { readonly name: string };
+
+export function isIterable(value: unknown): value is Iterable<unknown> {
+    return typeof value === "object" && value !== null && Symbol.iterator in value;
+}
+
+export function listOf(nodes: Iterable<Node>): readonly Node[] {
+    if (!isIterable(nodes)) {
+        throw new InvalidRequestError(
+            "the nodes must be a list, such as `[upstash({ url, token })]`",
+        );
+    }
+    const list = [...nodes];
+    if (list.length === 0 || list.length > MAX_NODES) {
+        throw new InvalidRequestError(`a lock takes 1 to ${MAX_NODES} nodes, not ${list.length}`);
+    }
+    return list;
+}
+
+export function named(nodes: readonly Node[]): NamedNode[] {
+    const names = new Set<string>();
+    return nodes.map((node, index) => {
+        if (typeof node?.send !== "function")
+            throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
+        // The path in the address of a proxy may be a secret.
+        const isUnique =
+            !node.isHttp && nodes.filter((it) => it?.address === node.address).length === 1;
+        const name = node.name ?? ((isUnique && node.address) || `node ${index + 1}`);
+        if (names.has(name)) {
+            throw new InvalidRequestError(
+                `the node ${name} is given twice; a majority needs independent servers. If they are two, give each a name`,
+            );
+        }
+        names.add(name);
+        return {
+            name,
+            address: node.address,
+            prefersHashes: node.prefersHashes,
+            scriptHeader: node.scriptHeader,
+            timeoutHint: node.timeoutHint,
+            isHttp: node.isHttp,
+            sharesRequests: node.sharesRequests,
+            isOrdered: node.isOrdered,
+            allowsBatches: node.allowsBatches,
+            send: (args, options) => node.send(args, options),
+            subscribe: node.subscribe?.bind(node),
+        } as NamedNode;
+    });
+}
+
+function adviceFor(node: unknown): string {
+    if (typeof node === "string")
+        return "is a text; make a node of it, for example with `upstash({ url, token })`";
+    const { call, sendCommand } = (node ?? {}) as { call?: unknown; sendCommand?: unknown };
+    if (typeof call === "function") return "is a client of ioredis; wrap it: `ioredis(client)`";
+    if (typeof sendCommand === "function")
+        return "is a client of node-redis; wrap it: `nodeRedis(client)`";
+    if ("evalsha" in Object(node)) return "is a client of Upstash; wrap it: `upstash(client)`";
+    return "has no method `send`";
+}
