@@ -168,7 +168,7 @@ impl Votes {
     pub(crate) fn advice(&self) -> String {
         let advice = self.failures().filter_map(|(_, error)| match error {
             Vote::TIMED_OUT => {
-                Some("if the nodes are far away, raise `node_timeout` (`--node-timeout`)")
+                Some("check that the nodes are up, and if they are far away, raise `node_timeout` (`--node-timeout`)")
             }
             _ => Diagnosis::of(error.as_bytes()).map(Diagnosis::advice),
         });

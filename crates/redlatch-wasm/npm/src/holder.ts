@@ -33,8 +33,8 @@ export interface Holder {
 }
 
 /**
- * Asks the nodes which client holds a lock. Resolves to `undefined` if the lock is free, or if its
- * holder has not announced a name.
+ * Asks the nodes which client holds a lock. Resolves to `undefined` if the lock is free, if its
+ * holder has not announced a name, or if too few nodes answer. `inspect` has their errors.
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();

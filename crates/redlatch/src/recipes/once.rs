@@ -90,7 +90,8 @@ impl Redlatch {
         Ok(Outcome::Ran(output))
     }
 
-    /// Whether a client has finished `job` for this `run`.
+    /// Whether a client has finished `job` for this `run`. It is also `false` if too few nodes
+    /// answer, or if they refuse the login.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.

@@ -84,7 +84,7 @@ export function noQuorum(core: Core, names: string, votes: readonly Vote[]): Acq
 function withAdvice(core: Core, error: AcquireError): AcquireError {
     const advice = error.votes.map((vote) =>
         isOverdue(vote)
-            ? "if the nodes are far away, raise `nodeTimeout`"
+            ? "check that the nodes are up, and if they are far away, raise `nodeTimeout`"
             : vote.error && diagnose(core, vote.error)[1],
     );
     error.message = [error.message, ...new Set(advice)].filter(Boolean).join("; ");

@@ -97,7 +97,10 @@ export async function runOnce<T>(
     return { state: "ran", output };
 }
 
-/** Whether a client has finished `job` for this `run`. */
+/**
+ * Whether a client has finished `job` for this `run`. It is also false if too few nodes answer, or
+ * if they refuse the login.
+ */
 export async function isDone(
     redlatch: Client,
     job: string,
