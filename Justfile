@@ -61,7 +61,7 @@ cargo-test *ARGS:
 harness: (run "sim --seeds 20000") (run "sim --native --profile synchronous --seeds 150") \
     (run "sim --shared --seeds 5000") (run "model") (run "model --shared") (run "bugs")
 
-# The proof of docs/proof.md, for any number of nodes and clients: seconds
+# The proof of docs/verification.md, for any number of nodes and clients: seconds
 [group('harness')]
 prove:
     target/tools/proof/bin/python harness/proof.py

@@ -4,7 +4,7 @@ inputs:
   command:
     description: Starts your adapter, for example `python3 my_lock.py`. See docs/adapters.md
   rehearse:
-    description: Instead of an adapter, your own command, for example `npm test`. See docs/rehearse.md
+    description: Instead of an adapter, your own command, for example `npm test`. See docs/testing.md
   baseline:
     description: A file with the failures that your project accepts. See docs/ci.md
   args:

@@ -1,4 +1,4 @@
-# Five Redis servers to try Redlatch with, configured as docs/guide.md asks:
+# Five Redis servers to try Redlatch with, configured as docs/nodes.md asks:
 #
 #     docker compose up --detach --wait
 #     export REDLATCH_NODES=redis://localhost:7101,redis://localhost:7102,redis://localhost:7103,redis://localhost:7104,redis://localhost:7105

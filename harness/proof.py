@@ -1,4 +1,4 @@
-"""Proves what Redlatch promises, for any number of nodes, clients and steps. See docs/proof.md.
+"""Proves what Redlatch promises, for any number of nodes, clients and steps. See docs/verification.md.
 
 Each promise has an invariant: statements that are true at the beginning, that no step makes false, and that imply the promise. The
 solver z3 looks for a state and a step that contradict this. Then each assumption is left out in turn, and the proof has to fail.
@@ -33,7 +33,7 @@ from z3 import (
     unsat,
 )
 
-PAGE = Path(__file__).parent.parent / "docs/proof.md"
+PAGE = Path(__file__).parent.parent / "docs/verification.md"
 
 Node, Token, Majority = (DeclareSort(name) for name in ("Node", "Token", "Majority"))
 n = Const("n", Node)
@@ -423,7 +423,7 @@ def main():
             if next(theorem(left_out=name).open_ends(), None) is None:
                 problems.append(f"the proof holds without this assumption: {name}")
             if f"| {name} |" not in page:
-                problems.append(f"docs/proof.md does not list this assumption: {name}")
+                problems.append(f"docs/verification.md does not list this assumption: {name}")
     sys.exit("\n".join(problems) or 0)
 
 

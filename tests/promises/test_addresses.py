@@ -184,9 +184,8 @@ class Addresses(unittest.TestCase):
         tested = {form.split(":")[0] for forms in ADDRESSES.values() for form, _ in forms}
         for release in set(RELEASES) - {PRERELEASE}:
             docs = checkout(release.name) / "docs"
-            guide = next(
-                it for it in (docs / "addresses.md", docs / "guide.md") if it.exists()
-            ).read_text()
+            pages = (docs / it for it in ("nodes.md", "addresses.md", "guide.md"))
+            guide = next(it for it in pages if it.exists()).read_text()
             schemes = set(re.findall(r"`((?:redis|valkey|unix)[\w+]*)://", guide))
             self.assertTrue(schemes)
             self.assertLessEqual(schemes, tested)

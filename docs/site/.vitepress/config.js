@@ -23,7 +23,7 @@ export default {
         nav: [
             { text: "Quick start", activeMatch: "/quick-start", items: sidebar[0].items },
             { text: "Recipes", link: "/recipes" },
-            { text: "Guide", link: "/guide" },
+            { text: "Nodes", link: "/nodes" },
             { text: "How it works", link: "/how-it-works" },
             { text: "Scorecard", link: "/scorecard" },
             { text: "FAQ", link: "/faq" },

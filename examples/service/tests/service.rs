@@ -127,7 +127,7 @@ struct Shop {
 
 impl Shop {
     async fn open() -> Self {
-        // As docs/guide.md says, so that nodes that are killed forget nothing.
+        // As docs/nodes.md says, so that nodes that are killed forget nothing.
         let nodes =
             Cluster::start_with(3, |_, node| node.append_only().args(&["--appendfsync", "always"]));
         Self::open_on(nodes.urls(), Some(nodes)).await

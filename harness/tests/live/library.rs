@@ -12,7 +12,7 @@ const DOCS: &str = include_str!("../../../docs/live.md");
 
 async fn my_job() {}
 
-// As in docs/rehearse.md.
+// As in docs/testing.md.
 #[tokio::test]
 async fn my_job_outlives_a_node_that_hangs() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = Rehearsal::start(5)?;
@@ -26,9 +26,9 @@ async fn my_job_outlives_a_node_that_hangs() -> Result<(), Box<dyn std::error::E
 #[test]
 fn the_documentation_shows_the_test_above() {
     let source = include_str!("library.rs");
-    let (_, after) = source.split_once("// As in docs/rehearse.md.\n").expect("the mark");
+    let (_, after) = source.split_once("// As in docs/testing.md.\n").expect("the mark");
     let (test, _) = after.split_once("\n}\n").expect("the end of the test");
-    let page = include_str!("../../../docs/rehearse.md");
+    let page = include_str!("../../../docs/testing.md");
     assert!(page.contains(&format!("```rust\n{test}\n}}\n```")), "the page shows another test");
 }
 

@@ -31,7 +31,7 @@ fn run(cluster: &Cluster, interpreter: &str, code: &str) -> Ended {
 fn the_examples_for_the_shell_write_the_report() {
     let pages = [
         include_str!("../../../../docs/quick-start-shell.md"),
-        include_str!("../../../../docs/migrating-from-flock.md"),
+        include_str!("../../../../docs/migrating.md"),
     ];
     let cluster = Cluster::start(3);
     for page in pages {
@@ -44,7 +44,7 @@ fn the_examples_for_the_shell_write_the_report() {
 #[test]
 fn the_example_for_python_and_redlock_py_exclude_each_other() {
     let cluster = Cluster::start(3);
-    let examples = examples(include_str!("../../../../docs/other-languages.md"), "python");
+    let examples = examples(include_str!("../../../../docs/migrating.md"), "python");
     let [example] = *examples else { panic!("{examples:?}") };
     let both = format!(
         "{example}

@@ -11,7 +11,7 @@ import { port, run, start, stop, until } from "./lib/processes.js";
 import { deno, packaged } from "./lib/tools.js";
 import { startWorkerd } from "./lib/worker.js";
 
-const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/unit-tests.md", "../../../docs/edge.md", "../../../docs/migrating-from-upstash-lock.md"].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
 const examples = [...readmes.matchAll(/<!-- run: (\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "for (const client of clients) await client.quit();\n";
