@@ -76,6 +76,7 @@ export const redirects = {
     "addresses": "nodes#addresses",
     "bench#batches": "nodes#batches",
     "bench#where-the-time-goes": "limits#what-a-lock-costs-in-the-client",
+    "edge#what-was-tested": "edge#what-is-tested",
     "guide": "nodes",
     "guide#alerts": "metrics#alerts",
     "guide#change-the-list-of-nodes": "node-lists",
