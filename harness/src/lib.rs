@@ -6,11 +6,11 @@
 //! | [`sim`] | a lock under test in a hostile world, in virtual time; one seed, one history |
 //! | [`model`] | every interleaving of small worlds |
 //! | `bugs` | planted bugs, each of which has to be found (feature `bugs`) |
-//! | `client` | the client for Rust in the simulator, with its connections and tasks (feature `client`) |
-//! | `embedded` | nodes for Redlatch's clients, to test your own code without Redis (feature `embedded`) |
+//! | `client` | the whole Rust client in the simulator (feature `client`) |
+//! | `embedded` | nodes to test code that uses Redlatch, without Redis (feature `embedded`) |
 //! | [`judge`] | the rules of safety, for simulated and for real runs |
 //! | `live` | real Redis servers, faults between them and any lock client (feature `live`) |
-//! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines of all of them |
+//! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines |
 //!
 //! The command `redlatch-harness` (feature `cli`) runs them all.
 

@@ -97,7 +97,7 @@ pub(crate) enum Command {
     Redlatch's own exit codes are 64 to 76, 126 and 127: see `redlatch --help`.")]
 #[command(after_long_help = RUN_DETAILS)]
 pub(crate) struct RunArgs {
-    /// What to lock; several resources are locked together and need the same {hash tag}
+    /// The resource to lock; several are locked together and need the same {hash tag}
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
     /// Run the command on one host only: others exit with 0 while it runs, and for this long after
@@ -239,7 +239,7 @@ pub(crate) struct ProgramFlags {
   …
   printf '%s\\n' \"$lease\" | redlatch release")]
 pub(crate) struct AcquireArgs {
-    /// What to lock; several resources are locked together and need the same {hash tag}
+    /// The resource to lock; several are locked together and need the same {hash tag}
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
     #[command(flatten)]
@@ -306,7 +306,7 @@ pub(crate) struct ReleaseArgs {
     *) echo unknown ;;
   esac")]
 pub(crate) struct StatusArgs {
-    /// What is locked; several resources as they are locked together
+    /// The locked resource; if several were locked together, name them all
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
     /// Print JSON: version, resources, state, remaining_ms, holder, waiters, nodes
@@ -326,14 +326,14 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: redlatch revoke report")]
 pub(crate) struct RevokeArgs {
-    /// What is locked; several resources as they are locked together
+    /// The locked resource; if several were locked together, name them all
     #[arg(required = true, value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
     /// Give the lock to others at once. Until the lease ends, two clients can believe that they
     /// hold it, and only fencing tokens protect your data
     #[arg(long)]
     pub(crate) now: bool,
-    /// Also take away the lock of another library. Any text that expires is taken for one
+    /// Also revoke another library's lock. Any string key with a ttl counts as such a lock
     #[arg(long)]
     pub(crate) foreign: bool,
     #[command(flatten)]

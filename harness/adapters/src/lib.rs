@@ -1,6 +1,6 @@
-//! What the adapters in Rust share: the protocol.
+//! The adapter protocol, shared by the adapters in Rust.
 
-// The harness's own file: to depend on the harness would be to build all of it.
+// Includes the harness's file, because a dependency would build the whole harness.
 #[path = "../../src/live/adapter/serve.rs"]
 mod serve;
 

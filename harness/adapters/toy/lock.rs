@@ -12,13 +12,13 @@ use crate::traits::{Bug, Style, Traits};
 const RETRY_MS: u64 = 30;
 const SLOW_RETRY_MS: u64 = 200;
 
-/// What a client asks of a node.
+/// A client's request to a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Acquire,
     Extend,
     Release,
-    /// Removes what an attempt that has failed has left.
+    /// Removes the key of a failed attempt.
     Undo,
 }
 

@@ -1,4 +1,4 @@
-//! What the toy client does in the background.
+//! The background timers of the toy client.
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde::Deserialize;
 
-/// What can be wrong. Each is a mistake that somebody made, or could have made.
+/// A planted bug. Each is a real or a plausible mistake in a lock client.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Bug {

@@ -10,9 +10,9 @@ pub const fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// The fate of whatever `what` and `which` identify, in the world of `seed`. It does not depend on
-/// how many other fates were asked for, so that deleting a fault from a plan leaves the fate of
-/// every other message as it was.
+/// Returns 64 random bits for the event that `what` and `which` identify. The result does not
+/// depend on earlier calls, so deleting a fault from a plan leaves the random choices for other
+/// events unchanged.
 #[must_use]
 pub const fn fate(seed: u64, what: u64, which: u64) -> u64 {
     mix(mix(seed ^ what.wrapping_mul(GOLDEN)).wrapping_add(which.wrapping_mul(GOLDEN)))
@@ -24,8 +24,7 @@ pub const fn part(fate: u64, part: u32, limit: u64) -> u64 {
     (((fate >> (16 * part)) & 0xFFFF) * limit) >> 16
 }
 
-/// Whether something happens that happens in `permille` of a thousand cases, by the `index`-th part
-/// of `fate`.
+/// Returns true with a probability of `permille` in 1,000, using the `index`-th part of `fate`.
 #[must_use]
 pub const fn happens(fate: u64, index: u32, permille: u16) -> bool {
     part(fate, index, 1_000) < permille as u64

@@ -38,7 +38,7 @@ impl Serialize for TokenName {
 }
 
 impl TokenName {
-    /// The random bytes that the harness gives to one acquire. They begin with whose they are.
+    /// Returns the nonce of an acquire. Its first bytes identify the client and the acquire.
     #[must_use]
     pub const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
         let mut nonce = [0; 16];
@@ -160,23 +160,23 @@ pub enum What {
         token: TokenName,
         /// Its fence; 0 for none.
         fence: u64,
-        /// Until when, as things stand, the client believes.
+        /// The expected end of the lease.
         until: TrueTime,
     },
-    /// An attempt was lost, another follows.
+    /// An attempt failed, and another follows.
     Retrying,
     /// It was not granted.
     Failed,
     /// A worker asked for an extension.
     Extend,
-    /// The belief lasts longer now.
+    /// The lease was extended.
     Extended {
         /// The holder's token.
         token: TokenName,
-        /// Until when, as things stand, the client believes.
+        /// The expected end of the lease.
         until: TrueTime,
     },
-    /// An extension missed.
+    /// An extension did not reach a majority.
     AtRisk,
     /// The lock is lost.
     Lost {
@@ -185,7 +185,7 @@ pub enum What {
     },
     /// A worker gave the lock up, or called the acquire off.
     Release,
-    /// The release was carried out, as far as it can be told.
+    /// The release has finished.
     Released {
         /// Whether a majority confirmed it.
         confirmed: bool,
@@ -325,7 +325,7 @@ pub enum What {
 }
 
 impl What {
-    /// How Jepsen would call it: the beginning, the good or bad end, or news.
+    /// Returns the event's type in Jepsen's terms: `invoke`, `ok`, `fail` or `info`.
     #[must_use]
     pub const fn phase(&self) -> &'static str {
         match self {
@@ -365,7 +365,7 @@ impl What {
 
     /// The event in two words, for the hash. Its first byte says which event it is, and never
     /// changes.
-    // Where an event is noted, its kind is known, and so is what is left of this match.
+    // Callers know the variant, so inlining reduces this match to one arm.
     #[inline(always)]
     const fn words(&self) -> (u64, u64) {
         match *self {

@@ -139,7 +139,7 @@ pub enum Assumption {
 }
 
 impl Invariant {
-    /// Whether all that it assumes is given under `plan`.
+    /// Whether its assumptions hold under `plan`.
     #[must_use]
     pub fn holds_under(self, plan: &Plan) -> bool {
         self.needs().iter().all(|assumption| match assumption {

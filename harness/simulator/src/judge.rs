@@ -126,7 +126,7 @@ impl Lock {
         fence: Option<u64>,
         lease: Lease,
     ) -> Option<Broken> {
-        // In this order: the other lease is still valid, and this one is afterwards.
+        // Read the other lease first: if this one is still valid afterwards, they overlapped.
         let overlaps = self.holders.iter().map(|it| (it.client, (it.lease)(now).min(lease(now))));
         let broken = judge_exclusion(self.resource, client, overlaps, self.tolerance.overlap);
         self.holders.push(Holder { client, fence, lease });
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!((late, lock.judge_access(at(20), 0, Some(1), late)), (Access::Rejected, None));
         let own = resource.write(Some(2), again);
         assert_eq!((own, lock.judge_access(at(20), 1, Some(2), own)), (Access::Accepted, None));
-        // Without a fence it cannot be told that it is late.
+        // Without a fence, the resource cannot detect a late write.
         let lost = resource.write(None, read);
         let broken = lock.judge_access(at(20), 0, None, lost);
         assert_eq!((lost, invariants(broken)), (Access::LostUpdate, vec![Invariant::Resource]));

@@ -5,9 +5,9 @@
 //! | [`sim`] | a lock under test in a hostile world; one seed, one history |
 //! | [`model`] | every interleaving of small worlds |
 //! | `bugs` | planted bugs, each of which has to be found (feature `bugs`) |
-//! | `client` | the client for Rust, with its connections and tasks, as a lock under test (feature `client`) |
+//! | `client` | the whole Rust client as a lock under test (feature `client`) |
 //! | [`judge`] | the rules of safety, for simulated and for real runs |
-//! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines, which the live harness uses as well |
+//! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines |
 //!
 //! `redlatch-harness` exports all of it, and adds real servers.
 

@@ -1,4 +1,4 @@
-//! Fault plans: everything that is put to a lock under test, as data.
+//! Fault plans, which describe a simulated run as data.
 //!
 //! A [`Plan`] is a seed, a [`Shape`] (how many nodes and clients, what the lock is configured with,
 //! what the network and the clocks are like, what the workers do) and a list of [`Fault`]s. It is
@@ -90,7 +90,7 @@ impl std::str::FromStr for Profile {
 pub struct Plan {
     /// [`VERSION`].
     pub version: u32,
-    /// Decides every fate; in JSON a hexadecimal string.
+    /// The seed of every random choice; in JSON a hexadecimal string.
     #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
     pub seed: u64,
     /// The profile, which decides the invariants.
@@ -102,20 +102,21 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan of the smallest shape in which locks contend, without a fault. To be changed by hand.
+    /// Creates a small plan in which two clients contend without faults, as a base for handwritten
+    /// plans.
     #[must_use]
     pub fn calm(seed: u64, profile: Profile) -> Self {
         Self { version: VERSION, seed, profile, shape: Shape::calm(), faults: Vec::new() }
     }
 
-    /// The plan of `seed`. Which kinds of fault, how many nodes and clients, how bad the weather:
-    /// each seed has its own selection (swarm testing), so that rare combinations are not rare.
+    /// Draws a plan from `seed`. Each seed selects its own kinds of fault, numbers of nodes and
+    /// clients, and network quality (swarm testing), so that unusual combinations occur often.
     #[must_use]
     pub fn draw(seed: u64, profile: Profile) -> Self {
         Self::draw_sized(seed, profile, Sizes::DRAWN)
     }
 
-    /// The plan of `seed` for so many nodes and clients.
+    /// Draws a plan from `seed`, with the numbers of nodes and clients that `sizes` fixes.
     #[must_use]
     pub fn draw_sized(seed: u64, profile: Profile, sizes: Sizes) -> Self {
         let mut plan = Self::calm(seed, profile);
@@ -123,35 +124,35 @@ impl Plan {
         plan
     }
 
-    /// Becomes the plan of `seed`, without giving memory back.
+    /// Replaces this plan with the one drawn from `seed`, reusing its allocation.
     pub fn redraw(&mut self, seed: u64, profile: Profile, sizes: Sizes) {
         draw::draw(self, seed, profile, sizes);
     }
 
-    /// The plan as one line of JSON.
+    /// Returns the plan as one line of JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// The plan as JSON for people.
+    /// Returns the plan as indented JSON.
     #[must_use]
     pub fn to_json_pretty(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
-    /// The plan that [`Plan::to_json`] wrote.
+    /// Parses a plan that [`Plan::to_json`] wrote.
     ///
     /// # Errors
-    /// [`PlanError`] for another version, an unknown field, or a plan that makes no world.
+    /// [`PlanError`] for another version, an unknown field, or an invalid plan.
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
         let invalid = |error: serde_json::Error| PlanError::new(error.to_string());
         let mut value: serde_json::Value = serde_json::from_str(json).map_err(invalid)?;
-        // Plans of commit c9ff9eb have a switch for which there is no counterpart.
+        // Plans written by commit c9ff9eb have the field `fences_survive`, which is now ignored.
         let shape = value.get_mut("shape").and_then(|shape| shape.as_object_mut());
         let plan: Self = match shape.and_then(|shape| shape.remove("fences_survive")) {
             Some(_) => serde_json::from_value(value),
-            // Its errors name the line.
+            // Parse the text again, so that errors have line numbers.
             None => serde_json::from_str(json),
         }
         .map_err(invalid)?;
@@ -160,10 +161,10 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Whether a world can be made of it, and its faults break no more than its profile says.
+    /// Checks that the simulator can run the plan, and that its faults stay within its profile.
     ///
     /// # Errors
-    /// [`PlanError`] says what is in the way.
+    /// [`PlanError`] with the reason if the plan is invalid.
     pub fn checked(&self) -> Result<(), PlanError> {
         self.shape.checked()?;
         let faults = self.faults.len();
@@ -185,7 +186,7 @@ impl Plan {
     }
 }
 
-/// The most faults of a plan.
+/// The maximum number of faults in a plan.
 pub const MAX_FAULTS: usize = 10_000;
 
 impl fmt::Display for Plan {
@@ -200,7 +201,7 @@ impl fmt::Display for Plan {
     }
 }
 
-/// The plan makes no world.
+/// The error for an invalid plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanError(String);
 
@@ -239,16 +240,16 @@ pub fn to_hex<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Erro
     serializer.collect_str(&format_args!("{seed:#x}"))
 }
 
-/// Reads a seed as people write it, for `deserialize_with`.
+/// Reads a seed with [`parse_seed`], for `deserialize_with`.
 ///
 /// # Errors
-/// If the text is no seed.
+/// If the text is not a seed.
 pub fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let text = String::deserialize(deserializer)?;
     parse_seed(&text).map_err(serde::de::Error::custom)
 }
 
-/// A seed as people write it: decimal, or hexadecimal after `0x`.
+/// Parses a seed: decimal, or hexadecimal after `0x`.
 ///
 /// # Errors
 /// [`PlanError`] if it is neither.

@@ -1,5 +1,4 @@
-//! The system under test: a lock on each client, and the nodes that it talks
-//! to.
+//! The system under test: a lock on each client, and the nodes that it talks to.
 
 pub(crate) mod session;
 pub(crate) mod shared;
@@ -28,15 +27,15 @@ pub use shared::{Shared, SharedCell};
 pub trait System {
     /// A client's request to a node.
     type Request: Request;
-    /// One client's side.
+    /// The lock on one client.
     type Client: Client<Request = Self::Request>;
-    /// One node's side, for one resource.
+    /// The state of one resource on one node.
     type Node: Node<Request = Self::Request>;
 
-    /// Creates a client's side, as it is when its process starts.
+    /// Creates the lock of a client whose process has just started.
     fn client(&self, config: &Config) -> Self::Client;
 
-    /// Creates a node's side of a resource that was never locked.
+    /// Creates a node's state for a resource that was never locked.
     fn node(&self) -> Self::Node;
 
     /// Changes the parameters of the client with this number.
@@ -49,12 +48,12 @@ pub trait System {
         Environment::CORRECT
     }
 
-    /// Says who holds a lock, from the answers of its nodes to somebody who looks from outside.
+    /// Decides which client holds a lock, from the nodes' answers to an inspection.
     fn agreement(&self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
         Agreement::of(quorum, answers)
     }
 
-    /// Changes a plan that asks for something that the lock cannot do.
+    /// Adapts a plan to the features that the lock supports.
     fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         Cow::Borrowed(plan)
     }
@@ -68,7 +67,7 @@ pub struct Environment {
     /// For how long a node that may have forgotten locks does not vote, in percent of the longest
     /// ttl.
     pub quarantine_percent: u64,
-    /// Whether a node's own time counts instead of a client's that is not near it.
+    /// Whether a node replaces a client's timestamp with its own time if the two are far apart.
     pub corrects_times: bool,
     /// Whether messages travel on connections: in order, and late instead of lost. Clients have to
     /// connect, and nodes may close connections.
@@ -76,7 +75,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// As it should be.
+    /// The environment without planted bugs.
     pub const CORRECT: Self = Self {
         rejects_old_fences: true,
         quarantine_percent: 100,
@@ -85,25 +84,25 @@ impl Environment {
     };
 }
 
-/// A client's request to a node. It is handed back with the reply, so it may carry whatever the
-/// client wants to know then.
+/// A client's request to a node. The client gets it back with the reply, so it can carry any
+/// context that the client needs.
 pub trait Request: Copy + Debug {
     /// Returns the kind of the request.
     fn asked(&self) -> Asked;
-    /// For which token.
+    /// Returns the token of the request.
     fn token(&self) -> Token;
     /// The connection that it travels on, if there are several to one node.
     fn connection(&self) -> u32 {
         0
     }
-    /// The request as a node runs it whose wall clock shows `now`, if the request has times of the
-    /// client's clock.
+    /// Returns the request with the client's timestamps corrected, as by a node whose wall clock
+    /// shows `now`.
     #[must_use]
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         let _ = now;
         self
     }
-    /// Whether a poller joins the queue with it, or peeks.
+    /// Whether this is a poller's request to join the queue or to peek.
     #[doc(hidden)]
     fn is_poll(&self) -> bool {
         false
@@ -115,15 +114,16 @@ pub trait Client: Debug {
     /// Its request to a node.
     type Request;
 
-    /// Takes one input, at `now` on the client's clock, and puts what follows from it into `out`.
+    /// Handles one input at `now` on the client's clock, and puts the resulting requests and events
+    /// into `out`.
     ///
-    /// The checker expects the life of [`redlatch_core::Lock`]: an acquire ends with `Granted` or
-    /// `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a release, and a
-    /// release with `Released`. A release while the lock is being acquired ends with `Failed` at
-    /// once.
+    /// The checker expects the same events as from [`redlatch_core::Lock`]: an acquire ends with
+    /// `Granted` or `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a
+    /// release, and a release with `Released`. A release while the lock is being acquired ends with
+    /// `Failed` at once.
     fn input(&mut self, now: Instant, input: Input<Self::Request>, out: &mut Outbox<Self::Request>);
-    /// Takes the answer of a node that denies access. Returns whether the client tells it from
-    /// other errors: then it has to give up an acquire for which no majority is left.
+    /// Handles the answer of a node that denies access. Returns whether the client distinguishes
+    /// this from other errors. If so, it must give up an acquire once denials rule out a majority.
     fn handle_denial(
         &mut self,
         now: Instant,
@@ -134,38 +134,38 @@ pub trait Client: Debug {
         self.input(now, Input::Reply { node, request, reply: Reply::Unknown }, out);
         false
     }
-    /// The application has seen on its clock that its lease is over, and the lock may not know it.
-    /// Returns whether the client ends the lease for good, even if it has just been extended.
+    /// Tells the lock that its lease has ended by the application's clock. Returns whether the
+    /// client then ends the lease permanently, even if it has just been extended.
     fn lose(&mut self, now: Instant, out: &mut Outbox<Self::Request>) -> bool {
         self.input(now, Input::Timeout, out);
         false
     }
-    /// Limits the requests of each acquire, for nodes of which each costs something. Returns
-    /// whether the client can do that.
+    /// Limits the number of requests per acquire, for nodes that charge for each request. Returns
+    /// whether the client supports a limit.
     fn set_max_commands(&mut self, max_commands: u32) -> bool {
         let _ = max_commands;
         false
     }
-    /// Leaves it to the client how it waits in the queues: with notifications if it `listens`, or
-    /// else as a poller.
+    /// Lets the client manage its own queue position. It waits for notifications if `listens` is
+    /// set, and polls otherwise.
     #[doc(hidden)]
     fn set_waiting(&mut self, _listens: bool) {}
-    /// The answers of the nodes with which the client explains its latest event, if it explains
-    /// events.
+    /// Returns the nodes' answers that led to the latest event, if the client reports them.
     fn votes(&self) -> Option<Tally> {
         None
     }
-    /// When it wants an [`Input::Timeout`], unless another input comes first.
+    /// Returns when the client needs an [`Input::Timeout`], unless another input comes first.
     fn wake_at(&self) -> Option<Instant>;
     /// Returns the lease that the client believes it holds, as of the last input.
     fn lease(&self) -> Option<Lease>;
     /// Whether it can take an [`Input::Acquire`].
     fn is_idle(&self) -> bool;
-    /// Whether it does nothing in the background either, such as to release an earlier lock.
+    /// Whether the client is idle and has no background work, such as releasing an earlier lock.
     fn is_quiet(&self) -> bool {
         self.is_idle()
     }
-    /// Whether the lock got the reply of the last input. It does not if the connection is gone.
+    /// Whether the reply in the last input reached the lock. A reply on a closed connection is
+    /// lost.
     fn got_reply(&self) -> bool {
         true
     }
@@ -180,7 +180,7 @@ pub enum Input<R> {
         nonce: [u8; 16],
         /// The client's wall clock, if a fence is wanted.
         proposal: Option<Proposal>,
-        /// Since when it waits, if it waits in the queues of the nodes.
+        /// The queue position, if the client queues on the nodes.
         position: Option<QueuePosition>,
     },
     /// A node notifies a waiter that it reserved the key for it.
@@ -190,9 +190,9 @@ pub enum Input<R> {
         /// The waiter, which may have stopped waiting.
         nonce: Nonce,
     },
-    /// The application wants to hold it for longer.
+    /// The application extends the lock.
     Extend,
-    /// The application gives it up, or cancels the acquire.
+    /// The application releases the lock, or cancels the acquire.
     Release,
     /// A node answers.
     Reply {
@@ -203,7 +203,7 @@ pub enum Input<R> {
         /// The reply.
         reply: Reply,
     },
-    /// The time has come.
+    /// A timer fires.
     Timeout,
 }
 
@@ -233,7 +233,7 @@ impl<R> Outbox<R> {
         self.requests.push((node as u8, request));
     }
 
-    /// Tells the application something.
+    /// Reports an event to the application.
     pub fn tell(&mut self, event: Event) {
         self.events.push(event);
     }
@@ -244,10 +244,10 @@ pub trait Node: Copy + Debug + PartialEq {
     /// A request to it.
     type Request;
 
-    /// Carries out one request, all of it or nothing, at this instant of the node's wall clock. A
-    /// node that keeps a queue notifies the waiter for whom it reserves the key.
+    /// Runs one request atomically, at `now` on the node's wall clock. A node with a queue notifies
+    /// the waiter for which it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
-    /// Adds hints to a request that it has just carried out, and that goes back with the reply.
+    /// Adds hints to a request that has just run. The client gets the request back with the reply.
     #[doc(hidden)]
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Forgets the fence number if it has expired.
@@ -258,7 +258,7 @@ pub trait Node: Copy + Debug + PartialEq {
     fn has(&self, now: WallMillis, token: &Token) -> bool {
         self.owner(now) == Some(*token)
     }
-    /// For how many milliseconds the key still exists, if it expires and the node says so.
+    /// Returns the key's remaining ttl in milliseconds, if it has one and the node reports it.
     fn remaining_ms(&self, now: WallMillis) -> Option<u64> {
         let _ = now;
         None
@@ -275,7 +275,8 @@ pub trait Node: Copy + Debug + PartialEq {
     fn drop_all(&mut self);
 }
 
-/// Redlatch's lock and the model of its nodes. [`Sessions`] adds what drivers have around it.
+/// Redlatch's lock and the model of its nodes. [`Sessions`] adds the session layer that drivers
+/// use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shipped;
 
@@ -299,7 +300,7 @@ pub struct CoreRequest {
     /// The id for the reply; `None` if the client does not wait for one.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
-    /// Those of the node that has carried it out.
+    /// The hints of the node that ran the request.
     pub(crate) hints: Option<Hints>,
 }
 
@@ -359,11 +360,11 @@ fn waiting(op: &Op) -> Option<Waiting> {
     position.and_then(QueuePosition::waiting)
 }
 
-/// A [`Lock`], driven as its contract asks for: one input, then everything is drained.
+/// A [`Lock`] whose commands and events are drained after each input, as its contract requires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CoreClient {
     pub(crate) lock: Lock,
-    /// Of the latest acquire: notifications of earlier ones are not for the lock.
+    /// The nonce of the latest acquire. Notifications for earlier acquires are ignored.
     nonce: Nonce,
 }
 
@@ -372,10 +373,10 @@ impl CoreClient {
         Self { lock: Lock::new(config), nonce: [0; 16] }
     }
 
-    /// Hands an input to the lock, which is to be drained then.
+    /// Passes an input to the lock. The caller must then drain the lock.
     pub(crate) fn feed(&mut self, now: Instant, input: Input<CoreRequest>) {
         let lock = &mut self.lock;
-        // A wrong phase comes with an event that explains it: the lease has just expired.
+        // A call fails only if the lease has just expired, which the lock also reports as an event.
         match input {
             Input::Acquire { nonce, proposal, position } => {
                 self.nonce = nonce;

@@ -1,21 +1,32 @@
-//! Real Redis servers, faults between them and any lock client, and checks of what it then does.
+//! Tests any lock client against real Redis servers, with faults in the servers and the network.
 //!
-//! | module | what |
+//! Start with these modules:
+//!
+//! | module | purpose |
 //! | --- | --- |
-//! | [`node`] | servers as local processes, as containers, or somebody else's; started, killed, paused, with clocks of their own |
-//! | [`network`] | a listener per client and node, with faults of single commands and of whole links |
-//! | [`proxy`] | what the network is made of: links, rules, and the log of what each node was told |
-//! | [`observe`] | what each node keeps for each resource, over time |
-//! | [`adapter`] | lock clients in processes of their own, in any language |
+//! | [`rehearsal`] | servers that fail, for tests of your own code |
+//! | [`adapter`] | runs a lock client, written in any language, as a child process |
+//! | [`scenario`] | the named faults, and the guarantees that must hold under each |
+//! | [`plan`] | one run of a scenario, drawn from a seed |
+//! | `random` | plans with several faults, as a proptest strategy (feature `proptest`) |
+//! | [`run`] | runs one plan, on real servers or in the simulator |
+//! | [`node`] | starts, kills and pauses servers: local processes, containers, or your own |
+//! | [`network`] | a proxy between each client and each node |
+//! | [`proxy`] | one such proxy: its faults, and its log of commands |
+//!
+//! The others mainly serve the modules above and the `redlatch-harness` command:
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`campaign`] | runs many plans |
+//! | [`scorecard`] | the table of results by scenario and client |
+//! | [`scripted`] | scenarios with fixed steps, such as HTTP proxies and children of commands |
+//! | [`stress`] | runs and checks hundreds of Redlatch clients for minutes |
+//! | [`observe`] | watches each node's keys over time |
+//! | [`record`] | the record of a run |
+//! | [`judge`] | finds violations in a record, by the rules of [`crate::judge`] |
 //! | [`process`] | child processes that do not outlive this one |
 //! | [`workspace`] | folders and containers that do not outlive this process |
-//! | [`scenario`] | the faults, with names; [`plan`] is one of them, drawn from a seed |
-//! | `random` | plans of several faults at once, as a strategy for proptest (feature `proptest`) |
-//! | [`scripted`] | scenarios with fixed steps: HTTP proxies, children of commands |
-//! | [`record`] | what is recorded of a run; [`judge`] says what is wrong in it, by the rules of [`crate::judge`] |
-//! | [`rehearsal`] | servers that fail, for tests of one's own code |
-//! | [`stress`] | hundreds of clients of this project's driver for minutes, judged as they go |
-//! | [`run`] | one plan, carried out here or in the simulator; [`campaign`] is many of them, [`scorecard`] a table of their results |
 
 pub mod adapter;
 pub mod campaign;

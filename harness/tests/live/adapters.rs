@@ -261,7 +261,8 @@ fn an_unknown_handle_that_is_released_is_caught() {
     assert_caught("handle", "`ok` true", &[mistake]);
 }
 
-/// What the example cannot do, done badly.
+/// Returns edits that make the example claim the ability `cap`, with the faulty implementation
+/// `op`.
 fn pretend<'a>(cap: &'a str, op: &'a str) -> [(&'static str, String); 2] {
     [("\"caps\": []", format!("\"caps\": [\"{cap}\"]")), ("OPS = {", format!("OPS = {{{op}"))]
 }

@@ -79,7 +79,7 @@ fn written(client: u8, at: u64, fence: u64, accepted: bool, lost_update: bool) -
     event(at, Process::Resource(0), what)
 }
 
-/// What is found, without its story.
+/// Returns the invariant and the problem of each violation in a record.
 fn found(record: &Record) -> Vec<(Invariant, Problem)> {
     judge(record).findings.iter().map(|finding| (finding.invariant, finding.problem)).collect()
 }

@@ -1,4 +1,4 @@
-//! What a node has to do.
+//! Checks that every kind of node must pass.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

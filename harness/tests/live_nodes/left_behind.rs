@@ -63,7 +63,7 @@ fn what_the_heir_could_not_do_the_next_process_does() {
     victim.is_gone(End::Killed);
 }
 
-/// What the others start: not a test by itself, so it only says so.
+/// The child process that the other tests start. Run directly, it only opens a workspace.
 #[test]
 fn a_victim_is_started_by_the_tests_beside_it() {
     let Ok(role) = std::env::var(VICTIM) else {
@@ -178,7 +178,7 @@ impl Victim {
     }
 }
 
-/// What libfaketime left of processes that are no more.
+/// Lists the shared memory that libfaketime left behind for processes that have ended.
 fn shared_memory() -> Vec<String> {
     let names = fs::read_dir("/dev/shm").into_iter().flatten().flatten();
     let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());

@@ -82,7 +82,7 @@ struct Grant {
     ended: u64,
 }
 
-/// What happens to a lock, in this order if at the same time.
+/// An event of a lock. Simultaneous events sort in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     End,

@@ -20,7 +20,7 @@ use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
 /// A bug in a client's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LockBug {
-    /// Nothing: the bug is elsewhere.
+    /// No bug in the lock.
     None,
     /// It relies on a promise for the whole ttl, without a margin for drift.
     NoDriftMargin,
@@ -76,15 +76,15 @@ pub enum LockBug {
     EndlessNotifications,
     /// A node that does not vote counts as a yes.
     QuarantineIsYes,
-    /// For a moment after each grant it tells a longer validity than it relies on. After a longer
-    /// time, the lease would be seen without a majority.
+    /// For a moment after each grant, it reports too long a validity. The moment is short, so that
+    /// the lease is never seen without a majority.
     LongerLease,
-    /// Of two neighbouring fences, it tells each as the other. They are still unique, but in the
-    /// wrong order.
+    /// It swaps neighbouring fences when it reports them. They are still unique, but in the wrong
+    /// order.
     SwappedFences,
     /// It reports the end of a release a whole ttl too late if a node does not answer.
     LateRelease,
-    /// It gives half of every promise away for drift, so it loses the lock early.
+    /// It reserves half of the ttl for drift, so it loses the lock early.
     HalfValidity,
     /// It never sends a release.
     NeverReleases,
@@ -303,8 +303,8 @@ impl PlantedLock {
         self.asked == Some(Asked::Acquire) && self.client.lock.lease().is_none()
     }
 
-    /// Replies to an extension that begins now. A copy of the lock shows what its command would be
-    /// called.
+    /// Passes `reply` to the lock as if it answered an extension sent now. A copy of the lock
+    /// supplies the command's id.
     fn extend_from(&mut self, now: Instant, node: NodeId, reply: Reply) {
         let mut copy = self.client.lock;
         for command in &self.round {
@@ -375,8 +375,8 @@ impl PlantedLock {
                 let nodes = self.client.lock.config().quorum().nodes().len();
                 let is_affected = self.bug == Bug::NoUndo || node.index() == 0 && nodes > 2;
                 if is_affected && self.token != Some(*token) {
-                    // Every node rejects the release of nothing, so the lock thinks that all is
-                    // well.
+                    // The node rejects the release of an unknown token, so the lock considers its
+                    // key gone.
                     (*token, *position) = (Token::new([u8::MAX; 16], 0), None);
                 }
             }

@@ -1,14 +1,13 @@
-//! Planted bugs: what a lock gets wrong in the wild, one at a time, to see whether the harness
-//! notices.
+//! Planted bugs: realistic mistakes in a lock, one at a time, which the harness must find.
 //!
 //! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`],
 //! one [`NodeBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`], says which
 //! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
 //!
-//! M are bugs of the protocol, L are bugs of liveness, Q are bugs of waiting in queues, S are bugs
-//! of sessions and W of readers and writers, which [`run_one`] plants by their id. X were added so
-//! that every invariant has a bug that no other of its tier sees ([`Seen::Once`]): an invariant
-//! without one could be left out unnoticed.
+//! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
+//! sessions, and W for readers and writers. [`run_one`] plants S and W bugs by their id. The X bugs
+//! give every invariant a bug that no other invariant of its tier finds ([`Seen::Once`]), so that
+//! no check can be removed unnoticed.
 //!
 //! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
 //! no promise, because a reservation is no lock; it only makes waiting unfair.

@@ -14,7 +14,7 @@ use crate::system::{CoreRequest, Node};
 /// A bug in a node's scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NodeBug {
-    /// Nothing: the bug is elsewhere.
+    /// No bug in the node.
     None,
     /// Acquire takes the key from its owner.
     AcquireOverwrites,
@@ -110,7 +110,7 @@ impl PlantedNode {
         Self { bug, cell: Cell::default(), written: 0 }
     }
 
-    /// The reply of the bug, if the shipped scripts are not to run.
+    /// Returns the faulty reply, or `None` to run the normal scripts.
     fn spoil(&mut self, now: WallMillis, op: &Op) -> Option<Reply> {
         let Self { bug, cell, .. } = self;
         let owner = cell.owner(now);

@@ -11,8 +11,7 @@ use crate::system::Environment;
 /// A bug, and how the harness finds it.
 #[derive(Clone, Copy, Debug)]
 pub struct PlantedBug {
-    /// M for the protocol, L for liveness, Q for queues, S for sessions, X for those that only one
-    /// invariant sees.
+    /// The id, such as `M01`. The [module](super) explains the letters.
     pub id: &'static str,
     /// A description in one line.
     pub description: &'static str,
@@ -109,7 +108,7 @@ pub(super) const fn unique(
     PlantedBug { id, description, system, found_by, seen: Seen::Once, place }
 }
 
-/// Bugs of the bounds of a model.
+/// The correct system, for bugs that lie in the bounds of a model.
 const NONE: Planted = Planted::NONE;
 
 const OPEN_RESOURCE: Planted = Planted {
@@ -169,7 +168,7 @@ pub(super) fn reviving() -> Bounds {
     Bounds { fences: Some(Fences::COUNTED), extensions: 1, ..pair() }
 }
 
-/// One client without rivals, and all that it leaves behind.
+/// Returns a model of one client without rivals, to check its cleanup.
 pub(super) fn alone(invariant: Invariant) -> Bounds {
     let (invariants, reductions) = (vec![invariant], Reductions::NONE);
     Bounds { invariants, fences: None, reductions, ..Bounds::fencing(2, 1) }

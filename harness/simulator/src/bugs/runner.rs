@@ -54,7 +54,7 @@ pub enum Evidence {
     Counterexample(Counterexample),
 }
 
-/// A planted bug, and what came of it.
+/// A planted bug, and the result of looking for it.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The bug.
@@ -196,7 +196,7 @@ impl fmt::Display for Row {
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Report {
-    /// One for each.
+    /// One row for each bug.
     pub rows: Vec<Row>,
 }
 

@@ -1,4 +1,4 @@
-//! I1 witness, I2 mutex, I8 lease-sound: what stands behind a belief.
+//! Checks that nodes back each lease that a client believes it holds (I1, I2, I8).
 
 use std::time::Duration;
 
@@ -64,19 +64,19 @@ impl Checker {
         self.clients.iter().any(|view| view.belief.is_some() && view.resource == resource)
     }
 
-    /// Whether some belief rests on the node's having this token.
+    /// Whether a client currently relies on a lease with this token.
     pub(crate) fn rests_on(&self, token: &redlatch_core::Token, now: TrueTime) -> bool {
         let rests = |belief: &Belief| belief.token == *token && now < belief.ends;
         self.clients.iter().any(|view| view.belief.as_ref().is_some_and(rests))
     }
 
-    /// Whether a belief in these has to have its backing watched.
+    /// Whether any checked invariant depends on the backing of leases.
     pub(crate) const fn is_backing_checked(&self) -> bool {
         self.checked.contains(Invariant::Witness) || self.checked.contains(Invariant::LeaseSound)
     }
 
-    /// Checks what stands behind a client's belief. Returns when the backing will be gone before
-    /// the belief ends, if nothing but time passes: it has to be checked again then.
+    /// Checks that enough nodes back a client's lease. If the backing is due to expire before the
+    /// lease, returns that time, at which the caller must check again.
     pub(crate) fn recheck(
         &mut self,
         nodes: &impl Nodes,

@@ -24,8 +24,8 @@ pub(crate) struct Accessed {
 }
 
 impl Checker {
-    /// I4 begins here: what is granted already must stay below. If nodes forget their numbers, only
-    /// clocks order fences, and grants that are too close do not count.
+    /// Records the fence that this acquire must exceed (I4). If nodes can lose their numbers, only
+    /// clocks order fences, so recent grants do not count.
     pub(super) fn note_floor(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime) {
         let fences = &self.fences[self.clients[client].resource];
         let earliest = (0..nodes.count()).map(|node| nodes.wall(node, now)).min().unwrap_or(0);
@@ -40,8 +40,8 @@ impl Checker {
         self.latest_wall = self.latest_wall.max(latest);
     }
 
-    /// A node's clock is set back, so that nothing is known of the order of what is being acquired,
-    /// unless nodes keep their numbers.
+    /// Handles a node's clock being set back. If nodes can lose their numbers, the fences of
+    /// pending acquires no longer have a guaranteed order.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if !self.keeps_fences {
             self.clients.iter_mut().for_each(|client| client.floor = None);
@@ -121,7 +121,7 @@ impl Checker {
         }
     }
 
-    /// I6, again: a number that fell below a believer's fence.
+    /// Checks I6 again after a node's fence number has decreased.
     pub(crate) fn check_fence_fall(&mut self, nodes: &impl Nodes, resource: usize, now: TrueTime) {
         for client in 0..self.clients.len() {
             let view = &self.clients[client];
@@ -137,7 +137,7 @@ impl Checker {
         }
     }
 
-    /// I7: what the resource decided.
+    /// Checks the resource's decision on an access (I7).
     pub(crate) fn accessed(&mut self, now: TrueTime, access: &Accessed) {
         let Accessed { client, resource, token, fence, accepted, is_write, lost_update } = *access;
         if !accepted {

@@ -39,8 +39,7 @@ pub trait Nodes {
     fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
         self.owner(node, resource, at) == Some(*token)
     }
-    /// Whether the node is kept from giving a key to anybody at this time, if nothing but time
-    /// passes.
+    /// Whether the node is barred from voting at this time, if nothing else changes until then.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
     /// The node's wall clock, in milliseconds.
     fn wall(&self, node: usize, at: TrueTime) -> u64;
@@ -93,14 +92,15 @@ struct ClientView {
     /// The number of the latest acquire.
     acquire: u32,
     promises: [u64; MAX_NODES],
-    /// When each last said that the key is gone.
+    /// When each node last reported that the key is gone.
     rejected: [u64; MAX_NODES],
-    /// From when the attempt of that token need not wait for all nodes: one has not accepted it, or
-    /// is late.
+    /// The time after which this attempt need not wait for all nodes, because one of them has not
+    /// accepted it or is late.
     incomplete_at: u64,
     /// Whether a seal was sent for that token.
     sealed: bool,
-    /// Before this the next attempt begins only if notifications begin it; 0 if none is to come.
+    /// The earliest time of the next attempt, unless a notification triggers it; 0 if there is no
+    /// next attempt.
     earliest: u64,
     /// Whether notifications began the latest attempt.
     was_notified: bool,
@@ -117,7 +117,7 @@ pub struct Checker {
     checked: Invariants,
     mode: ResourceMode,
     clients: Vec<ClientView>,
-    /// The time of a grant is `latest_wall`.
+    /// The granted fences of each resource, with `latest_wall` as the time of each grant.
     fences: Vec<Fences>,
     /// For each resource, the largest fence that it accepted, and whose it was.
     accepted: Vec<Option<(u64, Token)>>,
@@ -199,7 +199,7 @@ impl Checker {
         }
     }
 
-    /// The first violation counts; what follows from it is of no interest.
+    /// Records a violation, unless there already is one.
     pub(crate) fn violate(
         &mut self,
         invariant: Invariant,

@@ -7,9 +7,9 @@ use crate::clock::TrueTime;
 use crate::history::{Answered, Asked};
 use crate::plan::{MAX_NODES, Shape};
 
-/// Clocks are read in nanoseconds, but rounded somewhere.
+/// The tolerance for rounded times, in nanoseconds.
 const SLACK: u64 = 1_000_000;
-/// For how long a node keeps the place of a poller (R18).
+/// How long a node keeps a poller's queue position (R18).
 const PLACE: u64 = 6_000_000_000;
 
 /// Bounds, by the checker's own arithmetic.
@@ -45,9 +45,9 @@ impl Limits {
             ttl,
             must_connect,
             min_delay: nanos(shape.retries.delay_min_ms),
-            // A client that learns that it will be notified asks later than it said.
+            // A client postpones its announced retry when it learns that it will be notified.
             max_delay: nanos(delay) * if shape.queues { 6 } else { 1 }
-                // The next attempt, if nobody sees it begin.
+                // Without a connection, a whole attempt can pass without a visible request.
                 + if must_connect { ttl } else { 0 },
             max_attempts: shape.retries.max_attempts.saturating_add(Retry::FREE_ATTEMPTS.into()),
             wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
@@ -159,7 +159,8 @@ impl Checker {
         (view.session.late, view.session.owed) = (None, [None; MAX_NODES]);
     }
 
-    /// The lock has handled something. What it sent and reported follows.
+    /// Records an input that the lock has handled. Call it before observing the resulting requests
+    /// and events.
     pub(crate) fn observe_input(&mut self, client: usize, reading: u64, handled: &Handled) {
         let view = &mut self.clients[client];
         view.is_notified = matches!(handled, Handled::Notification);
@@ -200,7 +201,7 @@ impl Checker {
             Asked::Seal => {
                 let view = &mut self.clients[client];
                 view.sealed = true;
-                // R19: the nodes that it lacks may have made the majority of other readers' fence.
+                // R19: other readers may have got their fence from nodes that this one is missing.
                 if token.is_shared() && reading >= view.incomplete_at {
                     self.shares_fences[view.resource] = false;
                 }
@@ -413,8 +414,8 @@ impl Checker {
                 self.cover(Situation::Expired);
                 (reading + SLACK < promised, "a majority's promises stand for longer")
             }
-            // A node that rejected an extension has withdrawn its promise. Whether it was right to
-            // is for the witness.
+            // A node that rejected an extension has withdrawn its promise. I1 checks whether it
+            // dropped the key too early.
             Loss::Rejected => (false, ""),
             Loss::MaxHold => {
                 let held = reading - granted;
@@ -429,7 +430,7 @@ impl Checker {
         }
     }
 
-    /// After every input: what the lock says of itself, and when it wants to be woken.
+    /// Checks the lock's lease and its next timer after every input.
     pub(crate) fn observe_state(
         &mut self,
         client: usize,
@@ -454,8 +455,7 @@ impl Checker {
                 });
                 return;
             }
-            // Nobody sees how the client begins an attempt while it has no connection, so that may
-            // be now.
+            // An attempt without a connection sends nothing, so one may be starting right now.
             Operation::Acquiring { began, .. } if limits.must_connect => {
                 let end = began.saturating_add(limits.wait).saturating_add(limits.ttl + SLACK);
                 end.min(reading + limits.max_delay.max(polled_at.map_or(0, |_| PLACE)))

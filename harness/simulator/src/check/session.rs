@@ -16,7 +16,8 @@ pub(super) struct SessionView {
     pub(super) is_waiting: bool,
     /// The latest token that was released. Earlier ones are not wanted either.
     released: Option<TokenName>,
-    /// An acceptance after that, until the node is asked to release the key.
+    /// An acceptance of an already released token, until the client sends that node another
+    /// release.
     pub(super) late: Option<Late>,
     /// The node whose answer the client has just handled, if it has handled one.
     pub(super) answering: NodeSet,
@@ -38,7 +39,7 @@ pub(super) struct Late {
     matters: bool,
 }
 
-/// The key of a node at the moment at which somebody asked who holds the lock.
+/// The key that an inspection saw on a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sighting {
     pub(crate) owner: Option<Token>,
@@ -73,7 +74,7 @@ impl Checker {
             && of.acquire == view.acquire
         {
             session.answering.insert(node);
-            // A node that only denies releases and peeks may accept.
+            // A node that denies only releases and peeks may still accept an acquire.
             if !is_denied {
                 session.denied.remove(node);
             } else if !matches!(asked, Asked::Release | Asked::Connect) {
@@ -85,7 +86,8 @@ impl Checker {
         session.owed[node].take_if(|(token, _)| is_release && is_done && *token <= of);
         let has_key = !is_release && asked != Asked::Connect && answered == Answered::Accepted;
         if has_key && session.released >= Some(of) {
-            // A client takes one of two answers, and nobody sees what it sends while it connects.
+            // A client may ignore a duplicate answer, and its release is not visible while it
+            // connects.
             let matters = !is_twice && !limits.must_connect && reading < sent + limits.ttl;
             session.late = Some(Late { node, token, matters });
         }
@@ -112,7 +114,7 @@ impl Checker {
                 return;
             }
         }
-        // A fence that rises while it is sealed has to be sealed again, which nobody can foresee.
+        // Seals and extensions do not count, because the client cannot predict their number.
         let is_limited = matches!(asked, Asked::Acquire | Asked::Release | Asked::Connect);
         if !is_limited || of.acquire != view.acquire {
             return;
@@ -126,7 +128,8 @@ impl Checker {
         }
     }
 
-    /// After every input: what a session must not forget, and when it must not go on.
+    /// Checks after every input that late acceptances are released, and that an acquire ends when
+    /// too many nodes deny access.
     pub(super) fn check_session(&mut self, client: usize, now: TrueTime) {
         let late = self.clients[client].session.late.take();
         if let Some(Late { node, token, .. }) = late.filter(|late| late.matters) {
@@ -151,7 +154,7 @@ impl Checker {
         }
     }
 
-    /// The client does nothing any more. So each node has released its key, or the key has expired.
+    /// Checks that each key of a client that has become quiet is released or has expired.
     pub(crate) fn check_rest(&mut self, client: usize, now: TrueTime, reading: u64) {
         let ClientView { session, limits, .. } = &self.clients[client];
         // Where each command costs something, releases are not repeated for ever.
@@ -220,7 +223,7 @@ impl Checker {
         }
     }
 
-    /// An acquire has failed for want of a quorum, so too few nodes may have answered it.
+    /// Checks that too few nodes answered an acquire that failed for lack of a quorum.
     fn check_quorum(&mut self, client: usize, now: TrueTime, tally: &Tally) {
         let view = &self.clients[client];
         let others = view.limits.nodes - tally.unknown.union(view.session.denied).len();
@@ -276,7 +279,7 @@ impl Checker {
     }
 }
 
-/// The votes, for a sentence.
+/// Formats the votes for a message.
 fn in_words(tally: &Tally) -> String {
     let Tally { accepted, rejected, unknown, .. } = tally;
     let votes = [(accepted, "accepted"), (rejected, "rejected"), (unknown, "did not answer")];

@@ -13,7 +13,7 @@ use super::machine::Machine;
 use super::{Bug, Command};
 use crate::system::Outbox;
 
-/// The resource that every client locks. The simulator knows which resource that is.
+/// The name that every client locks. The simulator maps it to the client's resource.
 const RESOURCE: &str = "resource";
 
 /// A resource that the simulator does not know. Nodes accept each release of it.
@@ -87,7 +87,7 @@ impl Application {
         }
     }
 
-    /// Releases the lock, or drops what would release it.
+    /// Releases the lock, explicitly or by dropping its guard, or cancels the acquire.
     pub(super) fn release(&mut self, now: Instant, luck: u64, out: &mut Outbox<Command>) {
         let lease = self.lease(now);
         match std::mem::take(&mut self.doing) {
@@ -132,8 +132,8 @@ impl Application {
                 (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
                     self.renewed_until = Some(now.saturating_add(self.validity));
                 }
-                // Until the client has subscribed, no notification begins the next attempt, but the
-                // subscription does.
+                // Completing the subscription can start the next attempt early. Report a cause
+                // after which the checker allows that.
                 (Event::Retrying { at, tally, .. }, Doing::Acquiring { .. })
                     if !connections.is_subscribed() =>
                 {
@@ -236,7 +236,7 @@ impl Application {
     }
 }
 
-/// Applications do not get to know the votes in this form.
+/// An empty tally, since the client does not expose tallies to applications.
 const NONE: Tally = Tally {
     accepted: NodeSet::EMPTY,
     rejected: NodeSet::EMPTY,

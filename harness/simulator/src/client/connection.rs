@@ -23,7 +23,7 @@ pub(super) struct Connections {
     /// How many nodes are a majority.
     majority: u32,
     bug: Option<Bug>,
-    /// The latest answer to an acquire, for that bug.
+    /// The latest answer to an acquire, for [`Bug::SwappedAnswers`].
     latest: Option<Vec<u8>>,
     /// A planted bug: each command of a batch gets the answer to the one before it.
     pub(super) shifts_batches: bool,
@@ -144,8 +144,7 @@ impl Connections {
             }
             (Kind::Connect(_), _) => own,
         };
-        // A server closes connections when it is stopped, and does not know those of before it was
-        // started.
+        // A server that stops or restarts loses its connections.
         let is_closed = *reply == Reply::Unknown && !is_stopped;
         if is_closed || command.number > connection.first {
             return drop(self.open.remove(index));
@@ -280,7 +279,7 @@ fn encode_standing(standing: Standing) -> Value {
     Value::Array([1, place, left].map(Value::Int).into())
 }
 
-/// The harness names tokens after the client and its acquire. The client has its own.
+/// Maps the client's tokens to those of the harness, which name the client and its acquire.
 #[derive(Default)]
 pub(super) struct Tokens {
     /// Of each acquire of this process: the harness's nonce, and that of the client as soon as it

@@ -15,7 +15,7 @@ use std::time::Duration;
 use redlatch::environment::{self, Environment, Sleep, Stream};
 use redlatch_core::{Event, Instant};
 
-/// How often clients may read the clock until it has to show another time.
+/// The number of clock reads at one instant that counts as a busy loop.
 const MAX_READS: u32 = 100_000;
 
 /// The simulated machine of a client.

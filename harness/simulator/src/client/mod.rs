@@ -42,7 +42,7 @@ use crate::history::Asked;
 use crate::plan::Plan;
 use crate::system::{Client, Environment, Input, Node, Outbox, Request, System, asked, is_poll};
 
-/// Something that is wrong with clients on purpose: a harness has to find it.
+/// A planted bug in the Rust client, which the harness must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A lock is not released if its caller drops the future that would return it.
@@ -61,7 +61,7 @@ impl Bug {
 /// The client for Rust, and the model of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Native {
-    /// Something that is wrong on purpose, and has to be found.
+    /// The planted bug, if any.
     pub bug: Option<Bug>,
 }
 
@@ -404,7 +404,7 @@ impl Process {
     }
 }
 
-/// Tells when a runtime has nothing to do any more.
+/// Detects when a runtime becomes idle.
 #[derive(Default)]
 struct Parked {
     is_parked: AtomicBool,
@@ -419,7 +419,8 @@ impl Parked {
     }
 }
 
-/// The client with a planted bug. [`Bug`] is released, and cannot grow.
+/// The client with a planted bug in its batches. Adding it to the public enum [`Bug`] would be a
+/// breaking change.
 #[cfg(test)]
 pub(crate) struct ShiftedBatches;
 

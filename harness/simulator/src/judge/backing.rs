@@ -23,7 +23,7 @@ pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Optio
     Some(Broken { invariant, story: format!("{story}: {}", describe_backers(nodes)) })
 }
 
-/// The same, if it is only known that `bare` of so many `nodes` do not.
+/// Judges the backing from counts alone: `bare` of the `nodes` nodes do not back `client`.
 #[must_use]
 pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
     let backers = nodes.saturating_sub(bare);

@@ -46,7 +46,8 @@ impl Fences {
         self.peaks[..self.peaks.partition_point(|peak| peak.at < time)].last().copied()
     }
 
-    /// Keeps only the largest of the old fences: one that repeats another is also below that.
+    /// Keeps only the largest fence from before `time`. A repeat of a smaller one is still caught,
+    /// as out of order.
     pub(super) fn forget_before(&mut self, time: Duration) {
         let Some(largest) = self.largest_before(time) else { return };
         for grants in [&mut self.writers, &mut self.readers, &mut self.peaks] {

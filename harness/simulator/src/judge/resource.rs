@@ -46,7 +46,7 @@ impl Resource {
         fence.is_none_or(|fence| fence >= self.highest)
     }
 
-    /// Without a fencing token it cannot tell who is late.
+    /// Checks a fencing token and records it. An access without one is always accepted.
     fn accepts(&mut self, fence: Option<u64>) -> bool {
         self.highest = self.highest.max(fence.unwrap_or(0));
         self.is_current(fence)

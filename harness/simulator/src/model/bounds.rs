@@ -8,25 +8,24 @@ use redlatch_core::{Config, ConfigError, Drift, Quorum, QuorumError, Retry, Ttl,
 
 use crate::check::{Invariant, Situation};
 
-/// The most nodes of a model.
+/// The maximum number of nodes in a model.
 pub const MAX_NODES: usize = 5;
-/// The most clients of a model.
+/// The maximum number of clients in a model.
 pub const MAX_CLIENTS: usize = 3;
 
 /// A quarantine that does not end.
 pub const FOR_GOOD: u8 = u8::MAX;
-/// The most grants whose fences a model remembers.
+/// The maximum number of grants whose fences a model remembers.
 pub(crate) const MAX_GRANTS: usize = 6;
 
 /// A tick is a millisecond, the step of Redis's clock.
 pub(crate) const TICK_MS: u64 = 1;
 pub(crate) const TICK_NANOS: u64 = TICK_MS * 1_000_000;
-/// The protocol's margin for drift (with no allowance in proportion to the ttl), as the
-/// model understands it. A key is asked for by this much longer than it is believed in, and the
-/// model lets clocks eat all of it.
+/// The protocol's fixed margin for drift; the model has no proportional one. A key's ttl exceeds
+/// the lease's validity by this much, and the model lets keys expire this much too early.
 pub(crate) const MARGIN_MS: u64 = 2;
 
-/// The size of a model: everything below is explored in every order.
+/// The size of a model. The search tries every order of the steps that these bounds allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// Nodes, 1 to [`MAX_NODES`].
@@ -39,18 +38,18 @@ pub struct Bounds {
     pub tries: [u8; MAX_CLIENTS],
     /// How often each client may call `extend`.
     pub extensions: u8,
-    /// For how many ticks a promise is believed in, and at least kept.
+    /// The validity of a lease in ticks. Nodes keep a key for at least as long.
     pub validity_ticks: u8,
     /// The timing assumption.
     pub time: Time,
-    /// Whether fences are asked for, and from where they count.
+    /// The initial fence numbers and the proposals, if clients ask for fences.
     pub fences: Option<Fences>,
     /// How many nodes crash.
     pub crashes: u8,
     /// The data that survives a crash.
     pub keep: Keep,
-    /// For how many ticks a node does not vote after a crash; `validity_ticks` is right,
-    /// [`FOR_GOOD`] is for ever.
+    /// For how many ticks a node does not vote after a crash. The protocol needs `validity_ticks`;
+    /// [`FOR_GOOD`] means forever.
     pub quarantine_ticks: u8,
     /// How many requests are delivered twice.
     pub requests_twice: u8,
@@ -58,9 +57,9 @@ pub struct Bounds {
     pub replies_twice: u8,
     /// How often a client gets an error for a command that may still arrive.
     pub unknowns: u8,
-    /// Whether waiters queue in the nodes, and are notified at any time (R18). All are in all
-    /// queues from the beginning, and a release reserves a free key for any of them, or for none.
-    /// A client with several attempts is tried both as a listener and as a poller.
+    /// Whether waiters queue on the nodes, and can be notified at any time (R18). Every client
+    /// starts in every queue, and a release reserves a free key for any of them, or for none. A
+    /// client with several attempts is explored both as a listener and as a poller.
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,
@@ -73,16 +72,16 @@ pub struct Bounds {
 /// The timing assumption of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
-    /// Clocks keep their bounds: a key lives for `validity_ticks` at least, and then for as long as
-    /// it likes. A timer is looked at on its tick, but a retry may begin at any time.
+    /// Clocks stay within their bounds: a key lives for `validity_ticks`, and may expire at any
+    /// time after that. Timers fire on their tick, but a retry may begin at any time.
     Timed,
-    /// The same, and a client looks at its timers as late as it likes.
+    /// Like `Timed`, but timers may fire arbitrarily late.
     TimedLate,
     /// No timing is assumed: any key may expire and any timer may fire at any moment.
     Untimed,
 }
 
-/// How fences count.
+/// The numbers from which fences start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fences {
     /// The proposal of each client.
@@ -94,7 +93,7 @@ pub struct Fences {
 /// The data that survives the crash of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Keep {
-    /// Everything. It does not vote for a while, as after any crash.
+    /// Everything. The node is still quarantined, as after any crash.
     All,
     /// The fence numbers, but not the keys.
     Fences,
@@ -102,20 +101,19 @@ pub enum Keep {
     Nothing,
 }
 
-/// States that count as one, and steps that are not taken one by one. Each can be switched off,
-/// to check that it changes no verdict; planted bugs may need that.
+/// Ways to shrink the state space by merging equivalent states and steps. Each can be switched off,
+/// to check that it changes no verdict, or because it is unsound for a planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reductions {
-    /// Nodes are interchangeable. Wrong for planted locks that remember nodes in an order of their
-    /// own.
+    /// Nodes are interchangeable. This is unsound for planted bugs that depend on the order of
+    /// nodes.
     pub nodes: bool,
     /// Clients are interchangeable.
     pub clients: bool,
-    /// A reply to which the lock would not react is taken just before the next one to which it
-    /// does.
+    /// A reply without a visible effect is delivered together with the next reply that has one.
     pub lazy: bool,
-    /// A client that has used up its calls and lost its lease is forgotten, but for its requests in
-    /// flight.
+    /// The model discards the state of a client that has no acquires left and no lease. Only its
+    /// pending requests remain.
     pub retire: bool,
     /// A request that can change no node, and whose reply can change no client, is dropped; so is a
     /// rejection that the lock ignores.
@@ -123,17 +121,17 @@ pub struct Reductions {
 }
 
 impl Reductions {
-    /// All of them: what the shipped lock is explored with.
+    /// All reductions. Redlatch's lock is explored with these.
     pub const ALL: Self = Self { nodes: true, clients: true, lazy: true, retire: true, dead: true };
-    /// None of them.
+    /// No reductions.
     pub const NONE: Self =
         Self { nodes: false, clients: false, lazy: false, retire: false, dead: false };
-    /// Those that are right for any lock and any node.
+    /// The reductions that are sound for any lock and any node.
     pub const CAUTIOUS: Self = Self { lazy: true, ..Self::NONE };
 }
 
-/// The invariants that the model knows. The others are about the lock's own clock, its events, or
-/// what a resource lets in; they are the simulator's.
+/// The invariants that the model can check. Only the simulator checks the others, which concern the
+/// lock's clock, its events, or the resource.
 pub const MODELLED: [Invariant; 8] = [
     Invariant::Witness,
     Invariant::Mutex,
@@ -141,16 +139,16 @@ pub const MODELLED: [Invariant; 8] = [
     Invariant::FenceOrder,
     Invariant::HoldOrder,
     Invariant::NoGhost,
-    // As far as it can be seen without time: a client without rivals is never refused.
+    // Only the part that needs no time: nodes never reject a client that has no rivals.
     Invariant::Progress,
     Invariant::Termination,
 ];
-/// Those about exclusion, which need clocks within bounds.
+/// The invariants about exclusion, which need clocks within bounds.
 const EXCLUSION: [Invariant; 3] = [Invariant::Witness, Invariant::Mutex, Invariant::HoldOrder];
-/// Those about fences, which need no clocks.
+/// The invariants about fences, which need no clocks.
 const FENCES: [Invariant; 2] = [Invariant::FenceUnique, Invariant::FenceOrder];
 
-/// The bounds make no model.
+/// The error for invalid bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BoundsError {
     /// Too many or too few nodes or clients, or too many calls.
@@ -203,8 +201,8 @@ impl From<TtlError> for BoundsError {
 }
 
 impl Bounds {
-    /// The timed model of `nodes` and `clients`, each with one attempt and two ticks of validity,
-    /// in which exclusion must hold. Nothing fails but messages, which may be as late as they like.
+    /// Creates a timed model that checks exclusion. Each client has one attempt and two ticks of
+    /// validity. The only fault is that messages may be arbitrarily late.
     #[must_use]
     pub fn exclusion(nodes: usize, clients: usize) -> Self {
         Self {
@@ -229,8 +227,8 @@ impl Bounds {
         }
     }
 
-    /// The untimed model of `nodes` and `clients`, each with one attempt, in which fences must hold
-    /// whatever clocks do.
+    /// Creates an untimed model that checks fences, whatever clocks do. Each client has one
+    /// attempt.
     #[must_use]
     pub fn fencing(nodes: usize, clients: usize) -> Self {
         Self {
@@ -275,12 +273,12 @@ impl Bounds {
         Ok(config)
     }
 
-    /// Situations that are met somewhere within these bounds.
+    /// Returns the situations that a search within these bounds must reach.
     pub(crate) fn expected(&self) -> impl Iterator<Item = Situation> {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
-            // Beside readers, only the first client writes.
+            // In models with readers, the first client is the only writer.
             (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
             (Situation::Sealed, self.fences.is_some() && has_rivals),
@@ -294,7 +292,7 @@ impl Bounds {
         .filter_map(|(situation, is_expected)| is_expected.then_some(situation))
     }
 
-    /// The shape in a few words, for a line of a report.
+    /// Describes the bounds in a few words, for a line of a report.
     #[must_use]
     pub fn name(&self) -> String {
         let mut words = vec![format!("N{} K{}", self.nodes, self.clients)];
@@ -340,6 +338,6 @@ impl Bounds {
 }
 
 impl Fences {
-    /// All nodes start without a number, and all clients propose 1: numbers are counted one by one.
+    /// All nodes start without a number and all clients propose 1, so fences count up from 1.
     pub const COUNTED: Self = Self { proposals: [1; MAX_CLIENTS], initial: [0; MAX_NODES] };
 }

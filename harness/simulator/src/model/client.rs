@@ -1,4 +1,4 @@
-//! One client and what it has in the network: everything that its next steps depend on.
+//! The state of one client and its pending messages, and the steps that it can take.
 
 use std::hash::Hash;
 
@@ -28,8 +28,8 @@ pub(crate) struct Rules<M> {
     pub(crate) reductions: Reductions,
 }
 
-/// A client's lock, its application, and its messages. Two of them that differ in the origin of
-/// time alone have one number in the table, so each has its own frame.
+/// A client's lock, its application, and its messages. States that differ only in the origin of
+/// time are interned as one, so each state carries its own clock.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState<M> {
     pub(crate) client: u8,
@@ -40,7 +40,7 @@ pub(crate) struct ClientState<M> {
     pub(crate) messages: Vec<Message>,
 }
 
-/// The application that uses the lock, in any order that it permits.
+/// The application, which calls the lock in every order that the lock permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct App {
     acquires_left: u8,
@@ -58,9 +58,9 @@ pub(crate) enum Stage {
     /// Between two attempts.
     Waiting,
     Held,
-    /// The operation is over; the lock may be tidying up.
+    /// The operation is over; the lock may still be cleaning up.
     Over,
-    /// Nothing will ever be under way again.
+    /// The client has finished its last operation.
     Retired,
 }
 
@@ -85,7 +85,7 @@ impl Message {
         Input::Reply { node: self.node.into(), request: self.request(), reply }
     }
 
-    /// Whether it can do nothing but delete a key: no client waits for the reply, or joins a queue.
+    /// Whether the client expects no reply to this message, and joins no queue with it.
     const fn is_idle(&self) -> bool {
         self.id.is_none() && !matches!(self.op, Op::Release { position: Some(_), .. })
     }
@@ -102,7 +102,8 @@ pub(crate) enum Act {
     Notified {
         node: u8,
     },
-    /// Takes some replies, by their places among the messages, and the last one last.
+    /// Receives the replies whose indices are set in the mask `others`, and then the reply at index
+    /// `last`.
     TakeReplies {
         others: u32,
         last: u8,
@@ -144,8 +145,8 @@ impl<M: ModelClient> Rules<M> {
             cancels: bounds.cancels,
             queues: bounds.queues,
             may_poll: bounds.tries.map(|tries| bounds.queues && tries > 1),
-            // Anything older than a promise has expired. Only the time that a later proposal adds
-            // would distinguish two such ages.
+            // Everything older than the ttl has expired, so all such ages count as equal. They
+            // differ only in the elapsed time that the lock adds to a later proposal.
             past: (u64::from(bounds.validity_ticks) + MARGIN_MS + 1) * TICK_NANOS,
             reductions: bounds.reductions,
         })
@@ -161,7 +162,7 @@ pub(crate) const fn nonce(client: u8, acquire: u32) -> [u8; 16] {
     nonce
 }
 
-/// Whose token it is.
+/// Returns the client that owns a token.
 pub(crate) const fn client_of(token: &Token) -> u8 {
     token.nonce()[0]
 }
@@ -188,7 +189,7 @@ impl<M: ModelClient> ClientState<M> {
         self.lock.lease().filter(|lease| self.now < lease.valid_until.as_nanos())
     }
 
-    /// Whether something is under way that may never end.
+    /// Whether the lock is busy, but has neither a lease nor a timer to end the operation.
     pub(crate) fn is_stuck(&self) -> bool {
         !self.lock.is_idle() && self.lock.lease().is_none() && self.lock.wake_at().is_none()
     }
@@ -201,17 +202,17 @@ impl<M: ModelClient> ClientState<M> {
         }
     }
 
-    /// Whether nothing is under way, neither here nor in the network.
+    /// Whether the lock is idle and no message is pending.
     pub(crate) fn is_quiet(&self) -> bool {
         self.lock.is_idle() && self.messages.is_empty()
     }
 
-    /// The requests that no node has carried out yet, by their places.
+    /// Returns the requests that no node has run yet, with their indices in `messages`.
     pub(crate) fn requests(&self) -> impl Iterator<Item = (usize, &Message)> {
         self.messages.iter().enumerate().filter(|(_, message)| message.reply.is_none())
     }
 
-    /// All that the client may do next by itself.
+    /// Returns each local action that the client can take next, with its result.
     pub(crate) fn steps(&self, rules: &Rules<M>) -> Vec<(Act, Self, Effects)> {
         let mut steps = Vec::new();
         if self.app.stage == Stage::Retired {
@@ -286,7 +287,7 @@ impl<M: ModelClient> ClientState<M> {
         }
     }
 
-    /// A tick later. Timers that are due fire on it, unless they may be late.
+    /// Returns the client one tick later. Timers that are due fire, unless they may be late.
     pub(crate) fn tick(&self, rules: &Rules<M>) -> (Self, Effects) {
         let mut next = self.clone();
         if self.app.stage == Stage::Retired {
@@ -294,15 +295,15 @@ impl<M: ModelClient> ClientState<M> {
         }
         next.now += TICK_NANOS;
         let due = self.lock.wake_at().is_some_and(|at| at.as_nanos() <= next.now);
-        // A timer that may be late stays due. Any other call is early and harmless (it says so in
-        // the contract), and keeps the time of the last input from telling states apart.
+        // A timer that may be late stays due. Otherwise the lock gets a timeout even if none is
+        // due, as its contract allows, so that states do not differ by the time of the last input.
         let late = rules.time == Time::TimedLate || self.app.stage == Stage::Waiting;
         let effects = if due && late { Effects::default() } else { next.feed(Input::Timeout) };
         next.settle(rules);
         (next, effects)
     }
 
-    /// All ways to take replies.
+    /// Adds a step for each way in which the client can receive pending replies.
     fn take_replies(&self, rules: &Rules<M>, steps: &mut Vec<(Act, Self, Effects)>) {
         let pending: Vec<usize> = (0..self.messages.len())
             .filter(|&place| self.messages[place].reply.is_some())
@@ -333,7 +334,7 @@ impl<M: ModelClient> ClientState<M> {
         }
     }
 
-    /// Takes the reply at `place`, as it was before those in `taken` were removed.
+    /// Delivers the reply that had the index `place` before the replies in `taken` were removed.
     fn take_reply(&self, place: usize, taken: u32) -> (Self, Effects) {
         let mut next = self.clone();
         let before = taken & ((1 << place) - 1);
@@ -349,7 +350,7 @@ impl<M: ModelClient> ClientState<M> {
         self.lock.lease() == other.lock.lease() && self.lock.is_idle() == other.lock.is_idle()
     }
 
-    /// One input, and all that comes of it.
+    /// Passes one input to the lock, queues its requests, and handles its events.
     fn feed(&mut self, input: Input<CoreRequest>) -> Effects {
         let mut out = Outbox::new();
         self.lock.input(Instant::from_nanos(self.now), input, &mut out);
@@ -398,8 +399,8 @@ impl<M: ModelClient> ClientState<M> {
         effects.coverage.insert(situation);
     }
 
-    /// The request at `place` was answered with `reply`, which arrives `copies` times. The request
-    /// may stay, to be carried out again.
+    /// Returns the client after a node has answered the request at index `place` with `copies`
+    /// copies of `reply`. If `stays` is set, the request remains pending and can run again.
     pub(crate) fn answered(
         &self,
         rules: &Rules<M>,
@@ -421,7 +422,7 @@ impl<M: ModelClient> ClientState<M> {
         next
     }
 
-    /// The same without the requests to `node` for whose replies the client does not wait.
+    /// Returns the client without its [idle](Message::is_idle) requests to `node`.
     pub(crate) fn swept(&self, rules: &Rules<M>, node: usize) -> Self {
         let mut next = self.clone();
         next.messages.retain(|message| usize::from(message.node) != node || !message.is_idle());
@@ -429,8 +430,8 @@ impl<M: ModelClient> ClientState<M> {
         next
     }
 
-    /// Nodes at which requests could be swept, if the key is none of this client's: it does not
-    /// wait for their replies, and no acquire is in flight that could give them something to do.
+    /// Returns the nodes to which the client has idle requests, but no pending acquire. These
+    /// requests can be dropped unless the node has the client's key.
     pub(crate) fn sweepable(&self) -> NodeSet {
         let nodes = |messages: &dyn Fn(&Message) -> bool| -> NodeSet {
             let nodes = self.requests().filter(|(_, message)| messages(message));
@@ -443,7 +444,7 @@ impl<M: ModelClient> ClientState<M> {
         idle.minus(busy)
     }
 
-    /// Forgets what can make no difference any more, and puts messages in order.
+    /// Discards state that can no longer affect the search, and sorts the messages.
     fn settle(&mut self, rules: &Rules<M>) {
         let Reductions { retire, dead, .. } = rules.reductions;
         let over = matches!(self.app.stage, Stage::Over | Stage::Ready | Stage::Retired)
@@ -471,8 +472,8 @@ impl<M: ModelClient> ClientState<M> {
     }
 
     fn drop_dead_messages(&mut self) {
-        // Whether a release arrived matters only to clients that will acquire again, or wait in a
-        // queue for it.
+        // The reply to a release matters only if the client will acquire again, or if the release
+        // also joins a queue.
         if self.app.acquires_left == 0 {
             let is_release =
                 |message: &Message| matches!(message.op, Op::Release { position: None, .. });
@@ -481,7 +482,8 @@ impl<M: ModelClient> ClientState<M> {
                 message.id = None;
             }
         }
-        // A lock that ignores a *no* ignores it for good; a *yes* may yet have to be undone.
+        // A lock that ignores a rejection now will always ignore it. An acceptance stays, because
+        // the lock may still have to undo it.
         let now = Instant::from_nanos(self.now);
         if self.lock.wake_at().is_some_and(|at| at <= now) {
             return;
@@ -504,7 +506,7 @@ impl<M: ModelClient> ClientState<M> {
         Frame { epoch: CLIENT_EPOCH, now: self.now, past: rules.past }
     }
 
-    /// The client, taken apart, without its name.
+    /// Returns a canonical form of the state, which omits the client's number.
     pub(crate) fn dissect(&self, rules: &Rules<M>) -> Dissector {
         let frame = self.frame(rules);
         let names = [0; MAX_CLIENTS];

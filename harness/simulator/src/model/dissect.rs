@@ -1,34 +1,34 @@
-//! Takes the state of a lock or a node apart, by its `Hash`.
+//! Converts the state of a lock or a node to a canonical form, through its `Hash`.
 //!
-//! Two states are the same if they differ only by the origin of time, by the names of clients, or
-//! by the order of nodes. The fields of a lock are private, but its `Hash` visits them all, in
-//! order, and what matters can be distinguished by its type: an instant lies in a range of its own,
-//! a set of nodes is the only 16-bit number, a table of nodes has 16 places, a nonce has 16 bytes.
-//! So the [`Dissector`] is a `Hasher` that writes down a lock as one list of scalars and one list
-//! for each node, with instants counted from now.
+//! Two states are equivalent if they differ only in the origin of time, the names of clients, or
+//! the order of nodes. The fields of a lock are private, but its `Hash` visits them all in order,
+//! and the relevant ones are recognizable: instants lie in a reserved range, a set of nodes is the
+//! only 16-bit number, a table of nodes has 16 entries, and a nonce has 16 bytes. So the
+//! [`Dissector`] is a `Hasher` that records a lock as one list of scalars and one list for each
+//! node, with instants relative to now.
 //!
-//! A method of the core could not replace this: `ModelClient` promises that a wrapper with fields
-//! of its own needs no more than `Hash`. Instead, the tests below fail for a field that is taken
-//! for what it is not.
+//! A method of the core could not replace this, because `ModelClient` promises that a wrapper with
+//! additional fields only needs `Hash`. The tests of this module fail if the dissector misreads a
+//! field.
 
 use std::hash::{Hash, Hasher};
 
 use super::bounds::{MAX_CLIENTS, MAX_NODES};
 
-/// The places of a table of nodes.
+/// The number of entries in a table of nodes.
 const TABLE: usize = redlatch_core::MAX_NODES;
-/// Where the clock of a client starts. Nothing but instants is so large, except `MAX`.
+/// The start of a client's clock. Only instants and `u64::MAX` are this large.
 pub(crate) const CLIENT_EPOCH: u64 = 1 << 60;
-/// Where the wall clock of a node starts. Nothing but instants is so large: fences stay small.
+/// The start of a node's wall clock. Only instants are this large, because fences stay small.
 pub(crate) const NODE_EPOCH: u64 = 1 << 44;
 
-/// Which numbers are instants, and what they are counted from.
+/// The parameters for recognizing instants and making them relative to now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
-    /// Instants are not below half of it.
+    /// The start of the clock. Numbers below half of it are not instants.
     pub(crate) epoch: u64,
     pub(crate) now: u64,
-    /// Everything at least so long ago is equally long ago.
+    /// The maximum age. All older instants count as equal.
     pub(crate) past: u64,
 }
 
@@ -37,21 +37,21 @@ impl Frame {
         if number < self.epoch / 2 || number == u64::MAX {
             return number;
         }
-        // Now is written as a number that is never a count.
+        // Now maps to `epoch`, so that a relative instant never equals a counter.
         let age = self.now.saturating_sub(number).min(self.past);
         self.epoch + number.saturating_sub(self.now) - age
     }
 }
 
-/// A value, taken apart.
+/// A hasher that records the fields of a value in canonical form.
 #[derive(Clone, Debug)]
 pub(crate) struct Dissector {
     frame: Frame,
     /// The new name of each client, by the first byte of its nonce.
     names: [u8; MAX_CLIENTS],
-    /// Whether bytes are the names of nodes, to be left out.
+    /// Whether to skip single bytes, which are node ids.
     nodes_unnamed: bool,
-    /// Places of a table that are still to come.
+    /// The number of entries that remain in the current table.
     table: usize,
     pub(crate) scalars: Vec<u64>,
     pub(crate) nodes: [Vec<u64>; MAX_NODES],
@@ -69,7 +69,7 @@ impl Dissector {
         }
     }
 
-    /// Writes down `value`, which belongs to one node, without the name of that node.
+    /// Records `value`, which belongs to one node, without the id of that node.
     pub(crate) fn unnamed(frame: Frame, names: [u8; MAX_CLIENTS], value: &impl Hash) -> Vec<u64> {
         let mut dissector = Self::new(frame, names);
         dissector.nodes_unnamed = true;
@@ -77,16 +77,16 @@ impl Dissector {
         dissector.scalars
     }
 
-    /// The next place of a table, if one is open.
+    /// Returns the list of the node that owns the next entry of the current table, if any.
     fn place(&mut self) -> Option<&mut Vec<u64>> {
         let index = TABLE - self.table;
         self.table = self.table.checked_sub(1)?;
-        // No model has so many nodes: those places are empty.
+        // Entries beyond the model's `MAX_NODES` are empty, and are skipped.
         self.nodes.get_mut(index)
     }
 
     fn word(&mut self, word: u64) {
-        // A table that holds more than numbers is written down as it stands.
+        // If a table holds anything but `u64`s, the rest of it is recorded as scalars.
         self.table = 0;
         self.scalars.push(word);
     }
@@ -162,7 +162,7 @@ fn little_endian(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Sixty-four well-mixed bits of `words`.
+/// Hashes `words` to 64 bits.
 pub(crate) fn digest(words: &[u64]) -> u64 {
     words.iter().fold(words.len() as u64, |hash, word| mix(hash, *word))
 }

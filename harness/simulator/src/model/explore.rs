@@ -1,4 +1,4 @@
-//! Breadth first through all states, level by level, on several threads.
+//! A breadth-first search of all states, on several threads.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ const CHUNK: usize = 64;
 /// A level with fewer states is not worth a second thread.
 const LEVEL_SMALL: usize = 512;
 
-/// How much is spent on a run.
+/// The limits of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     /// Threads; all cores if `None`.
@@ -38,15 +38,15 @@ impl Default for Budget {
 pub struct Outcome {
     /// Its bounds, in words.
     pub name: String,
-    /// States, of which no two differ only by names.
+    /// The number of states, not counting those that differ only by names.
     pub states: usize,
     /// Steps taken.
     pub transitions: u64,
     /// Steps to the farthest state.
     pub depth: usize,
-    /// The most states of one level.
+    /// The number of states in the largest level.
     pub widest: usize,
-    /// States of a single client with its messages, and of a single node.
+    /// The number of distinct client states, and of distinct node states.
     pub parts: (usize, usize),
     /// Threads that were used.
     pub threads: usize,
@@ -56,7 +56,8 @@ pub struct Outcome {
     pub complete: bool,
     /// The situations that were met.
     pub coverage: Coverage,
-    /// Situations that these bounds should lead to, and did not: the run proves less than it says.
+    /// The expected situations that the search did not reach. If there are any, the run proves less
+    /// than its bounds suggest.
     pub missing: Vec<&'static str>,
     /// The shortest story in which an invariant does not hold.
     pub violation: Option<Story>,
@@ -98,7 +99,7 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// A step that breaks an invariant: from a state that was reached, to another.
+/// A step that violates an invariant, with the fingerprints of the states before and after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Breach {
     pub(crate) invariant: Invariant,
@@ -106,11 +107,11 @@ pub(crate) struct Breach {
     pub(crate) from: u64,
 }
 
-/// Explores the protocol that ships. Debug builds of other crates use the optimized code of this
-/// one.
+/// Explores Redlatch's lock. Unlike [`explore`], this is not generic, so debug builds of other
+/// crates use this crate's optimized code.
 ///
 /// # Errors
-/// [`BoundsError`] if the bounds make no model.
+/// [`BoundsError`] if the bounds are invalid.
 pub fn explore_shipped(bounds: &Bounds, budget: &Budget) -> Result<Outcome, BoundsError> {
     explore(&Shipped, bounds, budget)
 }
@@ -118,7 +119,7 @@ pub fn explore_shipped(bounds: &Bounds, budget: &Budget) -> Result<Outcome, Boun
 /// Explores every interleaving of the clients and nodes of `system` within `bounds`.
 ///
 /// # Errors
-/// [`BoundsError`] if the bounds make no model.
+/// [`BoundsError`] if the bounds are invalid.
 pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     system: &S,
     bounds: &Bounds,
@@ -195,7 +196,7 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
 #[derive(Debug, Default)]
 struct Worker {
     memo: Memo,
-    /// Where the state at hand leads, to be looked up together: see [`Known`].
+    /// The successors of the current state. Looking them up together is faster: see [`Known`].
     next: Vec<(u64, State, Option<Invariant>)>,
     found: Vec<(u64, State)>,
     transitions: u64,

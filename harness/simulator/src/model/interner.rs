@@ -8,13 +8,13 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use rustc_hash::FxBuildHasher;
 
-/// Enough that a few dozen threads rarely meet.
+/// Enough shards that a few dozen threads rarely contend.
 const SHARDS: usize = 64;
-/// The first part of an arena has this many places; each further part has twice as many.
+/// The number of slots in the first part of the arena. Each further part doubles in size.
 const MIN_PART: usize = 1 << 10;
 const PARTS: usize = 22;
 
-/// Values by key, each with a number by which it is found again without a lock.
+/// Assigns a number to each distinct key. Looking up a value by its number takes no lock.
 #[derive(Debug)]
 pub(crate) struct Interner<K, V> {
     shards: Vec<Mutex<HashMap<K, u32, FxBuildHasher>>>,
@@ -31,7 +31,7 @@ impl<K: Hash + Eq, V> Interner<K, V> {
         }
     }
 
-    /// The number of the value with this key, which is made if it is new.
+    /// Returns the number of `key`, and creates its value if the key is new.
     pub(crate) fn number(&self, key: K, value: impl FnOnce() -> V) -> u32 {
         let shard = (FxBuildHasher.hash_one(&key) >> 7) as usize % SHARDS;
         match lock(&self.shards[shard]).entry(key) {
@@ -65,7 +65,7 @@ impl<K: Hash + Eq, V> Interner<K, V> {
     }
 }
 
-/// A poisoned lock is as good as any: the thread that panicked ends the run anyway.
+/// Locks a mutex and ignores poisoning, because the thread that panicked ends the run anyway.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,19 +1,19 @@
-//! The states that were found, by fingerprint, each with that of a state from which it was reached.
+//! The table of visited states, which maps each fingerprint to that of its predecessor.
 //!
-//! Nearly all of the time of a large model goes into looking states up: the table is much larger
-//! than any cache, and nine of ten states that are looked up are known. So a look takes one cache
-//! line, no lock, and nothing that keeps the processor from beginning the next one meanwhile.
+//! A large model spends nearly all its time on lookups: the table is much larger than any cache,
+//! and nine of ten lookups find a known state. So a lookup reads one cache line and needs no lock
+//! or memory barrier, which lets the processor overlap it with the next one.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Slots to begin with.
+/// The minimum number of slots.
 const MIN_SLOTS: usize = 1 << 16;
-/// States that one state leads to, at most: more than five nodes and three clients can do.
+/// An upper bound on the successors of one state, with five nodes and three clients.
 const MAX_SUCCESSORS: usize = 1 << 8;
 /// The fingerprint of an empty slot.
 const EMPTY: u64 = 0;
 
-/// Open addressing, linear probing; shared by threads as long as it does not grow.
+/// A hash table with open addressing and linear probing. Threads share it except while it grows.
 #[derive(Debug)]
 pub(crate) struct Known {
     slots: Box<[Slot]>,
@@ -27,8 +27,8 @@ struct Slot {
 }
 
 impl Known {
-    /// A table with so much room that all successors of `at_once` states can still be inserted when
-    /// it [is crowded](Known::is_crowded).
+    /// Creates a table that still has room for all successors of `at_once` states when it becomes
+    /// [crowded](Known::is_crowded).
     pub(crate) fn new(at_once: usize) -> Self {
         Self::with_slots((2 * at_once * MAX_SUCCESSORS).max(MIN_SLOTS).next_power_of_two())
     }
@@ -37,14 +37,15 @@ impl Known {
         Self { slots: (0..count).map(|_| Slot::default()).collect(), len: AtomicUsize::new(0) }
     }
 
-    /// Whether `state` is new. It is known from now on, as reached from `from`.
+    /// Inserts `state` with its predecessor `from` unless it is known, and returns whether it was
+    /// new.
     ///
     /// The table has to have room: see [`Known::is_crowded`].
     pub(crate) fn insert(&self, state: u64, from: u64) -> bool {
         let state = named(state);
         for slot in self.probe(state) {
-            // Nothing else is published with a fingerprint, so no order is needed: a reader that
-            // finds it knows all there is to know. Parents are read when all threads have joined.
+            // Relaxed ordering is enough: during the search, threads read only fingerprints.
+            // Predecessors are read after all threads have joined.
             let mut found = slot.state.load(Ordering::Relaxed);
             if found == EMPTY {
                 let order = Ordering::Relaxed;
@@ -64,12 +65,12 @@ impl Known {
         unreachable!("a table that grows when it is crowded has a free slot")
     }
 
-    /// Whether it should grow before anybody takes more states in hand.
+    /// Whether the table must grow before a thread takes more states.
     pub(crate) fn is_crowded(&self) -> bool {
         self.len.load(Ordering::Relaxed) > self.slots.len() / 2
     }
 
-    /// Becomes large enough for what is to come.
+    /// Quadruples the number of slots.
     pub(crate) fn grow(&mut self) {
         let larger = Self::with_slots(self.slots.len() * 4);
         for slot in &self.slots {
@@ -108,7 +109,7 @@ impl Known {
     }
 }
 
-/// One state in 2^64 shares its fingerprint with another.
+/// Maps the fingerprint that marks empty slots to 1. This affects one state in 2^64.
 const fn named(state: u64) -> u64 {
     if state == EMPTY { 1 } else { state }
 }

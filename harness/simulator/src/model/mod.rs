@@ -20,11 +20,11 @@
 //! The untimed model has no bounds: keys expire at any moment, and timers fire at any moment. Only
 //! fences are checked there.
 //!
-//! # What is left out
+//! # Reductions
 //!
-//! A message that is lost is one that is late for ever. The [`Reductions`] leave out states that
-//! differ only by names or by the origin of time, and steps that commute with all others. They can
-//! be switched off: with and without them, the verdict is the same.
+//! The model treats a lost message as one that is delayed forever. The [`Reductions`] leave out
+//! states that differ only by names or by the origin of time, and steps that commute with all
+//! others. Switching them off does not change the verdict.
 //!
 //! The checks use no arithmetic of the core: a client relies on a lease until the instant that it
 //! names, and a node backs it if it has the token now.

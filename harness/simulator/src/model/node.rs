@@ -15,8 +15,8 @@ pub(crate) const PLACE: QueuePosition = QueuePosition::since_millis(1);
 /// command.
 pub(crate) const POLLER: QueuePosition = PLACE.of(Waiting::Polls(0));
 
-/// A node. Its wall clock goes with true time while a key is guaranteed; then it stands still, and
-/// the key stays until the model takes it away: clocks may be slow without bound.
+/// The state of a node. Its wall clock advances until the key may expire, and then stops. The key
+/// stays until a step of the model removes it, which covers arbitrarily slow clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeState<C> {
     cell: C,
@@ -26,8 +26,7 @@ pub(crate) struct NodeState<C> {
 }
 
 impl<C: ModelNode> NodeState<C> {
-    /// A node that once reached fence number `fence`, which a client that is gone has brought
-    /// about. The waiters are in its queue.
+    /// Creates a node without a key, whose fence number is `fence` and whose queue holds `waiters`.
     pub(crate) fn new(cell: C, fence: u64, waiters: &[Nonce]) -> Self {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
         if let (Ok(proposal), Ok(ttl)) =
@@ -65,9 +64,10 @@ impl<C: ModelNode> NodeState<C> {
         self.quarantine > 0
     }
 
-    /// The node after `op`, and what it answers. How long a key still lives is left out: it only
-    /// tells when to retry, and a retry may come at any time. Of the waiters that `op` notifies,
-    /// the `waiter`-th is subscribed; 0 is none. `None` if it notifies fewer.
+    /// Returns the node after `op`, and its reply. The reply omits the key's remaining ttl, because
+    /// the model retries at any time anyway. `waiter` selects which of the notified waiters is
+    /// subscribed, counting from 1, with 0 for none. Returns `None` if `op` notifies fewer waiters
+    /// than that.
     pub(crate) fn apply(&self, op: &Op, waiter: u8) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
@@ -86,7 +86,7 @@ impl<C: ModelNode> NodeState<C> {
         (waiter <= notified).then_some((next, reply))
     }
 
-    /// Whether the key is guaranteed no longer; a reservation never is.
+    /// Whether the key may expire now. A reservation may expire at any time.
     fn may_expire(&self) -> bool {
         let owner = self.owner();
         owner.is_some_and(|owner| is_reservation(&owner))
@@ -104,7 +104,8 @@ impl<C: ModelNode> NodeState<C> {
         next
     }
 
-    /// The node without its key, if that may have expired; at any time if nothing `is_timed`.
+    /// Returns the node without its key, if the key may expire now. In an untimed model it always
+    /// may.
     pub(crate) fn expired(&self, is_timed: bool) -> Option<Self> {
         self.owner()?;
         if is_timed && !self.may_expire() {
@@ -127,7 +128,7 @@ impl<C: ModelNode> NodeState<C> {
         next
     }
 
-    /// The node, taken apart, with clients called by `names`.
+    /// Returns a canonical form of the node, with clients renamed according to `names`.
     pub(crate) fn dissect(&self, names: [u8; MAX_CLIENTS]) -> Vec<u64> {
         let frame = Frame { epoch: NODE_EPOCH, now: self.clock, past: u64::MAX / 2 };
         let mut parts = Dissector::new(frame, names);
@@ -137,7 +138,7 @@ impl<C: ModelNode> NodeState<C> {
     }
 }
 
-/// A request to a node, which never looks at the id.
+/// Wraps `op` in a request without an id, since nodes ignore ids.
 const fn request(op: &Op) -> CoreRequest {
     CoreRequest::new(None, *op)
 }

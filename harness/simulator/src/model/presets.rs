@@ -31,8 +31,8 @@ pub fn every_commit() -> Vec<Bounds> {
     ]
 }
 
-/// The models of every commit, and the sizes that need minutes, and up to 8 GB. (A fence on
-/// five nodes has more than 110 million states, which is too much for a night's machine.)
+/// Returns the models of [`every_commit`], and larger ones that need minutes and up to 8 GB. Fences
+/// on five nodes are left out, because that model has more than 110 million states.
 #[must_use]
 pub fn nightly() -> Vec<Bounds> {
     let mut models = every_commit();
@@ -83,7 +83,7 @@ pub(crate) fn poller_and_reader() -> Bounds {
     with_roles(Bounds { cancels: false, ..called() })
 }
 
-/// A reader and a writer are not interchangeable.
+/// Switches off the symmetry of clients, because a reader and a writer are not interchangeable.
 fn with_roles(bounds: Bounds) -> Bounds {
     Bounds { reductions: Reductions { clients: false, ..bounds.reductions }, ..bounds }
 }
@@ -103,14 +103,14 @@ fn everything() -> Bounds {
     }
 }
 
-/// A waiter that tries twice, and polls or can be notified at any time, beside a listener.
+/// Two waiters on one node. The first tries twice, as a poller or a listener; the second listens.
 fn called() -> Bounds {
     Bounds { queues: true, tries: [2, 1, 1], ..Bounds::exclusion(1, 2) }
 }
 
-/// One client and one node without a rival, and all that they leave behind: the client is never
-/// refused, everything ends, and no key of a dead attempt stays. (Nothing may be left out of sight
-/// here, so two nodes are too many.)
+/// One client on one node, to check cleanup: the client is never rejected, every operation ends,
+/// and no failed attempt leaves a key. These checks rule out the reductions that drop messages, and
+/// without those, two nodes have too many states.
 fn tidy() -> Bounds {
     let reductions = Reductions { nodes: true, lazy: true, ..Reductions::NONE };
     Bounds {

@@ -1,7 +1,7 @@
 //! The states of a model, and the steps between them.
 //!
-//! A client with its messages, and a node, are interned, so a state is
-//! a row of numbers; and what a client does next is worked out once for all states that it is in.
+//! The states of clients and nodes are interned, so a state of the model is a row of numbers. The
+//! steps of each client state are computed once, and reused wherever that state occurs.
 
 use std::sync::OnceLock;
 
@@ -16,13 +16,13 @@ use super::node::NodeState;
 use crate::check::{Coverage, Invariant, Situation};
 use crate::system::{ModelClient, ModelNode, System};
 
-/// The most waiters of one queue: one nonce of each client.
+/// The maximum length of a queue: one nonce for each client.
 const MAX_WAITERS: u8 = MAX_CLIENTS as u8;
 
-/// Renamings of three clients.
+/// The number of permutations of three clients.
 const NAMINGS: usize = 6;
 
-/// All that is known of one model.
+/// The state space of one model.
 #[derive(Debug)]
 pub(crate) struct Space<M, C> {
     pub(crate) bounds: Bounds,
@@ -34,7 +34,7 @@ pub(crate) struct Space<M, C> {
     /// Whether all nodes accept each reader that is granted the lock. Readers that overlap then
     /// have the same fence (R19).
     shares_fences: bool,
-    /// Each an order of the clients.
+    /// The permutations of clients under which states count as equal.
     namings: Vec<[u8; MAX_CLIENTS]>,
     clients: Interner<Box<[u64]>, ClientEntry<M>>,
     nodes: Interner<Box<[u64]>, NodeEntry<C>>,
@@ -47,7 +47,8 @@ pub(crate) struct Space<M, C> {
 pub(crate) struct State {
     pub(crate) nodes: [u32; MAX_NODES],
     pub(crate) clients: [u32; MAX_CLIENTS],
-    /// The number that each client's fence has to exceed, by the grants before its `acquire`.
+    /// For each client, the number that its fence must exceed, given the grants before its
+    /// `acquire`.
     floors: [u32; MAX_CLIENTS],
     /// The fences granted to writers, largest first.
     granted: [u32; MAX_GRANTS],
@@ -65,7 +66,7 @@ impl State {
     }
 }
 
-/// A client, with all that was worked out about it.
+/// A client state, with cached properties and successors.
 #[derive(Debug)]
 pub(crate) struct ClientEntry<M> {
     pub(crate) state: ClientState<M>,
@@ -88,7 +89,7 @@ pub(crate) struct Belief {
     pub(crate) fence: u32,
 }
 
-/// A request in flight.
+/// A pending request.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     place: u8,
@@ -104,7 +105,7 @@ pub(crate) struct Step {
     pub(crate) effects: Effects,
 }
 
-/// A node, with all that was worked out about it.
+/// A node state, with cached properties and successors.
 #[derive(Debug)]
 pub(crate) struct NodeEntry<C> {
     pub(crate) state: NodeState<C>,
@@ -115,7 +116,7 @@ pub(crate) struct NodeEntry<C> {
     crashed: OnceLock<u32>,
 }
 
-/// One step of the whole.
+/// One step of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Move {
     /// A client takes the step with this number.
@@ -124,7 +125,7 @@ pub(crate) enum Move {
     Carry { client: u8, place: u8, how: How, waiter: u8 },
     /// A node's key expires.
     Expire { node: u8 },
-    /// A node crashes and is back.
+    /// A node crashes and restarts.
     Crash { node: u8 },
     /// Time passes.
     Tick,
@@ -138,23 +139,24 @@ pub(crate) enum How {
     RequestTwice,
     /// Its reply arrives twice.
     ReplyTwice,
-    /// It is not, but the client gets an error; it may arrive later.
+    /// The client gets an error, and the request stays pending, so it may still arrive.
     NotYet,
 }
 
 /// One thread's cache of transitions.
 #[derive(Debug, Default)]
 pub(crate) struct Memo {
-    /// Node, operation, and which of the notified waiters is subscribed: node and reply.
+    /// Maps a node, an operation and the subscribed waiter to the next node state and the reply.
     applied: FxHashMap<(u32, u32, u8), Option<(u32, u32)>>,
-    /// Client, place, reply, way: client.
+    /// Maps a client, the index of its request, the reply and its delivery to the next client
+    /// state.
     answered: FxHashMap<(u32, u8, u32, How), u32>,
     pub(crate) coverage: Coverage,
 }
 
 impl<M: ModelClient, C: ModelNode> Space<M, C> {
     /// # Errors
-    /// [`BoundsError`] if the bounds make no model.
+    /// [`BoundsError`] if the bounds are invalid.
     pub(crate) fn new(
         system: &impl System<Client = M, Node = C>,
         bounds: &Bounds,
@@ -224,7 +226,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         self.nodes.get(number)
     }
 
-    /// How many clients and nodes there are, each in one state.
+    /// Returns the number of distinct client states, and of distinct node states.
     pub(crate) fn parts(&self) -> (usize, usize) {
         (self.clients.len(), self.nodes.len())
     }
@@ -291,7 +293,8 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         })
     }
 
-    /// Names a state and all that differ from it only by the names of nodes and clients.
+    /// Hashes a state. States that differ only by the names of interchangeable nodes and clients
+    /// get the same hash.
     pub(crate) fn fingerprint(&self, state: &State) -> u64 {
         let Bounds { nodes, clients, .. } = self.bounds;
         let mut parts = [None; MAX_CLIENTS];
@@ -332,7 +335,8 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             .fold(hash, |hash, fence| mix(hash, (*fence).into()))
     }
 
-    /// All that can happen next, and which invariant a step breaks by itself.
+    /// Calls `visit` with each possible step, the next state, and the invariant that the step
+    /// itself violates, if any.
     pub(crate) fn successors(
         &self,
         state: &State,
@@ -370,7 +374,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             }
             if state.crashes > 0 {
                 let keep = self.bounds.keep;
-                // Without time there is nothing to wait for.
+                // An untimed model has no ticks, so a quarantine would never end.
                 let quarantine_ticks = if self.is_timed { self.bounds.quarantine_ticks } else { 0 };
                 let mut next = *state;
                 next.crashes -= 1;
@@ -392,7 +396,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             let mut steps: Vec<Step> = Vec::new();
             for (act, local, effects) in entry.state.steps(&self.rules) {
                 let step = Step { act, next: self.intern_client(local), effects };
-                // Ways to take replies often come to the same.
+                // Different orders of replies often have the same result.
                 if !steps
                     .iter()
                     .any(|known| known.next == step.next && known.effects == step.effects)
@@ -412,7 +416,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         memo: &mut Memo,
         visit: &mut impl FnMut(Move, State, Option<Invariant>),
     ) {
-        // None of the waiters that are notified is subscribed, or one of them.
+        // Try each notified waiter as the one that is subscribed; 0 stands for none.
         let waiters = if self.bounds.queues { MAX_WAITERS } else { 0 };
         for waiter in 0..=waiters {
             let node = usize::from(request.node);
@@ -468,7 +472,8 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         }
     }
 
-    /// Returns the node after `op` and its reply, if it notifies so many waiters.
+    /// Returns the node after `op` and its reply, or `None` if `op` notifies fewer than `waiter`
+    /// waiters.
     fn applied(&self, node: u32, op: u32, waiter: u8, memo: &mut Memo) -> Option<(u32, u32)> {
         *memo.applied.entry((node, op, waiter)).or_insert_with(|| {
             let (next, reply) = self.node(node).state.apply(self.ops.get(op), waiter)?;
@@ -508,7 +513,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         (next, broken)
     }
 
-    /// Drops requests that can do nothing any more.
+    /// Drops requests that can no longer have an effect.
     fn swept(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             let mut sweepable = self.client(state.clients[client]).sweepable;
@@ -517,7 +522,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 sweepable &= sweepable - 1;
                 let entry = self.node(state.nodes[node]);
                 let owner = entry.owner;
-                // A release hands the lock to a waiter.
+                // With waiters, even a release that deletes nothing can reserve the key.
                 if owner.is_some_and(|it| it.is_shared() || usize::from(client_of(&it)) == client)
                     || entry.state.has_waiters()
                 {
@@ -539,7 +544,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         self.bounds.fences.is_some() && self.demands(invariant)
     }
 
-    /// Notes and checks what an input has led to.
+    /// Records the effects of an input, and returns the invariant that they violate, if any.
     fn check_effects(
         &self,
         state: &mut State,
@@ -577,7 +582,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         if is_shared {
             state.read[client] = fence;
         } else if unique {
-            // Full only if a client was granted the lock more often than it asked.
+            // The last slot is free, unless a client got more grants than it asked for.
             state.granted[MAX_GRANTS - 1] = fence;
             state.granted.sort_unstable_by(|a, b| b.cmp(a));
         } else if self.remembers(Invariant::FenceOrder) || self.remembers(Invariant::HoldOrder) {
@@ -586,13 +591,13 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         None
     }
 
-    /// The nodes that only the owner of `token` can lock.
+    /// Counts the nodes that back `token`: those that store it or are quarantined.
     pub(crate) fn witnesses(&self, state: &State, token: &Token) -> usize {
         let nodes = state.nodes[..self.bounds.nodes].iter().map(|&number| self.node(number));
         nodes.filter(|entry| entry.state.has(token) || entry.state.is_quarantined()).count()
     }
 
-    /// Which invariant does not hold in `state`.
+    /// Returns an invariant that `state` violates, if any.
     pub(crate) fn broken(&self, state: &State) -> Option<Invariant> {
         let clients = || state.clients[..self.bounds.clients].iter().map(|&c| self.client(c));
         let beliefs = || clients().filter_map(|client| client.belief);
@@ -633,7 +638,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 }
 
-/// A fence as the model keeps it: small, because models count from small numbers.
+/// Converts a fence to 32 bits, which is enough because models count from small numbers.
 pub(crate) fn narrow(fence: u64) -> u32 {
     u32::try_from(fence).unwrap_or(u32::MAX)
 }

@@ -14,9 +14,10 @@ use crate::clock::TrueTime;
 use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_of};
 use crate::system::{ModelClient, ModelNode, Request as _};
 
-/// How far one step is from the next in the history of a [`Story`].
+/// The time between two steps in the history of a [`Story`].
 pub const STEP: TrueTime = 1_000_000;
-/// After the end of every story: what lasts until something ends it.
+/// A time after the end of every story, for keys, leases and quarantines whose end is not known
+/// yet.
 const OPEN: TrueTime = STEP * 1_000;
 
 /// The shortest way to break an invariant.
@@ -28,7 +29,7 @@ pub struct Story {
     pub end: String,
     /// The steps, one sentence each.
     pub steps: Vec<String>,
-    /// The same as events; step k is at k times [`STEP`].
+    /// The steps as events; step k is at k times [`STEP`].
     pub history: History,
 }
 
@@ -41,7 +42,7 @@ impl fmt::Display for Story {
     }
 }
 
-/// Goes along `path` and then takes the step of `breach`.
+/// Builds the story that follows `path` and ends with the step of `breach`.
 pub(crate) fn tell<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     path: &[u64],
@@ -74,7 +75,7 @@ pub(crate) fn tell<M: ModelClient, C: ModelNode>(
     Story { invariant, end: end(space, &state, invariant, granted), steps, history }
 }
 
-/// The first step after which `wanted` says yes.
+/// Returns the first step from `state` whose result satisfies `wanted`.
 fn first<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     state: &State,
@@ -101,7 +102,7 @@ fn granted_by<M: ModelClient, C: ModelNode>(
     Some((client, lease.token, lease.fence.map_or(0, |fence| fence.get())))
 }
 
-/// A request that was sent, for as long as something may still come of it.
+/// A request that a client has sent, with its number in the history.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     client: u8,
@@ -117,15 +118,15 @@ impl Sent {
     }
 }
 
-/// Tells each step as events and as a sentence.
+/// Describes each step as events and as a sentence.
 #[derive(Debug)]
 struct Narrator<'a, M, C> {
     space: &'a Space<M, C>,
     history: History,
     steps: Vec<String>,
-    /// Of the present step.
+    /// The sentence for the current step.
     sentence: String,
-    /// Who the end of the sentence is about.
+    /// The subject of the sentence's last clause.
     subject: Option<Process>,
     sent: Vec<Sent>,
 }
@@ -154,7 +155,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         self.sentence.push_str(&text);
     }
 
-    /// Tells the step from `before` to `after`.
+    /// Describes the step from `before` to `after`.
     fn tell_step(&mut self, before: &State, after: &State, step: Move) {
         let space = self.space;
         let mut own = None;
@@ -312,7 +313,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
     }
 
     fn tell_sent(&mut self, client: u8, message: &Message) {
-        // A request that will arrive again is the same request.
+        // Do not report a request again while it is still pending.
         let is_same = |sent: &&Sent| sent.is_of(client, message);
         if self.sent.iter().filter(is_same).any(|sent| !sent.is_carried_out) {
             return;
@@ -368,7 +369,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         );
     }
 
-    /// The number of a request of which this is what is left.
+    /// Returns the history's number for the request that `message` is, or replies to.
     fn number(&self, client: u8, message: &Message, is_carried_out: bool) -> u32 {
         let is_wanted =
             |sent: &&Sent| sent.is_of(client, message) && sent.is_carried_out == is_carried_out;

@@ -1,11 +1,12 @@
-//! Whether the faults of a plan break no more than its profile says.
+//! Checks that the faults of a plan stay within the assumptions of its profile.
 
 use redlatch_core::wire::Dialect;
 
 use crate::plan::{Fault, FaultKind, Plan, PlanError, Profile, Shape, Target};
 
-/// Clocks order the fences of two grants that are further apart than this and the difference
-/// between the nodes' clocks: twice what a node tolerates of a client's clock, and what is rounded.
+/// Clocks alone order the fences of two grants that are further apart than this plus the skew
+/// between nodes. It is twice the error that a node tolerates in a client's clock, plus 2 ms for
+/// rounding.
 pub(crate) const APART_MS: u64 = 2 * 250 + 2;
 
 /// How long nodes keep fence numbers, in milliseconds.
@@ -80,8 +81,8 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
         || jumps(i64::is_positive) >= retention_us / 2
 }
 
-/// Whether fences are in order all the same: the restart guard keeps nodes that forgot from voting
-/// until the clocks of all nodes have passed what they forgot (R15, R16).
+/// Whether fences stay in order even if nodes lose data: the restart guard must keep such a node
+/// from voting until the clocks of all nodes have passed the lost fence numbers (R15, R16).
 pub(super) fn is_guard_long_enough(plan: &Plan) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms.filter(|_| *profile == Profile::Synchronous) else {
@@ -93,7 +94,7 @@ pub(super) fn is_guard_long_enough(plan: &Plan) -> bool {
     u64::from(guard_ms) * 1_000 > APART_MS * 1_000 + skew_us + drifted_us + jumped_us
 }
 
-/// By how much clocks of nodes jump.
+/// Returns the size of each jump of a node's clock, in microseconds.
 fn node_jumps(plan: &Plan) -> impl Iterator<Item = i64> {
     let of_nodes =
         plan.faults.iter().filter(|fault| matches!(fault.target, Target::Node(_) | Target::All));

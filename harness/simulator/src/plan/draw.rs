@@ -18,7 +18,7 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     plan.seed = seed;
     plan.profile = profile;
     plan.shape = shape(dice, profile, sizes);
-    // With dice of its own, so that all else in the plan of a seed stays as it always was.
+    // A separate generator, so that these draws do not change the rest of a seed's plan.
     let more = &mut Dice::new(!seed ^ profile as u64);
     plan.shape.queues = more.chance(600);
     plan.shape.older = more.chance(200).then(|| older(more, &plan.shape));
@@ -36,7 +36,7 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
             && profile == Profile::Asynchronous
             && dice.chance(500)
         {
-            // Clocks that are set one after the other: keys expire under the feet of an attempt.
+            // Several nodes' clocks jump in quick succession, so keys expire during an attempt.
             for node in 0..dice.between(1, u64::from(plan.shape.nodes)) as u8 {
                 let at_us = at_us + dice.between(0, u64::from(plan.shape.network.latency_us) * 4);
                 add(
@@ -53,7 +53,7 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     }
 }
 
-/// Several faults of one kind may together be more than the profile admits.
+/// Adds a fault, unless the plan would then break the assumptions of its profile.
 fn add(plan: &mut Plan, fault: Fault) {
     plan.faults.push(fault);
     if assume::check(plan).is_err() {
@@ -61,7 +61,7 @@ fn add(plan: &mut Plan, fault: Fault) {
     }
 }
 
-/// The place of the `which`-th bit that is set.
+/// Returns the index of the `which`-th bit that is set, counting from 0.
 fn any_bit(mut bits: u64, which: u64) -> u64 {
     for _ in 0..which {
         bits &= bits - 1;
@@ -71,7 +71,7 @@ fn any_bit(mut bits: u64, which: u64) -> u64 {
 
 fn shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
     let ttl_ms = dice.pick(&[20, 50, 50, 100, 100, 200, 500]);
-    // Only where time is no argument may a message usually take a good part of the ttl.
+    // Only the asynchronous profile allows a usual latency of more than 5% of the ttl.
     let slowest = if profile == Profile::Asynchronous { 5 } else { 20 };
     let latency_us =
         dice.pick(&[100, 300, 1_000, 3_000, ttl_ms * 50]).min(ttl_ms * 1_000 / slowest);
@@ -79,7 +79,7 @@ fn shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
     let node_timeout_ms = node_timeout_ms.max(latency_us * 4 / 1_000).max(2);
     let drift_ppm = dice.pick(&[10_000, 10_000, 0, 2_000, 50_000]);
     let guarded = profile != Profile::Lossy && dice.chance(600);
-    // The longest one also keeps fences in order.
+    // The longest guard also keeps fences in order.
     let restart_guard_ms = guarded.then(|| dice.pick(&[ttl_ms, ttl_ms * 2, ttl_ms * 2 + 1_000]));
     let fenced = dice.chance(if profile == Profile::Synchronous { 700 } else { 950 });
     let delay_min_ms = dice.pick(&[1, 2, 10]);
@@ -150,7 +150,7 @@ fn network(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> Network {
     }
 }
 
-/// The most that one clock may be off: two of them share the lock's allowance.
+/// Returns the maximum drift of one clock in ppm. Two clocks share the lock's allowance.
 fn max_rate(shape: &Shape, profile: Profile) -> u32 {
     match profile {
         Profile::Synchronous | Profile::Lossy => shape.drift_ppm / 2,
@@ -158,7 +158,8 @@ fn max_rate(shape: &Shape, profile: Profile) -> u32 {
     }
 }
 
-/// When, and for how long: often while another fault goes on, and from a moment to several ttls.
+/// Draws the start and the duration of a fault. It often overlaps the previous fault, and lasts up
+/// to three ttls.
 fn when(dice: &mut Dice, shape: &Shape, others: &[Fault]) -> (u64, u64) {
     let ttl_us = u64::from(shape.ttl_ms) * 1_000;
     let horizon_us = u64::from(shape.horizon_ms) * 1_000;
@@ -185,7 +186,7 @@ fn fault(
 ) -> Option<(Target, FaultKind)> {
     let synchronous = profile == Profile::Synchronous;
     let asynchronous = profile == Profile::Asynchronous;
-    // Nodes may forget: because it is in the profile, or because a guard makes good for it.
+    // Nodes may lose data if the profile allows it, or if a restart guard makes it safe.
     let forgetful = !synchronous || shape.restart_guard_ms.is_some();
     let ttl_us = u64::from(shape.ttl_ms) * 1_000;
     let node = Target::Node(dice.between(0, u64::from(shape.nodes) - 1) as u8);
@@ -220,7 +221,7 @@ fn fault(
             let ppm = dice.pick(&[-most, most, most / 2]).max(-999_999);
             (process, FaultKind::Rate { ppm: ppm as i32 })
         }
-        // Quiet days, as nodes see them.
+        // To a node, this looks like days without any request.
         15 if asynchronous && dice.chance(300) => {
             let days = i64::from(dice.pick(&[1, 3, 400])) * i64::from(DAY_MS) * 1_000;
             (dice.pick(&[node, Target::All]), FaultKind::Jump { by_us: days })

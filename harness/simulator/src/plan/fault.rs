@@ -32,7 +32,7 @@ pub enum Target {
     Node(u8),
     /// The client, or all its links.
     Client(u8),
-    /// The link between a client and a node; processes and clocks are not concerned.
+    /// The link between a client and a node. Faults of processes and clocks ignore this target.
     Link(u8, u8),
     /// Every node, client and link.
     All,
@@ -86,18 +86,18 @@ pub enum FaultKind {
     Suspend,
     /// Messages do not pass; some are lost, the others arrive when the fault ends.
     Cut {
-        /// Which ones.
+        /// The direction of the blocked messages.
         direction: Direction,
     },
-    /// Clients in one half see nodes of that half only, the others the other nodes only. Bit i of a
-    /// mask is node or client i.
+    /// The network splits in two, and clients reach only the nodes on their side. Bit i of a mask
+    /// stands for node or client i.
     Split {
         /// Nodes of one half.
         nodes: u8,
         /// Clients of the same half.
         clients: u8,
     },
-    /// As `Split`, but both halves of the clients see this node.
+    /// Like `Split`, but clients on both sides reach one common node.
     Bridge {
         /// Nodes of one half.
         nodes: u8,
@@ -106,7 +106,7 @@ pub enum FaultKind {
         /// The node that all see.
         node: u8,
     },
-    /// Client c sees a majority that begins at node c + this: each client another one.
+    /// Each client reaches a different majority: that of client c begins at node c + `first`.
     MajoritiesRing {
         /// Where the majority of client 0 begins.
         first: u8,
@@ -152,7 +152,7 @@ pub enum FaultKind {
     Evict,
     /// The node forgets everything, once, but runs on.
     Flush,
-    /// The node is replaced by a replica that stopped to follow when the fault began.
+    /// The node is replaced by a replica that stopped replicating when the fault began.
     Failover,
     /// Scripts stop half-way.
     HalfScripts {
@@ -203,7 +203,7 @@ pub enum Effect {
     Stops,
     /// It happens at one moment and does not last.
     Moment,
-    /// Something else, until it ends.
+    /// The target keeps running, and is affected until the fault ends.
     Lasts,
 }
 

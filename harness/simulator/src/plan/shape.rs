@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanError;
 
-/// The most nodes of a world. Quorum intersection is an argument about one node: more find no more.
+/// The maximum number of nodes. More would find no more bugs, because safety rests on the one node
+/// that two majorities share.
 pub const MAX_NODES: usize = 7;
-/// The most clients of a world.
+/// The maximum number of clients.
 pub const MAX_CLIENTS: usize = 5;
-/// The most resources of a world; they share nothing but the nodes.
+/// The maximum number of resources. They share only the nodes.
 pub const MAX_RESOURCES: usize = 2;
 
-/// How many of everything, and how the lock is configured.
+/// The size of a world, its conditions, and the lock's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
@@ -36,18 +37,18 @@ pub struct Shape {
     pub drift_ppm: u32,
     /// How often the lock tries.
     pub retries: Retries,
-    /// Whether the clients wait in the queues of the nodes, and are called (R18).
+    /// Whether clients queue on the nodes and get notifications (R18).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queues: bool,
-    /// Renewal by itself, up to this long.
+    /// The maximum hold time, if locks are renewed automatically.
     pub renewal_ms: Option<u32>,
     /// Whether the workers ask for fences.
     pub fenced: bool,
     /// The restart guard's longest ttl, if nodes have a guard (R16).
     pub restart_guard_ms: Option<u32>,
-    /// How often nodes write to disk what is kept by a crash that keeps what was synced.
+    /// The interval at which nodes write to disk, for crashes that keep only synced data.
     pub sync_ms: u32,
-    /// The checks of the resource.
+    /// The accesses whose fences the resource checks.
     pub resource: ResourceMode,
     /// The errors of clocks.
     pub clocks: Clocks,
@@ -64,13 +65,13 @@ pub struct Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Older {
-    /// How many of the nodes it knows, the first ones.
+    /// The number of nodes that it uses, starting from node 0.
     pub nodes: u8,
     /// Its time to live.
     pub ttl_ms: u32,
 }
 
-/// The fixed parts of a shape, whose rest is drawn.
+/// The numbers of nodes and clients, where they are fixed instead of drawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
     nodes: Option<u8>,
@@ -78,10 +79,10 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// Nothing is given.
+    /// Both numbers are drawn.
     pub const DRAWN: Self = Self { nodes: None, clients: None };
 
-    /// So many nodes and clients; what is `None` is drawn.
+    /// Fixes the numbers of nodes and clients. A number that is `None` is drawn.
     ///
     /// # Errors
     /// [`PlanError`] if there are none, or too many: [`MAX_NODES`], [`MAX_CLIENTS`].
@@ -122,7 +123,7 @@ pub struct Retries {
     pub delay_max_ms: u32,
 }
 
-/// The checks of the resource before it lets a holder in.
+/// The accesses whose fences the resource checks.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -141,7 +142,7 @@ pub enum ResourceMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clocks {
-    /// Each clock is off by up to this much, one way or the other; many are off by all of it.
+    /// The maximum drift of a clock in either direction. Most clocks drift by exactly this much.
     pub rate_ppm: u32,
     /// Each wall clock, of a node or a client, is off by up to this much.
     pub wall_skew_ms: u32,
@@ -151,11 +152,11 @@ pub struct Clocks {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
-    /// The usual time of one way; single messages take half to one and a half of it.
+    /// The average one-way latency. Each message takes 50% to 150% of it.
     pub latency_us: u32,
     /// How many of a thousand messages take up to `tail_ms`.
     pub tail_permille: u16,
-    /// How long those take at most.
+    /// The maximum extra delay of those messages.
     pub tail_ms: u32,
     /// How many of a thousand are lost.
     pub loss_permille: u16,
@@ -179,17 +180,17 @@ pub struct Work {
     pub access_permille: u16,
     /// How many of a thousand holds are not released, but left to lapse.
     pub lapse_permille: u16,
-    /// How many of a thousand acquires are called off.
+    /// How many of a thousand acquires are cancelled.
     pub cancel_permille: u16,
-    /// Whether all workers take some time to change what they have read, and write it without
-    /// another look at their lock. Otherwise they write at once, few of them are careless, and some
-    /// accesses are late.
+    /// Whether all workers pause between a read and its write, and then write without checking
+    /// their lock. Otherwise they write at once, only sometimes skip the check, and some accesses
+    /// are delayed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub careless: bool,
 }
 
 impl Shape {
-    /// Three nodes, two clients, a ttl of 100 ms, good weather.
+    /// Creates a shape with three nodes, two clients, a ttl of 100 ms, and a reliable network.
     #[must_use]
     pub fn calm() -> Self {
         Self {
@@ -229,7 +230,7 @@ impl Shape {
         }
     }
 
-    /// The shape as the settings of one client describe it.
+    /// Returns the shape as `client` sees it, which differs if the client has the older settings.
     #[must_use]
     pub fn of_client(&self, client: usize) -> Self {
         match self.older.filter(|_| client % 2 == 1) {
@@ -241,7 +242,7 @@ impl Shape {
     /// The lock's configuration.
     ///
     /// # Errors
-    /// [`PlanError`] if no lock can be configured so.
+    /// [`PlanError`] if the core rejects these settings.
     pub fn config(&self) -> Result<Config, PlanError> {
         let bad = |what: &dyn fmt::Display| PlanError::new(format!("the shape is illegal: {what}"));
         let quorum = Quorum::of(self.nodes.into()).map_err(|e| bad(&e))?;
@@ -257,7 +258,7 @@ impl Shape {
         Ok(config.with_retry(self.retries.policy().ok_or_else(|| bad(&"no attempt at all"))?))
     }
 
-    /// Whether a world can be made of it.
+    /// Checks that the simulator can run this shape.
     pub(crate) fn checked(&self) -> Result<(), PlanError> {
         within("nodes", self.nodes.into(), MAX_NODES)?;
         within("clients", self.clients.into(), MAX_CLIENTS)?;
@@ -272,7 +273,7 @@ impl Shape {
         self.config().and(self.of_client(1).config()).map(|_| ())
     }
 
-    /// q = ⌊n/2⌋ + 1, by the harness's own arithmetic.
+    /// Returns ⌊n/2⌋ + 1, computed independently of the code under test.
     #[must_use]
     pub const fn majority(&self) -> usize {
         self.nodes as usize / 2 + 1

@@ -11,7 +11,7 @@ pub(crate) fn simpler(plan: &Plan) -> Vec<Plan> {
     candidates
 }
 
-/// Halves of the faults left out, then quarters, and so on, then each.
+/// Adds plans that omit all faults, each half, each quarter, and so on down to single faults.
 fn fewer_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
     let count = plan.faults.len();
     let mut chunk = count;

@@ -39,7 +39,7 @@ impl Strategy for Plans {
     }
 }
 
-/// A plan, and what is simpler.
+/// A plan that proptest can shrink.
 #[derive(Clone, Debug)]
 pub struct PlanTree(Shrinker<Plan>);
 
@@ -59,7 +59,8 @@ impl ValueTree for PlanTree {
     }
 }
 
-/// Tries the values that are simpler by one step, and goes on from the first that fails, too.
+/// A greedy shrinker: it tries each value that is one step simpler, and continues from the first
+/// that still fails.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Shrinker<T> {

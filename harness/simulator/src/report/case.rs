@@ -18,11 +18,11 @@ pub struct Case {
     pub seed: Option<u64>,
     /// The version of the code.
     pub commit: Option<String>,
-    /// The command that shows it again.
+    /// The command that reproduces the run.
     pub replay: String,
     /// How long it took.
     pub elapsed: Duration,
-    /// How many of everything, and the faults.
+    /// The size of the run, and its faults.
     pub shape: Shape,
     /// The plan as JSON, made as simple as possible, if there is a plan.
     pub plan: Option<String>,
@@ -34,19 +34,19 @@ pub struct Case {
     pub violation: Option<Violation>,
     /// The headline of a report without a violation.
     pub proven: Option<String>,
-    /// The steps in sentences, where there is no history or where these say it better.
+    /// The steps in sentences, for runs whose history is missing or harder to read.
     pub story: Vec<String>,
 }
 
 impl Case {
-    /// The case of a plan that shows a violation. `replay` is the command that shows it again.
+    /// Creates the case of a run with a violation. `replay` is the command that reproduces it.
     #[must_use]
     pub fn of(counterexample: &Counterexample, tier: &str, replay: &str) -> Self {
         let Counterexample { plan, violation, history } = counterexample;
         Self { violation: Some(violation.clone()), ..Self::of_run(plan, history, tier, replay) }
     }
 
-    /// The case of a plan in whose `history` nothing is wrong.
+    /// Creates the case of a run without a violation.
     #[must_use]
     pub fn of_run(plan: &Plan, history: &History, tier: &str, replay: &str) -> Self {
         Self {
@@ -68,14 +68,14 @@ pub enum Axis {
     /// Nanoseconds.
     #[default]
     Time,
-    /// Numbers of steps, times [`STEP`]: only the order means something.
+    /// The number of the step times [`STEP`]. Only the order is meaningful.
     Steps,
 }
 
 pub use crate::model::STEP;
 pub use crate::plan::Effect;
 
-/// How many of everything, and the faults.
+/// The size of a run, and its faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     /// How many nodes.
@@ -94,7 +94,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Of the world of `plan`.
+    /// Returns the shape of `plan`.
     #[must_use]
     pub fn of(plan: &Plan) -> Self {
         let plan::Shape { nodes, clients, resources, .. } = plan.shape;
@@ -109,7 +109,7 @@ impl Shape {
     }
 }
 
-/// Something that went wrong on purpose.
+/// An injected fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Its targets.
@@ -125,7 +125,7 @@ impl Fault {
         Self::new(fault.target, fault.kind, shape.clients, shape.nodes)
     }
 
-    /// Describes a fault of `kind` that strikes `target`, one of so many clients and nodes.
+    /// Describes a fault of `kind` on `target`, in a run with these numbers of clients and nodes.
     #[must_use]
     pub fn new(target: Target, kind: FaultKind, clients: u8, nodes: u8) -> Self {
         let who = match target {

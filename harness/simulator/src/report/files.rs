@@ -25,7 +25,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Those in `folder`, written or not.
+    /// Returns the paths that the files of `case` have in `folder`.
     fn of(folder: &Path, case: &Case) -> Self {
         Self {
             folder: folder.to_owned(),

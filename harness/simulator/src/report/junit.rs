@@ -42,7 +42,7 @@ pub enum CaseResult {
         invariant: String,
         /// A description in one line.
         story: String,
-        /// The command that shows it again.
+        /// The command that reproduces the violation.
         replay: String,
     },
     /// Something was violated that this client does not promise.
@@ -58,7 +58,7 @@ pub enum CaseResult {
 }
 
 impl Outcome {
-    /// That of `case`, with its files, if they are written.
+    /// Creates the outcome of `case`, with `files` as attachments.
     #[must_use]
     pub fn of(case: &Case, files: Option<&Files>) -> Self {
         let told = match &case.violation {

@@ -1,4 +1,4 @@
-//! The artefacts of a run: what is left of a failure for people, for CI, and for a replay.
+//! The artefacts of a run: a timeline for people, a report for CI, and the files for a replay.
 //!
 //! A [`Case`] says what was run, how to run it again, what happened and what is wrong. `write`
 //! (feature `junit`) puts it into one folder:
@@ -6,7 +6,7 @@
 //! | file | what is in it |
 //! | --- | --- |
 //! | `timeline.html` | a picture of the run and every step in words; loads nothing from elsewhere |
-//! | `replay.txt` | the command that shows it again |
+//! | `replay.txt` | the command that reproduces the run |
 //! | `plan.json` | the plan, if there was one |
 //! | `history.jsonl` | everything that happened, one JSON object a line |
 //! | `junit.xml` | the failure as CI systems read it, with the other files attached |
@@ -24,8 +24,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This module writes data. What it looks like is decided in `page/`, in JavaScript that runs as it
-//! is: `history.mjs` reads the events, `timeline.mjs` draws them as SVG, and `page.mjs` is the page
+//! This module only writes data. The JavaScript in `page/`, which needs no build step, renders it:
+//! `history.mjs` reads the events, `timeline.mjs` draws them as SVG, and `page.mjs` builds the page
 //! around the picture.
 
 mod case;
@@ -49,8 +49,7 @@ pub fn timeline_html(case: &Case) -> String {
     page::html(case)
 }
 
-/// Returns what the page is drawn from, as JSON: for a page of yours that calls `show` or `draw` in
-/// `page/`.
+/// Returns the timeline's data as JSON, for your own page that calls `show` or `draw` in `page/`.
 #[must_use]
 pub fn timeline_json(case: &Case) -> String {
     page::json(case, MAX_PAGE_BYTES)

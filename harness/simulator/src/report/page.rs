@@ -1,4 +1,4 @@
-//! The page: static files that draw whatever history they are given, with the history in them.
+//! Builds the timeline page from static files and the history of a case.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,12 +8,12 @@ use serde_json::json;
 use super::{Axis, Case, Effect, Fault};
 use crate::history::{Event, Process, What};
 
-/// No page is larger, unless its texts alone are.
+/// The maximum size of a page. Only events are cut to fit, so very long texts can exceed it.
 pub const MAX_PAGE_BYTES: usize = 300_000;
 
 const SHELL: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-/// In the order in which they need each other.
+/// The page's scripts, each after those that it imports.
 const SCRIPTS: [&str; 3] = [
     include_str!("page/history.mjs"),
     include_str!("page/timeline.mjs"),
@@ -22,18 +22,17 @@ const SCRIPTS: [&str; 3] = [
 
 /// The page of a case.
 pub(super) fn html(case: &Case) -> String {
-    // One script has everything in one scope, so it imports nothing.
+    // The scripts are concatenated into one scope, so their imports must go.
     let is_code = |line: &&str| !line.starts_with("import ");
     let script: Vec<&str> =
         SCRIPTS.iter().flat_map(|script| script.lines()).filter(is_code).collect();
     let page = SHELL.replace("/* page.css */", STYLE).replace("/* page.mjs */", &script.join("\n"));
     let history = json(case, MAX_PAGE_BYTES.saturating_sub(page.len()));
-    // No text can end the element that it is in.
+    // Escape `<`, so that no string can close the script element.
     page.replace("/* history */", &history.replace('<', "\\u003c"))
 }
 
-/// The history of a case for the scripts of the page, with as many events as fit into so many
-/// bytes.
+/// Returns the JSON for the page's scripts, with as many events as fit into `max_bytes`.
 pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     let all = case.history.to_json_lines();
     let lines: Vec<&str> = all.lines().collect();
@@ -92,8 +91,8 @@ fn about(case: &Case, standing: usize, left_out: usize) -> String {
     object[1..object.len() - 1].to_owned()
 }
 
-/// Which events are on the page, if their lines may take `room` bytes: all of them, or those around
-/// the violation, or those with the most faults.
+/// Selects events that fit into `room` bytes: all of them if possible, otherwise those around the
+/// violation, or else the range with the most faults.
 fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
     // Where each line ends.
     let ends: Vec<usize> = lines
@@ -107,7 +106,7 @@ fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
     if total <= room {
         return 0..lines.len();
     }
-    // The rest is for what stands from before.
+    // Reserve a tenth for the earlier events that `standing` selects.
     let room = room / 10 * 9;
     let events = case.history.events();
     let is_fault = |index: &usize| matches!(events[*index].what, What::FaultBegan { .. });
@@ -117,7 +116,7 @@ fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
         first..ends.partition_point(|end| end - begin.min(*end) <= room)
     };
     if let Some(violation) = &case.violation {
-        // Real servers run on after it, but what led to it matters more.
+        // Live runs continue after a violation, but the events before it get most of the room.
         let until = events.partition_point(|event| event.time <= violation.time);
         let seen = ends[..until].last().copied().unwrap_or(0);
         let first = ends.partition_point(|end| end + room / 4 * 3 < seen);
@@ -127,8 +126,8 @@ fn excerpt(case: &Case, lines: &[&str], room: usize) -> Range<usize> {
     faults.iter().map(|fault| from(*fault)).max_by_key(count).unwrap_or_else(|| from(0))
 }
 
-/// Which of the events say how things stand after them: the last ones about each key, lock,
-/// process, clock and fault.
+/// Returns the indices of the events that define the final state: the last one about each key,
+/// lock, process, clock and fault.
 fn standing(events: &[Event]) -> Vec<usize> {
     let mut last: BTreeMap<(Process, &str, u16), usize> = BTreeMap::new();
     for (index, Event { process, what, .. }) in events.iter().enumerate() {
@@ -138,7 +137,7 @@ fn standing(events: &[Event]) -> Vec<usize> {
             What::Extended { .. } => ("extension", 0),
             What::Key { resource, .. } => ("key", resource.into()),
             What::Quarantined { .. } => ("quarantine", 0),
-            // A crash ends a lease, so a restart must not take its place.
+            // A crash ends a lease, so it must stay even if a restart follows.
             What::Crashed => ("crash", 0),
             What::Restarted => ("restart", 0),
             What::Hung => ("hang", 0),

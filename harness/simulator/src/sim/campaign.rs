@@ -1,4 +1,4 @@
-//! Many seeds over many cores.
+//! Runs many seeds in parallel.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
@@ -30,8 +30,8 @@ pub struct Campaign {
     pub jobs: usize,
     /// The invariants to check, where they can hold.
     pub checked: Invariants,
-    /// No seed is begun after this time. Where it ends the campaign, how many seeds were run, and
-    /// so the hash, depends on the machine.
+    /// The time after which no new seed starts. If this limit ends the campaign, the number of runs
+    /// and the hash depend on the machine.
     pub max_time: Option<Duration>,
 }
 
@@ -52,22 +52,23 @@ pub struct Report {
     pub simulated: u128,
     /// How long it took.
     pub elapsed: Duration,
-    /// Of all histories; the same for any number of jobs.
+    /// The hash of all histories, which does not depend on the number of jobs.
     pub hash: u64,
-    /// The situations that runs have met, and how many have met just these.
+    /// For each set of situations, the number of runs that reached exactly that set.
     pub coverage: HashMap<Coverage, u64>,
-    /// By seed, lowest first.
+    /// The lowest seed that failed, if any, with its violation.
     pub failures: Vec<(u64, Violation)>,
 }
 
 /// The verdict on a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing was violated, and everything that has to happen sometimes did.
+    /// Nothing was violated, and each required situation occurred.
     Valid,
     /// Something was violated.
     Violated,
-    /// Nothing was violated, but these did not happen, so the run proves little.
+    /// Nothing was violated, but these required situations never occurred, so the run proves
+    /// little.
     Unknown(Vec<Situation>),
 }
 
@@ -118,8 +119,8 @@ impl Report {
 }
 
 impl Campaign {
-    /// The first `seeds` seeds of `profile`, all invariants, on all cores, up to the first
-    /// violation.
+    /// Creates a campaign that checks all invariants for the first `seeds` seeds of `profile`. It
+    /// uses all cores, and stops at the first violation.
     #[must_use]
     pub const fn new(profile: Profile, seeds: u64) -> Self {
         Self {
@@ -133,19 +134,20 @@ impl Campaign {
         }
     }
 
-    /// Runs it against the protocol that ships. Debug builds of other crates use the optimized code
-    /// of this one.
+    /// Runs the campaign against Redlatch's protocol. Unlike [`run`](Self::run), this is not
+    /// generic, so debug builds of other crates use this crate's optimized code.
     pub fn run_shipped(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
         self.run(&Sessions::default(), progress)
     }
 
-    /// Runs it against the client for Rust, likewise.
+    /// Runs the campaign against the Rust client, also with this crate's optimized code.
     #[cfg(feature = "client")]
     pub fn run_native(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
         self.run(&crate::client::Native::default(), progress)
     }
 
-    /// Runs it. `progress` hears, from any thread, how many more seeds were run.
+    /// Runs the campaign. Each thread calls `progress` with the number of seeds that it has just
+    /// finished.
     pub fn run<S: System + Sync>(&self, system: &S, progress: impl Fn(u64) + Sync) -> Report {
         let began = Instant::now();
         let cores = || thread::available_parallelism().map_or(1, usize::from);
@@ -203,7 +205,7 @@ impl Campaign {
     }
 
     fn run_one<S: System>(&self, system: &S, plan: &Plan, report: &mut Report) -> bool {
-        // A drawn plan always makes a world; the tests see to that.
+        // Drawn plans are always valid, which the tests check.
         let Ok(outcome) = World::run(system, plan, self.checked) else { return false };
         report.runs += 1;
         report.events += outcome.events;

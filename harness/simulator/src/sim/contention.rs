@@ -1,8 +1,8 @@
-//! Many workers that want one lock: how much of the time is work, and how fairly it is shared.
+//! Measures throughput and fairness when many workers contend for one lock.
 //!
 //! Nothing fails here, except that some nodes may hang. Each worker acquires, holds, releases, and
 //! acquires again as soon as a majority has confirmed the release. As in the drivers, each acquire
-//! has a lock of its own, and an earlier one tidies up beside it.
+//! uses a new `Lock`, while the previous one finishes its cleanup.
 
 use redlatch_core::{
     Command, CommandId, Config, ConfigError, Event, Instant, Lock, NodeClock, NodeId, Op,
@@ -13,9 +13,9 @@ use crate::dice::{fate, part};
 use crate::sim::Schedule;
 use redlatch_node::{Cell, Nonce, Notified, correct_proposal};
 
-/// Room for a node's queue: the largest crowd, and a reservation for each.
+/// The capacity of a node's queue: two entries for each worker.
 const ROOM: usize = 2 * MAX_WORKERS;
-/// The most workers.
+/// The maximum number of workers.
 pub const MAX_WORKERS: usize = 64;
 const NODES: usize = 5;
 const HOSTS: usize = 2;
@@ -24,16 +24,16 @@ const TTL_MS: u64 = 10_000;
 const EPOCH_MS: u64 = 1_790_000_000_000;
 const SECOND: u64 = 1_000_000_000;
 
-/// Workers, and what they meet.
+/// The parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Workers {
     /// 1 to [`MAX_WORKERS`].
     pub workers: usize,
-    /// Nanoseconds of work in each section.
+    /// Nanoseconds of work in each critical section.
     pub hold: u64,
     /// Nanoseconds that a message takes, give or take a tenth.
     pub one_way: u64,
-    /// Up to so many more nanoseconds, as on a machine that is busy with something else.
+    /// The maximum extra delay of a message in nanoseconds, as on a busy machine.
     pub delay: u64,
     /// Whether they wait in the queues of the nodes.
     pub queues: bool,
@@ -41,14 +41,14 @@ pub struct Workers {
     pub hung: usize,
     /// The workers are on two hosts. The clock of the second is behind by so many milliseconds.
     pub behind: u64,
-    /// Whether hosts correct their clocks by what the nodes tell them.
+    /// Whether hosts correct their clocks with the times that nodes report.
     pub corrects_clocks: bool,
-    /// Seconds, after a second that is not counted.
+    /// The duration of the measurement in seconds, after one second of warm-up.
     pub seconds: u64,
 }
 
 impl Workers {
-    /// So many workers with a millisecond of work, on nodes a fifth of a millisecond away.
+    /// Creates parameters for `workers` workers, with 1 ms of work and a round trip of 0.2 ms.
     #[must_use]
     pub const fn of(workers: usize) -> Self {
         Self {
@@ -70,7 +70,7 @@ impl Workers {
         self.hold + 4 * self.one_way
     }
 
-    /// Lets them work.
+    /// Runs the measurement.
     ///
     /// # Errors
     /// [`ConfigError`] if the core refuses the lock's configuration.
@@ -86,14 +86,13 @@ impl Workers {
 /// The outcome.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Measured {
-    /// Sections in a second.
+    /// Critical sections per second.
     pub sections: f64,
-    /// The share of the time in which, but for waiting, nobody could have done more: sections times
-    /// what one takes when nobody is in the way.
+    /// The throughput as a fraction of that of one worker without contention.
     pub share: f64,
-    /// The longest wait for the lock, in shares of one round of all workers.
+    /// The longest wait for the lock, divided by the time in which each worker has one turn.
     pub longest_wait: f64,
-    /// The fewest turns of a worker by the most.
+    /// The fewest turns of any worker, divided by the most.
     pub evenness: f64,
     /// Commands sent for each section, by all workers.
     pub commands: f64,
@@ -101,11 +100,12 @@ pub struct Measured {
 
 #[derive(Debug)]
 enum Due {
-    /// A worker, whose number comes in place of a lock's, acquires for the first time.
+    /// A worker acquires for the first time. This event has the worker's number instead of a
+    /// lock's.
     Begin,
     /// A command arrives at its node.
     Command(Command),
-    /// A node's reply arrives, with the node's time if it tells it.
+    /// A node's reply arrives, with the node's time if the reply includes it.
     Reply(CommandId, Reply, Option<u64>),
     Notification(NodeId),
     Timer,
@@ -124,7 +124,7 @@ struct Worker {
     acquires: u64,
 }
 
-/// The lock of one acquire. It goes on when the worker has released it, until it has tidied up.
+/// The lock of one acquire. After its release, it runs until its cleanup is done.
 #[derive(Debug)]
 struct Acquired {
     worker: usize,
@@ -192,7 +192,7 @@ impl Simulation {
         let section = self.options.section() as f64;
         let turns = || self.workers.iter().map(|worker| worker.turns);
         let waits = self.workers.iter().map(|worker| {
-            // Clients that still wait have waited for so long at least.
+            // Waits that have not ended yet count too.
             let is_waiting = self.locks[worker.lock].lock.lease().is_none();
             let waiting = if is_waiting { self.schedule.now() - worker.since } else { 0 };
             worker.longest_wait.max(waiting)
@@ -207,7 +207,7 @@ impl Simulation {
         }
     }
 
-    /// Sends a message, which takes about as long as each does.
+    /// Sends a message with a random latency.
     fn send(&mut self, lock: usize, due: Due) {
         self.messages += 1;
         let Workers { one_way, delay, .. } = self.options;
@@ -308,7 +308,7 @@ impl Simulation {
                 self.workers[worker].turns += 1;
                 self.acquire(worker);
             }
-            // A minute is more than any of them needs to wait.
+            // Not expected, because workers wait for up to a minute.
             Some(Event::Failed { .. } | Event::Lost { .. }) => self.acquire(worker),
             Some(Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. }) | None => {}
         }

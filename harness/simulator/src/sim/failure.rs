@@ -1,4 +1,4 @@
-//! One plan, checked; and what there is to say when it fails.
+//! Checks one plan, and describes its failure.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::system::System;
 /// Why a plan did not pass.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// No world can be made of it.
+    /// The plan is invalid.
     Plan(PlanError),
     /// Something was violated.
     Violated(Box<Counterexample>),
@@ -30,7 +30,7 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    /// The same violation, of a plan that is as simple as possible.
+    /// Returns the simplest counterexample that shrinking finds for the same invariant.
     #[must_use]
     pub fn shrunk<S: System>(&self, system: &S, checked: Invariants) -> Self {
         let plan = shrink(system, &self.plan, self.violation.invariant, checked);
@@ -63,8 +63,8 @@ pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
     check_only(plan, system, Invariants::ALL)
 }
 
-/// As [`check`], for some of the invariants: a lock without fences, say, or one that does not tell
-/// of its loss in time, may still exclude.
+/// Like [`check`], but checks only some invariants. For example, a lock that has no fences, or
+/// reports losses late, can still be checked for exclusion.
 ///
 /// # Errors
 /// [`Failure`], with the history, if one is violated.
@@ -83,7 +83,7 @@ pub fn check_only<S: System>(
 /// Runs `plan` and keeps the history, violation or not.
 ///
 /// # Errors
-/// [`PlanError`] if no world can be made of the plan.
+/// [`PlanError`] if the plan is invalid.
 pub fn replay<S: System>(
     plan: &Plan,
     system: &S,

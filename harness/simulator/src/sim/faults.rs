@@ -11,7 +11,7 @@ use crate::system::{Client, Node, System};
 /// The rate of a clock that stands still.
 const STILL: i64 = -1_000_000;
 
-/// How much later than usual anything may happen because of `fault`, after it has ended.
+/// Returns the longest delay that `fault` can still cause after it has ended, in nanoseconds.
 pub(super) fn setback(fault: &Fault) -> u64 {
     if let FaultKind::Jump { by_us } = fault.kind {
         by_us.min(0).unsigned_abs().saturating_mul(1_000)
@@ -175,7 +175,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Something happened to what the node has; `before` it had this.
+    /// Records that a fault may have changed a node's data from `before`, and rechecks all holders.
     fn data_changed(&mut self, node: usize, before: [S::Node; MAX_RESOURCES]) {
         for (resource, before) in before.iter().enumerate().take(self.settings.resources) {
             let now = self.now();

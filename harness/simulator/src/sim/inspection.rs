@@ -15,7 +15,7 @@ use crate::system::{Node, System};
 pub(super) struct Inspection {
     number: u64,
     client: usize,
-    /// Later answers do not count.
+    /// The deadline for answers.
     ends: TrueTime,
     sightings: [Option<Sighting>; MAX_NODES],
 }
@@ -53,7 +53,7 @@ impl<S: System> World<'_, S> {
         self.schedule.add(ends, Due::Inspection(Inspect::Ends));
     }
 
-    /// Lets the question to a node leave, or its answer. Returns whether it arrives in time.
+    /// Sends the request to a node, or its answer back. Returns whether it arrives in time.
     fn carry_inspection(&mut self, node: usize, is_answer: bool) -> bool {
         let Inspection { number, client, ends, .. } = self.inspection;
         let what = topic::INSPECTION | node as u64 | u64::from(is_answer) << 8;

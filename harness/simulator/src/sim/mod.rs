@@ -5,7 +5,7 @@
 //! and drift, and a resource that the lock is to guard. Nothing in it is random but the plan; equal
 //! plans give equal histories.
 //!
-//! [`check`] runs one plan, [`Campaign`] runs many, and [`shrink()`] makes one that fails simple.
+//! [`check`] runs one plan, [`Campaign`] runs many, and [`shrink()`] simplifies a plan that fails.
 //!
 //! # A lock of one's own
 //!

@@ -1,4 +1,4 @@
-//! Messages: how they leave, what becomes of them, and what happens where they arrive.
+//! Sends, delays, drops and delivers messages.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Nonce, Notified, is_reservation, reservation};
@@ -16,13 +16,12 @@ use crate::system::{Client, Input, Node, Request, System};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub(super) impairment: Impairment,
-    /// When the latest request arrives, and the latest reply. A few connections have an order of
-    /// their own.
+    /// The arrival times of the latest request and the latest reply, for each connection modulo 4.
     last_arrivals: [[TrueTime; 2]; 4],
     /// The last token whose release the node carried out.
     released: Option<Token>,
-    /// The last token whose acquire the node may have accepted when the client did not wait for the
-    /// answer any more.
+    /// The token of the last acquire that the node may have accepted after the client stopped
+    /// waiting for the answer.
     pub(super) unanswered: Option<Token>,
 }
 
@@ -46,7 +45,8 @@ pub(super) struct Message<R> {
     /// `None` on the way to the node.
     reply: Option<Reply>,
     number: u32,
-    /// Identifies it among the client's messages, whatever else happens: see [`fate`].
+    /// The input to [`fate`] for this message. Unlike `number`, it does not depend on other
+    /// clients.
     identity: (u64, u64),
     client: u8,
     node: u8,
@@ -54,12 +54,12 @@ pub(super) struct Message<R> {
     pub(super) asked: Asked,
     /// The run of the client's process that sent it.
     run: u16,
-    /// The reading of the client's clock then.
+    /// The time of sending, on the client's clock.
     sent: u64,
     /// Whether it is one of two copies.
     is_twice: bool,
-    /// After all faults are over, a proxy repeats each request: this is the first copy, whose reply
-    /// is lost.
+    /// Whether this is the first copy of a request that a proxy repeats in [`Stage::Lone`]. Its
+    /// reply is lost.
     is_repeated: bool,
     /// Whether the reply is an error, because the node denies access.
     is_denied: bool,
@@ -76,7 +76,7 @@ pub(super) struct Notification {
 }
 
 impl<S: System> World<'_, S> {
-    /// Lets a request leave.
+    /// Sends a request, which the network may duplicate.
     pub(super) fn send(&mut self, client: usize, node: usize, request: &S::Request) {
         let asked = request.asked();
         let token = TokenName::of(&request.token());
@@ -129,7 +129,7 @@ impl<S: System> World<'_, S> {
             && happens(fate(self.settings.seed, what, which), 3, permille)
     }
 
-    /// Decides when a message arrives at the node or, with its reply, at the client, if it does.
+    /// Schedules the arrival of a request or a reply, or drops it.
     fn carry(&mut self, message: &Message<S::Request>) {
         let (client, node) = (usize::from(message.client), usize::from(message.node));
         let is_reply = message.reply.is_some();
@@ -165,8 +165,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// How long a message is under way before it is put in order, while faults last; `None` if it
-    /// is lost.
+    /// Returns the delay of a message during [`Stage::Chaos`], before any ordering, or `None` if
+    /// the message is lost.
     pub(super) fn delay(
         &self,
         client: usize,
@@ -198,14 +198,15 @@ impl<S: System> World<'_, S> {
         Some(delay)
     }
 
-    /// One way without faults, so short that a client can connect and be answered within its node
-    /// timeout.
+    /// Returns a one-way latency without faults. It is short enough for a client to connect and get
+    /// an answer within its node timeout.
     fn calm_latency(&self, luck: u64) -> u64 {
         let latency = self.settings.latency.min(self.settings.node_timeout / 32);
         latency / 2 + part(luck, 0, latency)
     }
 
-    /// At least `delay`, and after all that left before in this direction.
+    /// Increases `delay` so that the message arrives after all earlier ones on its connection and
+    /// in its direction.
     fn in_order(&mut self, message: &Message<S::Request>, delay: u64) -> u64 {
         let now = self.now();
         let link = &mut self.links[usize::from(message.client)][usize::from(message.node)];
@@ -266,8 +267,7 @@ impl<S: System> World<'_, S> {
         let (before, guard_before) = (target.data.cells[resource], target.data.guard);
         let owner = before.owner(wall);
         let mut notified = None;
-        // Where messages are lost, so is the subscription of a client now and then, and it does not
-        // know it yet.
+        // On a lossy network, a client sometimes loses its subscription without knowing it yet.
         let is_lost = self.settings.network.loss_permille > 0 && part(luck, 3, 16) == 0;
         let clients = &self.clients;
         let mut notify = |nonce: &Nonce| {
@@ -321,8 +321,8 @@ impl<S: System> World<'_, S> {
             if fence < before.fence() {
                 self.checker.check_fence_fall(&self.cluster, resource, now);
             }
-            // A belief can only suffer where a key is taken away or will go earlier than before. A
-            // node that was kept from voting is checked again when it votes.
+            // A holder can lose its backing only if an existing key is deleted or shortened. A
+            // quarantined node is rechecked when its quarantine ends.
             if owner.is_some() {
                 self.recheck_all(resource);
             }
@@ -350,7 +350,7 @@ impl<S: System> World<'_, S> {
         self.note_node(node, What::Fence { resource, fence });
     }
 
-    /// Notes a release that comes before the acquire that it is to undo.
+    /// Records in the coverage when a release arrives before the acquire that it should undo.
     fn mark_overtaking_release(&mut self, client: usize, node: usize, asked: Asked, token: Token) {
         let link = &mut self.links[client][node];
         match asked {
@@ -362,8 +362,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Lets a notification leave. It is not on the connection on which requests are answered, so it
-    /// keeps no order with replies.
+    /// Sends a notification. It uses a separate connection, so it can overtake replies, or fall
+    /// behind them.
     fn notify(&mut self, node: usize, client: usize, nonce: Nonce) {
         let token = TokenName::of(&reservation(&nonce));
         self.note_node(node, What::Calls { token });

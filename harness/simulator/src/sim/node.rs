@@ -1,4 +1,4 @@
-//! A node of the world: what it keeps, its wall clock, its restart guard, and how it forgets.
+//! A simulated node: its data, its wall clock, its restart guard, and the ways it loses data.
 
 use redlatch_core::{Reply, Token};
 
@@ -27,7 +27,7 @@ impl<N: Node> Data<N> {
 #[derive(Debug)]
 pub(crate) struct SimNode<N> {
     pub(crate) clock: Clock,
-    /// How far off the clock is without a fault.
+    /// The clock's drift without a fault.
     pub(crate) ppm: i64,
     pub(crate) data: Data<N>,
     synced: Data<N>,
@@ -77,7 +77,7 @@ impl<N: Node> SimNode<N> {
         self.clock.read(now) / 1_000_000
     }
 
-    /// Notes what is on disk, before something changes.
+    /// Writes the data to the simulated disk if a sync is due. Call it before changing the data.
     pub(crate) fn sync(&mut self, now: TrueTime) {
         if now >= self.next_sync {
             self.synced = self.data;
@@ -85,7 +85,7 @@ impl<N: Node> SimNode<N> {
         }
     }
 
-    /// Carries out `request` as the scripts do: the guard first (R16).
+    /// Runs `request` as the scripts do, checking the restart guard first (R16).
     pub(crate) fn execute<R: Request>(
         &mut self,
         now: TrueTime,
@@ -113,7 +113,7 @@ impl<N: Node> SimNode<N> {
             Script::StopsWithin => {
                 let had_owner = cell.owner(wall).is_some();
                 let _ = cell.apply(wall, request, notify);
-                // The number is written before the key.
+                // The script stops after writing the fence number, and before writing the key.
                 if request.asked() == Asked::Acquire && !had_owner {
                     cell.drop_key();
                 }
@@ -122,7 +122,7 @@ impl<N: Node> SimNode<N> {
         }
     }
 
-    /// The process dies; `keep` says what is there when it comes back, as another run.
+    /// Kills the process. It restarts with a new run id, and with the data that `keep` selects.
     pub(crate) fn crash(&mut self, now: TrueTime, keep: Keep) {
         self.sync(now);
         self.run += 1;
@@ -134,7 +134,7 @@ impl<N: Node> SimNode<N> {
         self.down += 1;
     }
 
-    /// Everything is forgotten, and the process runs on.
+    /// Deletes all data, while the process keeps running.
     pub(crate) fn flush(&mut self) {
         self.reset_to(self.data.emptied());
     }
@@ -146,7 +146,7 @@ impl<N: Node> SimNode<N> {
         }
     }
 
-    /// A replica stops to follow.
+    /// Stops replication, so that the replica keeps the current data.
     pub(crate) const fn lag(&mut self) {
         self.replica = self.data;
     }
@@ -166,15 +166,15 @@ impl<N: Node> SimNode<N> {
         self.down > 0 || self.data.guard.is_quarantined(self.wall(at), self.run)
     }
 
-    /// When `owner` loses the key, if nothing but time passes: searched for, as only the cell knows
-    /// when the key expires.
+    /// Returns when the key of `owner` expires if no command changes it. This takes a search,
+    /// because a [`Node`] need not report expiry times.
     pub(crate) fn key_expires_at(&self, resource: usize, owner: &Token, now: TrueTime) -> TrueTime {
         const DAY: u64 = 86_400_000_000_000;
         let cell = &self.data.cells[resource];
         first_time(now, now + DAY, |at| cell.owner(self.wall(at)) != Some(*owner))
     }
 
-    /// Does what the first acquire after a restart does.
+    /// Starts the quarantine if the node needs one, as the first acquire after a restart does.
     pub(crate) fn begin_quarantine(&mut self, now: TrueTime, max_ttl: u64) {
         let _ = self.data.guard.check(self.wall(now), self.run, max_ttl);
     }
@@ -185,13 +185,13 @@ impl<N: Node> SimNode<N> {
     }
 }
 
-/// How a script goes.
+/// How far a script runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Script {
     Runs,
-    /// An error, and nothing is done.
+    /// The script fails before it changes anything.
     StopsBefore,
-    /// An error, and half of it is done.
+    /// The script fails after some of its writes.
     StopsWithin,
 }
 

@@ -1,4 +1,4 @@
-//! Requests and nodes for locks that get along with plain Redis commands and two little scripts.
+//! Requests and nodes for locks that need only plain Redis commands and two small scripts.
 
 use std::time::Duration;
 
@@ -27,19 +27,19 @@ pub enum PlainRequest {
     },
     /// Compare, then `PEXPIRE key ttl`.
     ExpireIfMine {
-        /// Who must be in the key.
+        /// The value that the key must have.
         token: Token,
         /// How long it lives from now on.
         ttl: Ttl,
     },
     /// Compare, then `DEL key`.
     DeleteIfMine {
-        /// Who must be in the key.
+        /// The value that the key must have.
         token: Token,
     },
     /// `DEL key`, whichever client has it.
     Delete {
-        /// Who sends it.
+        /// The sender's token.
         token: Token,
     },
 }

@@ -1,4 +1,4 @@
-//! After the horizon nothing fails any more, and progress is demanded: I9, I10, I11.
+//! The stages after all faults have ended, which check progress and cleanup (I9, I10, I11).
 //!
 //! ```text
 //! Chaos ──▶ Contend ──▶ Drain ──▶ Settle ──▶ Lone ──▶ Hung ──▶ Lockstep ──▶ Last ──▶ Done
@@ -15,8 +15,8 @@ use crate::sim::settings::{RESERVATION, Settings};
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// How many attempts clients in lockstep may lose, each, before one wins. If each attempt fails
-/// with probability 0.8, all do with one of 10^38.
+/// The maximum number of failed attempts per client in lockstep. If each attempt fails with
+/// probability 0.8, the chance that all fail is below 10^-38.
 const LOCKSTEP_ATTEMPTS: u32 = 400;
 
 const TIED: &str = "clients that began at the same time keep each other from the lock";
@@ -31,7 +31,7 @@ pub(super) enum Stage {
     Contend,
     /// No client acquires any more, and all must become idle.
     Drain,
-    /// Time passes, until no key may be left.
+    /// Time passes until every key must have expired.
     Settle,
     /// One client acquires a free lock, through a proxy that sends everything twice.
     Lone,
@@ -46,13 +46,13 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// Whether workers acquire, on their own or when they are hurried.
+    /// Whether workers may acquire in this stage.
     pub(super) const fn may_acquire(self) -> bool {
         !matches!(self, Self::Drain | Self::Settle | Self::Last | Self::Done)
     }
 
-    /// The longest pause of a worker between two acquires; `None` if it acquires only when it is
-    /// hurried.
+    /// Returns the longest pause of a worker between two acquires, or `None` if it acquires only
+    /// after a call of `World::hurry`.
     pub(super) fn max_pause(self, settings: &Settings) -> Option<u64> {
         match self {
             Self::Chaos => Some(settings.think),
@@ -62,7 +62,7 @@ impl Stage {
         }
     }
 
-    /// When to acquire: in lockstep, all clients at the same times.
+    /// In lockstep, rounds the time of an acquire up, so that all clients acquire together.
     pub(super) fn align(self, at: u64, settings: &Settings) -> u64 {
         if self == Self::Lockstep { at.next_multiple_of(settings.ttl) } else { at }
     }
@@ -74,7 +74,7 @@ impl Stage {
 }
 
 impl<S: System> World<'_, S> {
-    /// The time of a stage is up.
+    /// Handles the deadline of a stage.
     pub(super) fn stage_is_over(&mut self, stage: Stage) {
         if stage != self.stage {
             return;
@@ -88,7 +88,7 @@ impl<S: System> World<'_, S> {
             Stage::Settle => {
                 self.demand_no_key(0, "though no client wants the lock for more than a ttl");
                 if self.settings.queues && !self.overtime {
-                    // A client that is gone stays in queues for as long as they are kept.
+                    // A crashed client stays in the queues until they expire.
                     self.extend_stage(2 * QUEUE_MS * 1_000_000 + self.settings.setbacks);
                 } else {
                     self.enter(Stage::Lone);
@@ -97,7 +97,7 @@ impl<S: System> World<'_, S> {
             Stage::Lone if self.progressed == 0 => {
                 self.demand_progress("a free lock is not granted in time");
             }
-            // It was granted, and released at once: that takes no longer than the grant.
+            // The lock was granted in time. Allow extra time for its release.
             Stage::Lone if !self.overtime => self.extend_stage(4 * self.settings.node_timeout),
             Stage::Lone => self.demand_idle(),
             Stage::Hung => self.demand_progress(
@@ -158,7 +158,7 @@ impl<S: System> World<'_, S> {
         } else if stage == Stage::Lone {
             self.hurry(seed % self.clients.len());
         } else if stage == Stage::Hung {
-            // A minority of those that each client knows, another one for each seed.
+            // Hang a minority even of the shortest node list. The seed selects the nodes.
             let known = |client| self.settings.config(client).quorum().nodes().len();
             let hung = (known(0).min(known(1)) - 1) / 2;
             let nodes = self.cluster.nodes.len();
@@ -176,10 +176,10 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// The lock was granted.
+    /// Counts a grant as progress in the current stage.
     pub(super) fn stage_granted(&mut self, client: usize) {
         let winner = &self.clients[client];
-        // An acquire that began before may have left out nodes that are well again.
+        // An acquire that began during the faults may have skipped nodes that have since recovered.
         if winner.acquires > winner.acquires_before {
             self.progressed |= 1 << client;
         }
@@ -201,7 +201,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Goes on to the next stage when this one has what it wants.
+    /// Enters the next stage if the current one has reached its goal.
     pub(super) fn advance_stage(&mut self) {
         match self.stage {
             Stage::Contend if self.progressed == (1 << self.clients.len()) - 1 => {
@@ -216,7 +216,7 @@ impl<S: System> World<'_, S> {
                 self.enter(Stage::Hung);
             }
             Stage::Hung if self.progressed > 0 => {
-                // The release is still under way; a node that was hung takes it now.
+                // Resume the hung nodes, so that they receive the release.
                 self.cluster.nodes.iter_mut().for_each(|node| node.hung = false);
                 let can_tie = self.is_lockstep_possible();
                 self.enter(if can_tie { Stage::Lockstep } else { Stage::Last });
@@ -262,7 +262,7 @@ impl<S: System> World<'_, S> {
         self.demand(Invariant::Progress, story);
     }
 
-    /// The run does not end by itself.
+    /// Reports a violation of termination, and ends the run.
     pub(super) fn demand_end(&mut self, story: &str) {
         self.demand(Invariant::Termination, story);
     }
@@ -275,8 +275,8 @@ impl<S: System> World<'_, S> {
         self.demand_end(&story);
     }
 
-    /// No node has a key; or (`since` 1) none of an acquire since all faults are over, but for
-    /// those that are reserved for waiters of before whose clients are gone.
+    /// Reports a violation if a node still has a key. If `since` is 1 instead of 0, this ignores
+    /// reservations, and keys of acquires that began before the faults ended.
     fn demand_no_key(&mut self, since: u32, why: &str) {
         for node in 0..self.cluster.count() {
             for resource in 0..self.settings.resources {
@@ -306,8 +306,8 @@ impl<S: System> World<'_, S> {
         self.clients.len().div_ceil(self.settings.resources)
     }
 
-    /// In lockstep, client c is first at node c, and so on around: each way takes exactly as long
-    /// each time, so that only jitter can break a tie.
+    /// Returns the latency in lockstep, where each rival is the first to reach different nodes.
+    /// Latencies are constant, so only the lock's jitter can break a tie.
     pub(super) fn lockstep_latency(&self, client: usize, node: usize) -> u64 {
         let rivals = self.rivals();
         let latency = self.settings.latency.min(self.settings.node_timeout / 16);

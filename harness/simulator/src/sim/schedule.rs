@@ -1,4 +1,4 @@
-//! Virtual time, and what is going to happen in it.
+//! Virtual time and its queue of events.
 
 use crate::clock::TrueTime;
 
@@ -33,7 +33,7 @@ pub struct Schedule<E> {
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     at: TrueTime,
-    /// In `events`, which are not moved while others come and go.
+    /// The index in `events`, which stays the same while other events are added and removed.
     place: u32,
 }
 

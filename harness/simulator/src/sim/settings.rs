@@ -12,7 +12,7 @@ use crate::system::{Environment, System};
 pub(super) const RESERVATION: u64 = RESERVATION_MS * 1_000_000;
 /// How long clients may take to connect again when all faults are over, in nanoseconds.
 const CONNECTING: u64 = 3_000_000_000;
-/// The most waiters of a queue whose clients are gone.
+/// The maximum number of crashed clients' waiters in one queue.
 const MAX_GONE_WAITERS: u64 = 8;
 
 /// The plan's numbers in the units of the world: times are nanoseconds.
@@ -20,12 +20,13 @@ const MAX_GONE_WAITERS: u64 = 8;
 pub(super) struct Settings {
     pub(super) seed: u64,
     pub(super) resources: usize,
-    /// Of clients with even and with odd numbers.
+    /// The configurations of clients with even and with odd numbers.
     configs: [Config; 2],
     pub(super) horizon: u64,
     pub(super) ttl: u64,
     pub(super) node_timeout: u64,
-    /// For how long the restart guard should keep a node from voting, and for how long it does.
+    /// The correct length of a quarantine. Nodes use `quarantine_ms`, which a planted bug may
+    /// shorten.
     pub(super) guard: u64,
     pub(super) quarantine_ms: Option<u64>,
     pub(super) environment: Environment,
@@ -42,9 +43,9 @@ pub(super) struct Settings {
     pub(super) work: plan::Work,
     pub(super) think: u64,
     pub(super) hold: u64,
-    /// How long the world may take to settle when all faults are over: far more than it should.
+    /// A generous timeout for the world to recover after all faults have ended.
     pub(super) patience: u64,
-    /// How much longer than true time anything that is measured by some clock may take, at most.
+    /// The total delay that faults can still cause after they have ended.
     pub(super) setbacks: u64,
     /// How long a writer that has given up may keep readers out (R19).
     pub(super) wanted: u64,
@@ -65,15 +66,15 @@ impl Settings {
         let (latency, think) = (u64::from(network.latency_us) * 1_000, ms(work.think_ms));
         let guard = ms(shape.restart_guard_ms.unwrap_or(0));
         let setbacks: u64 = plan.faults.iter().map(setback).sum();
-        // Waiters in queues ask less often, and each that is gone has the key reserved for it once.
+        // Queued waiters retry less often, and each crashed waiter wastes one reservation.
         let (delays, reserved) =
             if shape.queues { (5, MAX_GONE_WAITERS * RESERVATION) } else { (1, 0) };
         let retry = ms(shape.retries.delay_max_ms) * delays + node_timeout + think;
         // Half of the worlds with queues have pollers, and one in eight of these has no listener.
         let pollers = (shape.queues && plan.seed % 4 >= 2 && clocks_agree(plan))
             .then(|| if plan.seed % 32 >= 30 { u64::MAX } else { mix(plan.seed) });
-        // Half of the pollers, and of the clients without queues, are behind HTTP, where each
-        // command costs something.
+        // Half of the pollers, and half of the clients without queues, have a budget of commands,
+        // as over HTTP.
         let max_commands = (plan.seed % 4 >= if shape.queues { 3 } else { 2 }).then_some(40);
         Ok(Self {
             seed: plan.seed,
@@ -131,8 +132,8 @@ fn clocks_agree(plan: &Plan) -> bool {
     plan.shape.clocks.wall_skew_ms <= 1_000 && !plan.faults.iter().any(|fault| is_far(fault.kind))
 }
 
-/// Whether the delays between attempts, whose ceiling doubles with each, come to differ by more
-/// than a few round trips before the last one.
+/// Whether retry delays can differ by several round trips before the attempts run out. Their upper
+/// bound doubles with each attempt.
 fn can_break_ties(shape: &Shape, max_commands: Option<u32>) -> bool {
     let Retries { max_attempts, wait_ms, delay_min_ms, delay_max_ms } = shape.retries;
     // Each attempt may cost three commands to each node.

@@ -5,14 +5,14 @@ use crate::plan::{Plan, simpler};
 use crate::sim::world::World;
 use crate::system::System;
 
-/// The most runs that shrinking one plan may take; each takes a millisecond or two.
+/// The maximum number of runs for shrinking one plan; each takes a millisecond or two.
 const MAX_RUNS: u32 = 4_000;
 
-/// The simplest plan that was found to violate the same `invariant` as `plan` does: faults left
-/// out, shortened, the shape simplified, one step at a time until no step is possible.
+/// Returns the simplest plan found that still violates `invariant`. Shrinking removes faults,
+/// shortens them and simplifies the shape, one step at a time.
 ///
-/// Every fate depends on the seed and on what it is the fate of, so what is left of the plan goes
-/// on as it did.
+/// Each random choice depends only on the seed and the identity of its event, so removing one part
+/// of a plan leaves the choices for the rest unchanged.
 #[must_use]
 pub fn shrink<S: System>(
     system: &S,

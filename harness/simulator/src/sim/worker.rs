@@ -12,7 +12,7 @@ use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, EPOCH, World, topic};
 use crate::system::{Client, Input, Outbox, Request, System};
 
-/// The most steps of one hold.
+/// The maximum number of steps while a worker holds a lock.
 const MAX_STEPS: u64 = 4;
 
 /// A client's process.
@@ -20,7 +20,7 @@ const MAX_STEPS: u64 = 4;
 pub(super) struct SimClient<L> {
     pub(super) lock: L,
     pub(super) clock: Clock,
-    /// How far off the clock is without a fault.
+    /// The clock's drift without a fault.
     pub(super) ppm: i64,
     /// The latest reading of its clock that its lock has seen.
     pub(super) seen: u64,
@@ -36,15 +36,15 @@ pub(super) struct SimClient<L> {
     pub(super) work: Work,
     /// When the lock wants to be woken, on the client's clock.
     wake_at: u64,
-    /// The same in true time, if nothing happens to the clock.
+    /// `wake_at` in true time, unless a fault changes the clock.
     wakes: TrueTime,
     /// Acquires so far, over all runs.
     pub(super) acquires: u32,
-    /// Those that began before all faults were over.
+    /// The number of acquires that began before the faults ended.
     pub(super) acquires_before: u32,
-    /// Those of earlier runs, whose notifications are lost.
+    /// The number of acquires before the last restart. Their notifications are lost.
     pub(super) acquires_of_earlier_runs: u32,
-    /// The latest attempt, if a notification began it.
+    /// The token of the latest attempt, if a notification triggered it.
     notified: Option<Token>,
     /// How many requests of each kind went to each node in this acquire.
     pub(super) ordinals: [[u16; 5]; MAX_NODES],
@@ -109,7 +109,7 @@ pub(super) struct Work {
 enum Doing {
     #[default]
     Resting,
-    /// It would acquire, but its lock is not idle yet.
+    /// The worker waits for its lock to become idle, and then acquires.
     Wanting,
     Acquiring,
     Holding {
@@ -117,7 +117,7 @@ enum Doing {
         fence: u64,
         steps: u8,
         done: u8,
-        /// Between two steps.
+        /// The time between two steps.
         pause: u64,
         lapses: bool,
         /// The end of the lease on the client's clock, as the worker knew it at its last step.
@@ -185,7 +185,7 @@ impl<S: System> World<'_, S> {
         self.set_timer(client);
     }
 
-    /// Creates a client's side, as it is when its process starts.
+    /// Creates the lock of a client whose process has just started.
     pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
         let config = self.system.configure(client, *self.settings.config(client));
         let mut lock = self.system.client(&config);
@@ -200,7 +200,7 @@ impl<S: System> World<'_, S> {
         lock
     }
 
-    /// The client's process is started again, and has forgotten everything.
+    /// Restarts a client's process with a new lock.
     pub(super) fn restart_client(&mut self, client: usize) {
         let lock = self.start_lock(client);
         let restarted = &mut self.clients[client];
@@ -219,7 +219,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn timer_fires(&mut self, client: usize) {
         let now = self.now();
         let sleeper = &mut self.clients[client];
-        // Another timer has taken its place.
+        // Another timer has replaced this one.
         if sleeper.scheduled != now {
             return;
         }
@@ -265,7 +265,7 @@ impl<S: System> World<'_, S> {
         worker.work.next = TrueTime::MAX;
         match &mut worker.work.doing {
             Doing::Resting | Doing::Wanting => self.acquire(client),
-            // The time to cancel it.
+            // A step that is due during an acquire cancels it.
             Doing::Acquiring => self.release(client),
             Doing::Holding { steps, done, lapses, .. } if *done >= *steps => {
                 if !*lapses {
@@ -281,7 +281,8 @@ impl<S: System> World<'_, S> {
                 let lease = worker.lock.lease();
                 let until = lease.map_or(u64::MAX, |lease| lease.valid_until.as_nanos());
                 let known_until = std::mem::replace(known_until, until);
-                // Now and then it looks at the clock just before it learns of an extension.
+                // Sometimes the worker checks its old deadline just before it learns of an
+                // extension.
                 let is_behind = part(luck, 2, 4) == 0;
                 if worker.clock.read(now) >= if is_behind { known_until } else { until } {
                     self.see_end(client);
@@ -338,7 +339,7 @@ impl<S: System> World<'_, S> {
         self.input(client, Input::Release);
     }
 
-    /// Hands one input to the client's lock, and carries out what follows.
+    /// Passes one input to the client's lock, and handles the resulting requests and events.
     pub(super) fn input(&mut self, client: usize, input: Input<S::Request>) {
         let is_notification = matches!(input, Input::Notification { .. });
         self.drive(client, |lock, now, out| {
@@ -347,7 +348,7 @@ impl<S: System> World<'_, S> {
         });
     }
 
-    /// The worker has seen on its clock that its lease is over.
+    /// Tells the lock that its lease has ended by the worker's clock.
     fn see_end(&mut self, client: usize) {
         self.drive(client, |lock, now, out| match lock.lose(now, out) {
             true => Handled::End,
@@ -355,7 +356,8 @@ impl<S: System> World<'_, S> {
         });
     }
 
-    /// Lets the client's lock handle something, and carries out what follows.
+    /// Calls `handle` on the client's lock, sends the resulting requests, handles the events, and
+    /// reports all of it to the checker.
     pub(super) fn drive(
         &mut self,
         client: usize,
@@ -458,7 +460,8 @@ impl<S: System> World<'_, S> {
                 self.attempt_failed();
                 self.rest(client);
             }
-            // Noted where the belief moves, which it also does without this event.
+            // `update_belief` records extensions, because a lease can also change without this
+            // event.
             Event::Extended(_) => {}
             Event::AtRisk { .. } => self.note_client(client, What::AtRisk),
             Event::Lost { lease, .. } => {
@@ -525,7 +528,7 @@ impl<S: System> World<'_, S> {
                 delay += pause / 2;
             }
         } else if luck >> 60 == 0 {
-            // A garbage collection, a stuck proxy: a write may come long after its lease.
+            // After a GC pause or in a stuck proxy, a write may arrive long after its lease ended.
             delay += part(luck, 1, self.settings.ttl * 2);
         }
         self.schedule.add(self.now() + delay, Due::Access(Access { luck, ..access }));
@@ -577,7 +580,7 @@ impl<S: System> World<'_, S> {
         let is_held = worker.lock.lease().is_some_and(|lease| {
             lease.token == access.token && reading < lease.valid_until.as_nanos()
         });
-        // Some applications do not look again.
+        // Some applications do not check their lock again before they write.
         let is_careless = self.settings.work.careless || access.luck >> 61 == 0;
         let is_done = access.is_write || access.token.is_shared();
         if access.accepted && !is_done && (is_held || is_careless) {

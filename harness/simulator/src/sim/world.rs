@@ -23,7 +23,7 @@ pub(super) const EPOCH: u64 = 1_790_000_000_000_000_000;
 /// The lowest reading of a client's monotonic clock when a run begins.
 const CLIENT_EPOCH: u64 = 1_000_000_000_000_000;
 
-/// Keeps apart what is drawn for different purposes; see [`fate`].
+/// Tags that keep random draws for different purposes independent; see [`fate`].
 pub(super) mod topic {
     pub(crate) const CLOCK: u64 = 1 << 56;
     pub(crate) const WORK: u64 = 2 << 56;
@@ -111,7 +111,7 @@ pub struct World<'a, S: System> {
     pub(super) checker: Checker,
     pub(super) history: History,
     pub(super) inspection: Inspection,
-    /// Used for one input after the other, so that nothing is allocated.
+    /// A buffer that is reused for every input, to avoid allocations.
     pub(super) outbox: Outbox<S::Request>,
     pub(super) next_message: u32,
     pub(super) events: u64,
@@ -127,10 +127,11 @@ pub struct World<'a, S: System> {
 }
 
 impl<'a, S: System> World<'a, S> {
-    /// Creates the world of `plan`, in which those of the invariants `checked` that can hold must.
+    /// Creates the world of `plan`. It checks those invariants in `checked` that can hold under the
+    /// plan.
     ///
     /// # Errors
-    /// [`PlanError`] if no world can be made of the plan.
+    /// [`PlanError`] if the plan is invalid.
     pub fn new(system: &'a S, plan: &Plan, checked: Invariants) -> Result<Self, PlanError> {
         Self::create(system, plan, checked, History::recording())
     }
@@ -229,7 +230,7 @@ impl<'a, S: System> World<'a, S> {
         }
     }
 
-    /// Lets the next thing happen. Returns whether the run goes on.
+    /// Handles the next event. Returns whether the run continues.
     pub fn step(&mut self) -> bool {
         let Some(mut due) = self.schedule.advance() else { return false };
         match &mut due {
@@ -283,7 +284,7 @@ impl<'a, S: System> World<'a, S> {
         self.schedule.now()
     }
 
-    /// The time of the next step. Until then, nothing but time passes.
+    /// Returns the time of the next step.
     #[must_use]
     pub fn next_step(&self) -> Option<TrueTime> {
         self.schedule.next_time()
@@ -310,7 +311,8 @@ impl<'a, S: System> World<'a, S> {
         self.note(Process::Node(node as u8), what);
     }
 
-    /// Checks what stands behind a client's belief, and again when that is expected to be gone.
+    /// Checks that enough nodes back a client's lease, and schedules another check for the time
+    /// when that backing is expected to end.
     pub(super) fn recheck(&mut self, client: usize) {
         let gone = self.checker.recheck(&self.cluster, client, self.now());
         self.recheck_at(client, gone);
@@ -322,7 +324,7 @@ impl<'a, S: System> World<'a, S> {
         }
     }
 
-    /// Checks what stands behind each belief in `resource`.
+    /// Rechecks each client that believes it holds `resource`.
     pub(super) fn recheck_all(&mut self, resource: usize) {
         if self.checker.is_backing_checked() && self.checker.is_believed(resource) {
             for client in (resource..self.clients.len()).step_by(self.settings.resources) {
@@ -338,7 +340,7 @@ pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> Wha
     What::Clock { ahead, ppm: ppm as i32 }
 }
 
-/// Between −`most` and `most`, often one of the two.
+/// Draws a number between −`most` and `most`, often one of these extremes.
 fn off_by(luck: u64, most: i64) -> i64 {
     match luck >> 60 {
         0..=4 => most,

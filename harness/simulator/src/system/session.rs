@@ -1,5 +1,5 @@
-//! The shipped session, driven as real drivers do it: each acquire has a session of its own, which
-//! goes on beside the next one until it is over. Replies after that reach nobody.
+//! Drives Redlatch's sessions as real drivers do. Each acquire has its own session, which may still
+//! be cleaning up when the next one starts. Replies to a finished session are dropped.
 
 use redlatch_core::wire::KeyState;
 use redlatch_core::{
@@ -34,7 +34,7 @@ impl System for Sessions {
         if self.bug != SessionBug::Plurality {
             return Agreement::of(quorum, answers);
         }
-        // As many of the nodes as possible, but fewer than a majority will do.
+        // The planted bug: shrink the quorum until some answer wins, even without a majority.
         let quorums = (1..=answers.len()).rev().filter_map(|nodes| Quorum::of(nodes).ok());
         let mut verdicts = quorums.map(|quorum| Agreement::of(quorum, answers));
         verdicts.find(|verdict| *verdict != Agreement::Undecided).unwrap_or(Agreement::Undecided)
@@ -44,12 +44,12 @@ impl System for Sessions {
 /// A bug in a driver, or in the sessions that it drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SessionBug {
-    /// Nothing: the bug is elsewhere.
+    /// No bug in this layer.
     #[default]
     None,
     /// A session is over as soon as its lock is idle.
     EndsWhenIdle,
-    /// An answer to one question counts for the next one, until the node answers that.
+    /// A node's acceptance in one round also counts in the next, until the node answers again.
     EarlierAnswers,
     /// An extension revives a lease after the application has seen its end.
     Revived,
@@ -76,7 +76,7 @@ pub struct SessionClient {
     listens: Option<bool>,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
     now: Instant,
-    /// That of the latest acquire comes last.
+    /// The unfinished sessions, oldest first.
     sessions: Vec<Driven>,
     /// Whether the application holds the lock, or waits for an event.
     is_busy: bool,
@@ -93,7 +93,7 @@ struct Driven {
     /// Commands without an answer. A proxy may repeat a command, but its client gets one answer.
     pending: Vec<CommandId>,
     wake_at: Option<Instant>,
-    /// The driver has given the acquire up, and says that there is no quorum.
+    /// Whether the driver has cancelled the acquire, and will report it as `NoQuorum`.
     is_given_up: bool,
 }
 
@@ -119,12 +119,12 @@ impl SessionClient {
         self.now
     }
 
-    /// The place of the latest session.
+    /// Returns the index of the latest session.
     fn latest(&self) -> Option<usize> {
         self.sessions.len().checked_sub(1)
     }
 
-    /// The place of the session that waits for the answer to a command, which waits no longer.
+    /// Removes a pending command, and returns the index of the session that sent it.
     fn take_pending(&mut self, id: Option<CommandId>) -> Option<usize> {
         let mut sessions = self.sessions.iter_mut();
         let waiting = sessions.position(|Driven { pending, .. }| {
@@ -135,7 +135,7 @@ impl SessionClient {
         waiting
     }
 
-    /// Hands something to one session, and wakes the others whose timers are due.
+    /// Calls `handle` on the session at index `target`, and wakes the others whose timers are due.
     fn drive(
         &mut self,
         now: Instant,
@@ -200,7 +200,7 @@ impl Driven {
         }
     }
 
-    /// The event that the application gets instead of `event`.
+    /// Applies the planted bug, and returns the event that the application gets.
     fn spoil(&mut self, bug: SessionBug, mut event: Event) -> Event {
         if let Event::Failed { cause, .. } = &mut event {
             if self.is_given_up {
@@ -217,7 +217,7 @@ impl Driven {
 impl Client for SessionClient {
     type Request = CoreRequest;
 
-    // A wrong phase comes with an event that explains it: the lease has just expired.
+    // A call fails only if the lease has just expired, which the session also reports as an event.
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
         let (now, bug) = (self.advance(now), self.bug);
         let target = match input {
@@ -334,9 +334,8 @@ impl Client for SessionClient {
     }
 }
 
-/// The model checker explores the lock below the sessions.
-/// The responses to the latest question of a session. Nodes without one that are in `earlier` count
-/// as accepted.
+/// Counts the responses to a session's latest round. Nodes in `earlier` that have not responded
+/// count as accepted.
 fn votes(session: &Session, earlier: NodeSet) -> Tally {
     let mut votes = Tally::default();
     for (node, response) in (0..).map_while(NodeId::new).zip(session.responses()) {

@@ -5,7 +5,7 @@ use redlatch_node::{Cell, Key, Notify, Readers, WallMillis, no_listener};
 
 use crate::system::{CoreRequest, Node, Request, System};
 
-/// The clients of a system, of which every third writes and the others read.
+/// A system in which every third client is a writer, and the others are readers.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared<S> {
     pub(crate) clients: S,
@@ -37,7 +37,7 @@ impl<S: System<Request = CoreRequest>> System for Shared<S> {
     }
 }
 
-/// A mistake in the script of readers.
+/// A planted bug in the script for shared locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(not(feature = "bugs"), allow(dead_code))]
 pub(crate) enum SharedBug {
@@ -115,7 +115,7 @@ impl Node for SharedCell {
         Node::expire_fence(&mut self.cell, now);
     }
 
-    /// Of readers, the one that stays longest.
+    /// Returns the writer, or the reader that expires last.
     fn owner(&self, now: WallMillis) -> Option<Token> {
         self.holders(now).max_by_key(|it| (it.token.is_shared(), it.expires_at)).map(|it| it.token)
     }

@@ -93,7 +93,7 @@ fn a_page_without_a_violation_does_not_pass_for_one() {
     browser(&[("shows", everything())]);
 }
 
-/// What needs no browser.
+/// Runs the JavaScript tests that need no browser.
 #[test]
 fn the_scripts_read_histories_as_they_are_meant() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/history.test.mjs");

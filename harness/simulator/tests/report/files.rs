@@ -1,4 +1,4 @@
-//! What is in the folder, and the report for CI.
+//! Tests the files of a case, and the report for CI.
 
 use std::fs;
 use std::path::Path;

@@ -18,8 +18,8 @@ fn measured(crowd: Workers) -> Measured {
 /// Commands of a section without contention: five acquire, five release.
 const COMMANDS: f64 = 10.0;
 
-/// What docs/protocol.md promises: no time is wasted, and no worker waits longer than a round of
-/// all workers.
+/// Asserts the promise of docs/protocol.md: no time is wasted, and no worker waits longer than a
+/// round of all workers.
 #[track_caller]
 fn is_good(measured: &Measured, max_commands: f64) {
     let Measured { share, longest_wait, evenness, commands, .. } = *measured;
@@ -50,8 +50,8 @@ fn so_it_is_while_one_node_hangs() {
     }
 }
 
-/// What the queues are for, and the canary: in a crowd that only asks from time to time whoever
-/// releases is back before all others, so there is no waste, and hardly anybody has a turn.
+/// Shows that the measurement detects unfairness. Without queues, the worker that releases acquires
+/// again before the others retry, so they rarely get a turn.
 #[test]
 fn a_crowd_that_polls_is_not_as_fair() {
     for workers in [8, 64] {

@@ -74,7 +74,8 @@ fn names_and_silent_replies_that_are_left_out_change_nothing() {
     assert_harmless(&Bounds::fencing(2, 2), &off);
 }
 
-/// What lives on after an operation is over is many times more: one node and one client are enough.
+/// Without these reductions there are many times more states, so the model has one node and one
+/// client.
 #[test]
 fn requests_and_clients_that_are_left_out_change_nothing() {
     let off = [

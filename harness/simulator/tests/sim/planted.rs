@@ -66,7 +66,7 @@ fn a_violation_says_what_is_wrong() {
     assert!(found.violation.story.contains("sends releases"), "{}", found.violation);
 }
 
-/// What makes the bug matter is left in the plan.
+/// Shrinking keeps the part of the plan that triggers the bug.
 #[test]
 fn a_lock_without_a_margin_needs_a_clock_that_drifts() {
     let system = Planted::lock(LockBug::NoDriftMargin);

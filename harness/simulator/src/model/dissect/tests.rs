@@ -1,5 +1,5 @@
-//! A dissection must tell different locks apart, and follow a renaming of nodes, client and time.
-//! Then two locks with equal dissections differ by nothing else.
+//! Checks that different locks have different canonical forms, and that renaming nodes or clients,
+//! or shifting time, leaves the form equivalent.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -76,7 +76,7 @@ impl Twin {
     }
 }
 
-/// Tries it on locks with one more field.
+/// Checks both properties on random locks that have `field` as an additional field.
 fn check<T: Hash + Eq + Copy>(field: impl Fn(u64) -> T) -> Result<(), String> {
     let mut seen = HashMap::new();
     for seed in 0..500 {
