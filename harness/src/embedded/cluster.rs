@@ -4,7 +4,8 @@ use std::io;
 use std::ops::Index;
 use std::slice;
 
-use super::node::{Behaviour, Node, Snapshot};
+use super::node::Node;
+use super::shared::{Behaviour, Snapshot};
 
 /// Independent nodes on this machine.
 #[derive(Debug)]

@@ -23,6 +23,8 @@
 mod cluster;
 mod node;
 mod server;
+mod shared;
 
 pub use cluster::{Builder, Cluster};
-pub use node::{Behaviour, Node, Snapshot, State};
+pub use node::Node;
+pub use shared::{Behaviour, Snapshot, State};

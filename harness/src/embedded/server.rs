@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::node::Shared;
+use super::shared::Shared;
 use crate::frames::Frames;
 use crate::port::listen;
 
@@ -22,9 +22,6 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(10);
 
 /// How often to wait that long for a port that is in use.
 const LISTEN_RETRIES: u32 = 300;
-
-/// Where to send bytes to a client, as long as it is connected.
-pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
 
 /// Serves a node until it is dropped, which breaks every connection.
 pub(super) struct Server {

@@ -27,6 +27,9 @@ pub const SHORTEST: Duration = Duration::from_millis(3);
 pub const LOSS_LATE: Duration = Duration::from_millis(250);
 /// How long a client may take to clean up behind it.
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
+/// How much longer than it has to an operation may take before it is said to hang: clients retry,
+/// and some bound that by a number of tries.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A problem that the judge found.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -37,6 +37,7 @@ pub mod judge;
 pub mod network;
 pub mod node;
 pub mod observe;
+mod pace;
 pub mod plan;
 pub mod process;
 pub mod proxy;
@@ -51,7 +52,7 @@ pub mod scenario;
 pub mod scorecard;
 pub mod scripted;
 pub mod stress;
-mod wire;
+mod traffic;
 mod workload;
 pub mod workspace;
 

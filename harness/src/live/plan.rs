@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::scale::Scale;
 use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, to_hex};
 
 /// The version of the JSON form.
@@ -152,11 +151,6 @@ impl Plan {
 
     pub(super) fn ttl(&self) -> Duration {
         Duration::from_millis(self.shape.ttl_ms.into())
-    }
-
-    /// Returns how long it may take to get a free lock: clients retry in their own time.
-    pub(super) fn max_progress(&self, scale: Scale) -> Duration {
-        self.ttl() * 2 + scale.of(Duration::from_secs(2))
     }
 
     /// Returns how long a key may stay: a slow clock keeps it for longer than its ttl.

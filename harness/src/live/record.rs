@@ -2,8 +2,6 @@
 //!
 //! All times are since the run's origin, on one clock.
 
-mod read;
-
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::adapter::Limits;
+use super::pace::Pace;
 use super::plan::{Fault, Plan, Shape, Work};
-use super::scenario::Pace;
 use crate::plan::FaultKind;
 
 /// The factor by which a run stretches the times of its plan, the waits of the harness, and the
@@ -68,6 +68,11 @@ impl Scale {
 
     pub(super) fn of(self, time: Duration) -> Duration {
         time.saturating_mul(self.ttl_ms) / self.usual_ms
+    }
+
+    /// Returns how long it may take to get a free lock: clients retry in their own time.
+    pub(super) fn max_progress(self, plan: &Plan) -> Duration {
+        plan.ttl() * 2 + self.of(Duration::from_secs(2))
     }
 
     /// Stretches a time in any unit.

@@ -9,16 +9,13 @@ use tokio::time::{sleep, sleep_until};
 
 use super::adapter::{Adapter, AdapterError, Answer, Failure, Grant, Handle};
 use super::cues::Cues;
-use super::judge::LOSS_LATE;
+use super::judge::{LOSS_LATE, PATIENCE};
 use super::plan::{First, Plan};
 use super::record::{Demand, Recorder, client_of, nanos, small};
 use super::scale::Scale;
 use crate::history::{Process, TokenName, What};
 use crate::judge::{Access, Resource};
 
-/// How much longer than it has to an operation may take before it is said to hang: clients retry,
-/// and some bound that by a number of tries.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a client that holds beyond its lease goes on.
 const BEYOND: Duration = Duration::from_millis(60);
 /// Of how many hundredths of its lease the slow client makes use.

@@ -19,14 +19,28 @@ mod runner;
 mod session;
 mod shared;
 
+use std::sync::LazyLock;
+
 use redlatch_core::Config;
 
 pub use lock::{LockBug, PlantedLock};
 pub use node::{NodeBug, PlantedNode};
-pub use registry::{BUGS, Place, PlantedBug, Seen};
+pub use registry::{Place, PlantedBug, Seen};
 pub use runner::{Evidence, Finding, Report, Row, Verdict, run_one};
 
 use crate::system::{CoreRequest, Environment, System};
+
+/// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
+pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
+    let mut bugs =
+        [lock::BUGS, node::BUGS, &session::bugs(), &shared::bugs(), registry::OTHERS].concat();
+    bugs.sort_by_key(|bug| {
+        let (letter, number) = bug.id.split_at(1);
+        let number = number.trim_end_matches(char::is_alphabetic);
+        ("MLQSWX".find(letter), number.parse::<u8>().ok())
+    });
+    bugs
+});
 
 /// The shipped lock and nodes with a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,6 @@
-//! All planted bugs: what is wrong, what finds it, and where.
+//! Describes planted bugs, and the models and profiles in which to look for them.
 
-use std::sync::LazyLock;
-
-use super::{Planted, lock, node, session};
+use super::Planted;
 use crate::check::Invariant;
 use crate::model::{Bounds, Fences, Keep, Reductions};
 use crate::plan::Profile;
@@ -54,21 +52,9 @@ impl Place {
     }
 }
 
-/// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
-pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
-    let mut bugs =
-        [lock::BUGS, node::BUGS, &session::bugs(), &super::shared::bugs(), OTHERS].concat();
-    bugs.sort_by_key(|bug| {
-        let (letter, number) = bug.id.split_at(1);
-        let number = number.trim_end_matches(char::is_alphabetic);
-        ("MLQSWX".find(letter), number.parse::<u8>().ok())
-    });
-    bugs
-});
-
 /// Bugs of the environment, and of the bounds of a model.
 #[rustfmt::skip]
-const OTHERS: &[PlantedBug] = {
+pub(super) const OTHERS: &[PlantedBug] = {
     use Invariant::*;
     &[
         bug("M11", "a node that forgot votes at once",

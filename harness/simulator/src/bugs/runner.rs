@@ -4,7 +4,8 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use super::registry::{BUGS, Place, PlantedBug, Seen};
+use super::BUGS;
+use super::registry::{Place, PlantedBug, Seen};
 use crate::check::{Invariant, Invariants};
 use crate::model::{Bounds, Budget, Story, explore};
 use crate::plan::{Plan, Profile};

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use redlatch::{Error, Guard, LeaseParts, Options, Redlatch};
 use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released, Tally, Token};
 
-use super::connection::Connections;
+use super::connection::{BYSTANDER, Connections};
 use super::machine::Machine;
 use super::{Bug, Command};
 use crate::system::Outbox;
@@ -16,8 +16,6 @@ use crate::system::Outbox;
 /// The name that every client locks. The simulator maps it to the client's resource.
 const RESOURCE: &str = "resource";
 
-/// A resource that the simulator does not know. Nodes accept each release of it.
-pub(super) const BYSTANDER: &str = "bystander";
 /// The client sends the first three at once, and the others with its next command.
 const BYSTANDERS: u32 = 7;
 

@@ -9,10 +9,12 @@ use redlatch_core::wire::batch;
 use redlatch_core::{Instant, Op, Reply, Standing, Token};
 use redlatch_node::{Node, Nonce, Value, encode, no_listener, reservation, resp};
 
-use super::application::BYSTANDER;
 use super::machine::{self, Machine};
 use super::{Bug, Command, Kind};
 use crate::system::Outbox;
+
+/// A resource that the simulator does not know. Nodes accept each release of it.
+pub(super) const BYSTANDER: &str = "bystander";
 
 /// After so long without a command, a server closes a connection, unless the client has subscribed
 /// on it.

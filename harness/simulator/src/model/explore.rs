@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::bounds::{Bounds, BoundsError};
 use super::known::Known;
 use super::space::{Memo, Space, State};
-use super::story::{self, Story};
+use super::story::{self, Breach, Story};
 use crate::check::{Coverage, Invariant, Situation};
 use crate::system::{ModelClient, ModelNode, Shipped, System};
 
@@ -97,14 +97,6 @@ impl std::fmt::Display for Outcome {
             self.coverage.iter().map(Situation::name).collect::<Vec<_>>().join(" "),
         )
     }
-}
-
-/// A step that violates an invariant, with the fingerprints of the states before and after it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Breach {
-    pub(crate) invariant: Invariant,
-    pub(crate) to: u64,
-    pub(crate) from: u64,
 }
 
 /// Explores Redlatch's lock. Unlike [`explore`], this is not generic, so debug builds of other

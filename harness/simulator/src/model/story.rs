@@ -7,7 +7,6 @@ use redlatch_node::is_reservation;
 
 use super::bounds::TICK_MS;
 use super::client::{Act, Message, client_of};
-use super::explore::Breach;
 use super::space::{ClientEntry, How, Memo, Move, Space, State, Step};
 use crate::check::Invariant;
 use crate::clock::TrueTime;
@@ -40,6 +39,14 @@ impl fmt::Display for Story {
         }
         write!(f, "     {}: {}", self.invariant, self.end)
     }
+}
+
+/// A step that violates an invariant, with the fingerprints of the states before and after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Breach {
+    pub(crate) invariant: Invariant,
+    pub(crate) to: u64,
+    pub(crate) from: u64,
 }
 
 /// Builds the story that follows `path` and ends with the step of `breach`.

@@ -11,17 +11,6 @@ use crate::system::{Client, Node, System};
 /// The rate of a clock that stands still.
 const STILL: i64 = -1_000_000;
 
-/// Returns the longest delay that `fault` can still cause after it has ended, in nanoseconds.
-pub(super) fn setback(fault: &Fault) -> u64 {
-    if let FaultKind::Jump { by_us } = fault.kind {
-        by_us.min(0).unsigned_abs().saturating_mul(1_000)
-    } else if let FaultKind::Slow { by_us } | FaultKind::Reorder { by_us } = fault.kind {
-        u64::from(by_us) * 1_000
-    } else {
-        0
-    }
-}
-
 /// When `fault` ends, in nanoseconds.
 pub(super) fn end_of(fault: &Fault, horizon: TrueTime) -> TrueTime {
     fault.at_us.saturating_add(fault.for_us).saturating_mul(1_000).min(horizon)

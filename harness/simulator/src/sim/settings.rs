@@ -4,8 +4,7 @@ use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
 use crate::dice::mix;
-use crate::plan::{self, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
-use crate::sim::faults::setback;
+use crate::plan::{self, Fault, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
 use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
@@ -121,6 +120,17 @@ impl Settings {
 
     pub(super) fn max_commands(&self, client: usize) -> Option<u32> {
         self.max_commands.filter(|_| self.listens(client) != Some(true))
+    }
+}
+
+/// Returns the longest delay that `fault` can still cause after it has ended, in nanoseconds.
+fn setback(fault: &Fault) -> u64 {
+    if let FaultKind::Jump { by_us } = fault.kind {
+        by_us.min(0).unsigned_abs().saturating_mul(1_000)
+    } else if let FaultKind::Slow { by_us } | FaultKind::Reorder { by_us } = fault.kind {
+        u64::from(by_us) * 1_000
+    } else {
+        0
     }
 }
 

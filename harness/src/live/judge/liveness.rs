@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use super::claims::told_until;
-use super::{Finding, LOSS_LATE, Problem, Scaled, ms, stalled};
+use super::{Finding, LOSS_LATE, PATIENCE, Problem, Scaled, ms, stalled};
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold};
-use crate::live::workload::PATIENCE;
 
 /// An interval is inconclusive if the harness stalled for more than a twentieth of it.
 const MAX_STALLED: u32 = 20;

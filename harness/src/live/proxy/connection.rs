@@ -17,10 +17,10 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{self, Instant};
 
-use super::link::{Connections, Shared, Way};
 use super::log::{Entry, Fate};
 use super::reply;
 use super::rule::{Command, Fault, RuleShared, Then};
+use super::shared::{Connections, Shared, Way};
 use crate::frames::Frames;
 use crate::live::PATIENCE;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::net::Shutdown;
@@ -14,8 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time;
 
 use super::connection;
-use super::log::{Answer, Entry, Fate, Log, Recorder};
-use super::rule::{Command, Fault, Match, Rule, RuleShared, Rules};
+use super::log::{Log, Recorder};
+use super::rule::{Fault, Match, Rule};
+use super::shared::{Connections, Place, Shared};
 use crate::live::PATIENCE;
 use crate::live::host::Host;
 use crate::plan::Direction;
@@ -23,18 +24,6 @@ use crate::port::{self, Port};
 
 /// How long to wait after the system would not let a client in, for want of handles for example.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
-
-/// The treatment of new connections of a [`Link`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Connections {
-    /// They are carried to the server.
-    Pass,
-    /// They are accepted and then nothing happens, as with a paused server. Once connections pass
-    /// again, those that hang are carried on, with what they sent meanwhile.
-    Hang,
-    /// They are refused, as if no server were there.
-    Refuse,
-}
 
 /// A TCP proxy between one client and one node that does to single commands what a network may do.
 ///
@@ -65,31 +54,6 @@ impl fmt::Debug for Link {
         let Place { client, node } = self.shared.place;
         write!(f, "Link(c{client}–n{node} by {})", self.addr())
     }
-}
-
-/// Between which client and which node a link is.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Place {
-    pub(crate) client: usize,
-    pub(crate) node: usize,
-}
-
-/// State that the API's threads and the network's thread share.
-#[derive(Debug)]
-pub(super) struct Shared {
-    place: Place,
-    recorder: Recorder,
-    state: Mutex<State>,
-    cut: watch::Sender<Option<Direction>>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    rules: Rules,
-    /// Where connections lead from now on, if not where they led in the beginning.
-    upstream: Option<SocketAddr>,
-    request_delay: Duration,
-    reply_delay: Duration,
 }
 
 struct Order {
@@ -260,79 +224,6 @@ pub(crate) fn with_address(url: &str, addr: SocketAddr) -> String {
         Some((login, _)) => format!("{scheme}://{login}@{addr}{path}"),
         None => format!("{scheme}://{addr}{path}"),
     }
-}
-
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    /// Notes a command that is lost behind another.
-    pub(super) fn lose(&self, command: Command) {
-        self.note(command, Fate::Lost);
-    }
-
-    pub(super) fn note(&self, command: Command, fate: Fate) -> Entry {
-        let Place { client, node } = self.place;
-        self.recorder.note(client, node, command, fate)
-    }
-
-    /// Notes a command and says which rule strikes it.
-    pub(super) fn strike(&self, command: Command) -> (Entry, Option<Arc<RuleShared>>) {
-        let rule = self.state().rules.strike(&command);
-        let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
-        let entry = self.note(command, fate);
-        // The test that waits for the fault may look at the log then.
-        if let Some(rule) = &rule {
-            rule.note_strike();
-        }
-        (entry, rule)
-    }
-
-    pub(super) fn forwarded(&self, entry: Entry) {
-        self.recorder.forwarded(entry);
-    }
-
-    pub(super) fn answered(&self, entry: Entry, answer: Answer) {
-        self.recorder.answered(entry, answer);
-    }
-
-    pub(super) fn delivered(&self, entry: Entry) {
-        self.recorder.delivered(entry);
-    }
-
-    fn upstream(&self) -> Option<SocketAddr> {
-        self.state().upstream
-    }
-
-    pub(super) fn request_delay(&self) -> Duration {
-        self.state().request_delay
-    }
-
-    pub(super) fn reply_delay(&self) -> Duration {
-        self.state().reply_delay
-    }
-
-    /// Waits until messages pass in this direction.
-    pub(super) async fn passable(&self, way: Way) {
-        let is_open = |cut: &Option<Direction>| match (cut, way) {
-            (None, _)
-            | (Some(Direction::Requests), Way::Reply)
-            | (Some(Direction::Replies), Way::Request) => true,
-            (Some(Direction::Both), _)
-            | (Some(Direction::Requests), Way::Request)
-            | (Some(Direction::Replies), Way::Reply) => false,
-        };
-        // The sender is a field of self, so it cannot be gone.
-        let _ = self.cut.subscribe().wait_for(is_open).await;
-    }
-}
-
-/// Where a message goes.
-#[derive(Clone, Copy)]
-pub(super) enum Way {
-    Request,
-    Reply,
 }
 
 /// The network's side of a link: it lets connections in and takes orders.

@@ -28,7 +28,7 @@ pub(super) fn play(
     let simulated = plan.simulated(system, abilities)?;
     let resources = usize::from(simulated.shape.resources);
     let healed = Duration::from_millis(simulated.shape.horizon_ms.into());
-    let ended = healed + plan.max_progress(scale);
+    let ended = healed + scale.max_progress(plan);
     // Its own checks would end the run before the judge has seen anything.
     let mut world = World::new(system, &simulated, Invariants::NONE)?;
     let mut kept = vec![Vec::new(); usize::from(plan.shape.nodes) * resources];

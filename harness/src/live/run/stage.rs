@@ -27,7 +27,7 @@ use crate::live::proxy::Connections;
 use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
 use crate::live::scale::Scale;
 use crate::live::scenario::{Focus, Scenario};
-use crate::live::wire::Wire;
+use crate::live::traffic::Traffic;
 use crate::live::workload::{Output, Shared, Worker};
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
@@ -145,15 +145,16 @@ impl<'a> Stage<'a> {
         record.goes_on.take_if(|_| cold.is_some());
         let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
         let (seen, log) = ((&sightings[..], &looks[..]), network.log().without_batches());
-        let wire = Wire::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
-        self.add_evidence(&mut record, &wire);
-        let messages = wire.events(&record.acquires, record.ended);
-        let (foreign_writes, is_log_cut) = (wire.foreign_writes(&record), log.missed > 0);
+        let traffic =
+            Traffic::new(plan, &keys, seen, &log.commands, &record.acquires, &record.faults);
+        self.add_evidence(&mut record, &traffic);
+        let messages = traffic.events(&record.acquires, record.ended);
+        let (foreign_writes, is_log_cut) = (traffic.foreign_writes(&record), log.missed > 0);
         let outputs: Vec<Output> = workers.into_iter().map(Worker::into_output).collect();
         add_errors(&mut record, &outputs);
         let mistakes =
-            if self.scenario.focus == Focus::Commands { wire.mistakes() } else { Vec::new() };
-        let has_strange_keys = wire.has_strange_keys();
+            if self.scenario.focus == Focus::Commands { traffic.mistakes() } else { Vec::new() };
+        let has_strange_keys = traffic.has_strange_keys();
         let context = Context {
             outputs,
             messages,
@@ -210,15 +211,15 @@ impl<'a> Stage<'a> {
     }
 
     /// Adds what was seen on the nodes and in the proxies.
-    fn add_evidence(&self, record: &mut Record, wire: &Wire<'_>) {
-        (record.nodes, record.kept) = (wire.nodes(), wire.kept());
+    fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
+        (record.nodes, record.kept) = (traffic.nodes(), traffic.kept());
         for acquire in &mut record.acquires {
-            wire.note_knowledge(acquire);
-            wire.note_timer(acquire);
+            traffic.note_knowledge(acquire);
+            traffic.note_timer(acquire);
         }
         for (fault, record) in self.plan.faults.iter().zip(&mut record.faults) {
             if record.evidence.is_none() && record.trouble.is_none() {
-                record.evidence = wire.evidence(fault, record);
+                record.evidence = traffic.evidence(fault, record);
             }
         }
     }
@@ -285,7 +286,7 @@ impl<'a> Stage<'a> {
     /// Everything has healed and no client works: each one has to get the lock, one after the
     /// other.
     async fn demand(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
-        let bound = self.plan.max_progress(self.scale);
+        let bound = self.scale.max_progress(&self.plan);
         let mut demands = Vec::new();
         for resource in 0..resources {
             for worker in workers.iter_mut().filter(|worker| worker.is_well()) {

@@ -82,9 +82,9 @@ mod tests {
     use super::*;
     use crate::check::{Invariant, Invariants};
     use crate::live::adapter::Ability;
+    use crate::live::judge::PATIENCE;
     use crate::live::plan::{Cue, First};
     use crate::live::record::{FaultRecord, Record};
-    use crate::live::workload::PATIENCE;
 
     fn plan(name: &str, seed: u64, nodes: u8) -> Plan {
         let sizes = Sizes { nodes, clients: 3, pace: Pace::Quick };

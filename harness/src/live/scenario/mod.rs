@@ -3,6 +3,7 @@
 //! The table below is what `live --list`, the scorecard and `docs/live.md` are made of.
 
 mod demands;
+mod record;
 mod table;
 
 use std::fmt::{self, Write as _};
@@ -12,16 +13,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{Invariant, Invariants};
 use crate::live::adapter::Ability as Cap;
-use crate::live::judge::{Finding, Problem};
+use crate::live::judge::{Finding, PATIENCE, Problem};
 use crate::live::node::Ability;
 use crate::live::plan::{Cue, Fault, First, Plan, Shape, VERSION, Work};
-use crate::live::workload::PATIENCE;
 use crate::plan::{FaultKind, Target};
 
 #[cfg(feature = "proptest")]
 pub(super) use table::DRIFT_PPM;
 pub(super) use table::RANDOM;
 pub use table::SCENARIOS;
+
+pub use super::pace::Pace;
 
 /// Locks this long outlive the timeout of a library that does not let its users set one, such as
 /// 500 ms: to be slow is no failure.
@@ -217,25 +219,6 @@ impl Stage {
     fn clocks(&self, for_ms: u32, ppm: i32) -> Vec<Fault> {
         let kind = FaultKind::Rate { ppm };
         self.majority(|node| Fault { for_ms, ..self.fault(Cue::Start, Target::Node(node), kind) })
-    }
-}
-
-/// How long things take: servers in containers are slower to kill and to start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
-    /// For processes, and for servers that nobody restarts.
-    Quick,
-    /// For containers.
-    Containers,
-}
-
-impl Pace {
-    /// Returns the ttl and the node timeout of most scenarios.
-    pub(super) const fn times_ms(self) -> (u32, u32) {
-        match self {
-            Self::Quick => (500, 80),
-            Self::Containers => (1_600, 200),
-        }
     }
 }
 

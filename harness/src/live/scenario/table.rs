@@ -3,10 +3,9 @@
 //! Each fault strikes node 0, if it strikes any: a client that uses one node only uses that.
 
 use super::{Breaks, Focus, Group, Scenario, Timing};
-use crate::live::judge::Problem;
+use crate::live::judge::{PATIENCE, Problem};
 use crate::live::node::Ability;
 use crate::live::plan::{Cue, Fault, First, Shape};
-use crate::live::workload::PATIENCE;
 use crate::plan::{Direction, FaultKind, Keep, Target};
 
 const CALM: Scenario = Scenario {

@@ -22,7 +22,7 @@ const MIN_TOKEN_BYTES: usize = 8;
 
 /// Everything that was seen and logged.
 #[derive(Debug)]
-pub(super) struct Wire<'a> {
+pub(super) struct Traffic<'a> {
     plan: &'a Plan,
     /// The key of each resource.
     keys: &'a [String],
@@ -47,7 +47,7 @@ struct Token {
     last: Duration,
 }
 
-impl<'a> Wire<'a> {
+impl<'a> Traffic<'a> {
     pub(super) fn new(
         plan: &'a Plan,
         keys: &'a [String],
@@ -62,7 +62,7 @@ impl<'a> Wire<'a> {
             Seen::Value { value, .. } => Some(value.as_slice()),
             Seen::Nobody | Seen::Withheld | Seen::Unreachable => None,
         });
-        let mut wire = Self {
+        let mut traffic = Self {
             plan,
             keys,
             sightings,
@@ -73,9 +73,9 @@ impl<'a> Wire<'a> {
             tokens: HashMap::new(),
         };
         for logged in log {
-            wire.note_token(logged, acquires);
+            traffic.note_token(logged, acquires);
         }
-        wire
+        traffic
     }
 
     /// A token belongs to the client whose connection it came by first, and to the acquire that

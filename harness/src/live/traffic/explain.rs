@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::{Token, Wire};
+use super::{Token, Traffic};
 use crate::history::{Answered, Asked, Event, Process, TokenName, What};
 use crate::live::judge::PIPE;
 use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Record, client_of, nanos, small};
 
-impl Wire<'_> {
+impl Traffic<'_> {
     /// Returns when a client deleted or prolonged the key of another, and a sentence about it.
     pub(in crate::live) fn foreign_writes(&self, record: &Record) -> Vec<(Duration, String)> {
         let seen = self.seen();

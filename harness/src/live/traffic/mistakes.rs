@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::Wire;
+use super::Traffic;
 use super::explain::unchecked;
 use crate::check::Invariant;
 use crate::history::Asked;
@@ -12,7 +12,7 @@ use crate::live::observe::Seen;
 use crate::live::proxy::LoggedCommand;
 use crate::live::record::Content;
 
-impl Wire<'_> {
+impl Traffic<'_> {
     /// Returns the first case of each mistake.
     pub(in crate::live) fn mistakes(&self) -> Vec<Finding> {
         let mut findings = self.commands_without_token();

@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Acquire, End, Extension, FaultRecord, Hold, Record, client_of};
+use super::{Focus, Scenario};
 use crate::history::{Event, What};
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::plan::Plan;
-use crate::live::scenario::{Focus, Scenario};
+use crate::live::record::{Acquire, End, Extension, FaultRecord, Hold, Record, client_of};
 use crate::plan::FaultKind;
 
 impl Record {

@@ -1,0 +1,121 @@
+//! The state that a link shares with its connections.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::log::{Answer, Entry, Fate, Recorder};
+use super::rule::{Command, RuleShared, Rules};
+use crate::plan::Direction;
+
+/// The treatment of new connections of a [`Link`](super::Link).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connections {
+    /// They are carried to the server.
+    Pass,
+    /// They are accepted and then nothing happens, as with a paused server. Once connections pass
+    /// again, those that hang are carried on, with what they sent meanwhile.
+    Hang,
+    /// They are refused, as if no server were there.
+    Refuse,
+}
+
+/// Between which client and which node a link is.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Place {
+    pub(crate) client: usize,
+    pub(crate) node: usize,
+}
+
+/// State that the API's threads and the network's thread share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) place: Place,
+    pub(super) recorder: Recorder,
+    pub(super) state: Mutex<State>,
+    pub(super) cut: watch::Sender<Option<Direction>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) rules: Rules,
+    /// Where connections lead from now on, if not where they led in the beginning.
+    pub(super) upstream: Option<SocketAddr>,
+    pub(super) request_delay: Duration,
+    pub(super) reply_delay: Duration,
+}
+
+impl Shared {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Notes a command that is lost behind another.
+    pub(super) fn lose(&self, command: Command) {
+        self.note(command, Fate::Lost);
+    }
+
+    pub(super) fn note(&self, command: Command, fate: Fate) -> Entry {
+        let Place { client, node } = self.place;
+        self.recorder.note(client, node, command, fate)
+    }
+
+    /// Notes a command and says which rule strikes it.
+    pub(super) fn strike(&self, command: Command) -> (Entry, Option<Arc<RuleShared>>) {
+        let rule = self.state().rules.strike(&command);
+        let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
+        let entry = self.note(command, fate);
+        // The test that waits for the fault may look at the log then.
+        if let Some(rule) = &rule {
+            rule.note_strike();
+        }
+        (entry, rule)
+    }
+
+    pub(super) fn forwarded(&self, entry: Entry) {
+        self.recorder.forwarded(entry);
+    }
+
+    pub(super) fn answered(&self, entry: Entry, answer: Answer) {
+        self.recorder.answered(entry, answer);
+    }
+
+    pub(super) fn delivered(&self, entry: Entry) {
+        self.recorder.delivered(entry);
+    }
+
+    pub(super) fn upstream(&self) -> Option<SocketAddr> {
+        self.state().upstream
+    }
+
+    pub(super) fn request_delay(&self) -> Duration {
+        self.state().request_delay
+    }
+
+    pub(super) fn reply_delay(&self) -> Duration {
+        self.state().reply_delay
+    }
+
+    /// Waits until messages pass in this direction.
+    pub(super) async fn passable(&self, way: Way) {
+        let is_open = |cut: &Option<Direction>| match (cut, way) {
+            (None, _)
+            | (Some(Direction::Requests), Way::Reply)
+            | (Some(Direction::Replies), Way::Request) => true,
+            (Some(Direction::Both), _)
+            | (Some(Direction::Requests), Way::Request)
+            | (Some(Direction::Replies), Way::Reply) => false,
+        };
+        // The sender is a field of self, so it cannot be gone.
+        let _ = self.cut.subscribe().wait_for(is_open).await;
+    }
+}
+
+/// Where a message goes.
+#[derive(Clone, Copy)]
+pub(super) enum Way {
+    Request,
+    Reply,
+}
