@@ -345,21 +345,30 @@ fn every_rule_is_cited_where_it_is_kept_and_where_it_is_tested() {
 // Modules.
 
 /// The modules of the simulator, from the lowest. Each may use those before it.
+///
+/// Inside `sim`, one circle stays: `world` and `faults`, `inspection`, `network`, `recovery` and
+/// `worker`. These files divide the methods of one type, `World`, by topic, and `World` stores the
+/// types that they define.
 const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs";
+/// Those of the harness for real servers.
+const LIVE: &str = "host process workspace node proxy network observe adapter pace plan scale \
+    record judge scenario cues workload inject traffic run campaign random rehearsal scorecard \
+    scripted stress";
 /// Those of the native driver.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
     recorder node notify holder engine lease health inspect setup guard client recipes \
     builder blocking fake deprecated";
 
-/// The first statement in `file`, a path from `src`, that uses a module above its own.
-fn upward_import(layers: &str, file: &Path, text: &str) -> Option<String> {
+/// The first statement in `file` that uses a module above its own. `root` is the Rust path of the
+/// folder that has the layers, and `file` is relative to that folder.
+fn upward_import(root: &str, layers: &str, file: &Path, text: &str) -> Option<String> {
     let layer = |module: &str| layers.split(' ').position(|layer| layer == module);
     let module = file.with_extension("");
     let own = module.iter().next().and_then(|name| layer(name.to_str()?));
     let own = own.unwrap_or_else(|| panic!("{} has no place among the layers", file.display()));
     let depth = module.iter().filter(|part| *part != "mod").count();
-    let roots = ["crate::".to_owned(), "super::".repeat(depth)];
+    let roots = [root.to_owned(), "super::".repeat(depth)];
     let is_above = |path: &str| {
         let name = path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next();
         name.and_then(layer).is_some_and(|used| used > own)
@@ -375,17 +384,26 @@ fn upward_import(layers: &str, file: &Path, text: &str) -> Option<String> {
 }
 
 #[test]
-fn the_modules_of_the_simulator_and_of_the_native_driver_import_each_other_in_no_circle() {
+fn the_modules_of_the_harness_and_of_the_native_driver_import_each_other_in_no_circle() {
     let files = files();
-    for (folder, layers) in [("harness/simulator/src", SIMULATOR), ("crates/redlatch/src", NATIVE)]
-    {
+    for (folder, root, layers) in [
+        ("harness/simulator/src", "crate::", SIMULATOR),
+        ("harness/src/live", "crate::live::", LIVE),
+        ("crates/redlatch/src", "crate::", NATIVE),
+    ] {
         let sources = files.iter().filter_map(|(path, text)| {
             let file = path.strip_prefix(folder).ok()?;
-            (file.extension()? == "rs" && file != Path::new("lib.rs")).then_some((file, text))
+            let is_root = file == Path::new("lib.rs") || file == Path::new("mod.rs");
+            (file.extension()? == "rs" && !is_root).then_some((file, text))
         });
         assert!(sources.clone().count() > layers.split(' ').count(), "there are files to look at");
         for (file, text) in sources {
-            assert_eq!(upward_import(layers, file, text), None, "{folder}/{}", file.display());
+            assert_eq!(
+                upward_import(root, layers, file, text),
+                None,
+                "{folder}/{}",
+                file.display()
+            );
         }
     }
     for (file, canary) in [
@@ -396,6 +414,8 @@ fn the_modules_of_the_simulator_and_of_the_native_driver_import_each_other_in_no
         ("check/mod.rs", "use super::sim::World;"),
         ("judge/fences.rs", "use super::super::check::Invariant;"),
     ] {
-        assert!(upward_import(SIMULATOR, Path::new(file), canary).is_some(), "{canary}");
+        assert!(upward_import("crate::", SIMULATOR, Path::new(file), canary).is_some(), "{canary}");
     }
+    let canary = "use crate::live::workload::Order;";
+    assert!(upward_import("crate::live::", LIVE, Path::new("judge/keys.rs"), canary).is_some());
 }
