@@ -22,10 +22,14 @@ stage STAGE TEST="":
     @python3 scripts/stages.py "{{ just_executable() }}" {{ quote(STAGE) }} {{ quote(TEST) }}
 
 # All other checks and tests: browsers, other runtimes and servers, the website, earlier releases. CI runs `test` and this
-test-rest: setup fmt-check (npm-test "--prepare") \
-    (beside "other-npm" "build-tests lint prove bare site") \
-    (beside "other-tests" "clippy doc-check") \
-    (beside "live edge-test conformance promises built-site-test" "harness")
+test-rest: (setup "downloads") fmt-check (npm-test "--prepare") \
+    (beside "other-npm" "build-tests setup lint prove") \
+    (beside "other-tests" "clippy doc-check bare site") \
+    (beside "live conformance promises edge-test built-site-test" "build-promises harness")
+
+[private]
+build-promises:
+    python3 -B tests/promises/prebuild.py
 
 [private]
 beside RECIPES OTHERS:

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
-# With the argument `basic`, only what `just test` needs.
+# With the argument `basic`, only what `just test` needs. With `downloads`, all but the tools that
+# it has to compile.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 what=${1:-all}
-wants_all() { [ "$what" = all ]; }
+wants_all() { [ "$what" != basic ]; }
 
 missing=0
 miss() { # miss WHAT WHY HOW
@@ -259,10 +260,7 @@ if has_python; then
 fi
 . scripts/setup-npm.sh
 if wants_all; then
-    if has cargo && has cc; then
-        setup_bare_target
-        setup_wasm_runner
-    fi
+    if has cargo && has cc; then setup_bare_target; fi
     if has_python; then
         setup_python proof scripts/proof.txt z3 "a solver checks the proof"
         setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
@@ -274,7 +272,10 @@ if wants_all; then
         setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
     fi
     . scripts/setup-docker.sh
-    if has cargo && has cc && has_python; then setup_adapters; fi
+fi
+if [ "$what" = all ] && has cargo && has cc; then
+    if has_python; then setup_adapters; fi
+    setup_wasm_runner
 fi
 wait
 if [ "$missing" -gt 0 ]; then

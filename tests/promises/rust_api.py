@@ -24,6 +24,8 @@ def facts(root: Path) -> Iterator[str]:
     rustdoc.chmod(0o755)
     flags = {"RUSTDOC": str(rustdoc), "RUSTDOCFLAGS": "-Zunstable-options --output-format json"}
     command = "cargo doc --locked --quiet --workspace --all-features --no-deps --lib"
+    # With an example, the dependencies have the features with which clippy has checked them.
+    command += " --example quick_start"
     subprocess.run(command.split(), cwd=root, env=os.environ | flags, check=True)
     crates = {file.stem: json.loads(file.read_text()) for file in root.glob("target/doc/*.json")}
     api = Api(crates)
