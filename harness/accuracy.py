@@ -20,6 +20,8 @@ EDITS = {
     "seconds": [("px=ttl_ms", "ex=ttl_ms // 1000"), ('"caps"', '"ttl_step_ms": 1000, "caps"')],
     "blind-script": [("redis.call('GET', KEYS[1]) == ARGV[1]", "true")],
     "waits-for-ever": [("socket_timeout=0.4", "socket_timeout=None")],
+    "reads-first": [("if node.set(", "if not node.get(resource) and node.set(")],
+    "claims-cleanup": [('"caps": []', '"caps": ["cleanup"]')],
     "dies": [("except redis.RedisError", "except redis.TimeoutError")],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
@@ -61,6 +63,7 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("one-server seconds blind-script", "calm", ("compare the token",), "as delete-any"),
     ("one-server waits-for-ever", "node-hung", ("hangs",), "as no-timeout"),
     ("one-server dies", "node-down", ("crashes",), "simple-redis-mutex, on npm"),
+    ("one-server reads-first claims-cleanup", "reply-lost", ("key left",), "python-redis-lock 4"),
 ]
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]

@@ -32,6 +32,9 @@ const LEAVE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.
                      else return 0 end";
 /// Commands by which locks are taken, where their keys are not known.
 const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
+/// Commands by which some clients check a key before they lock it. A fault must not be used up on
+/// them.
+const READING: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 /// The interval between flushes of the script cache.
 const FORGET_EVERY: Duration = Duration::from_millis(10);
 
@@ -80,12 +83,13 @@ impl Field {
         }
     }
 
-    /// Tells which commands acquire, extend or release a lock: those that name the key of one.
+    /// Tells which commands acquire, extend or release a lock: those that may write its key.
     fn is_of_lock(&self) -> impl Fn(&Command) -> bool + Send + use<> {
         let keys: Vec<Vec<u8>> = self.keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         move |command| {
             keys.is_empty() && LOCKING.iter().any(|name| command.is(name))
                 || command.args().iter().skip(1).any(|argument| keys.contains(argument))
+                    && !READING.iter().any(|name| command.is(name))
         }
     }
 

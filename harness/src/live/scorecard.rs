@@ -147,7 +147,7 @@ const NOTES: &str = "
 
 A failure in one of these rows may not matter to you: many applications need less. \
 Clients have their default timeouts. On a faster or busier machine, results may differ.
-Where nodes hang, the ttl is 2 s: to be slow is no failure. When an extension fails, rslock deletes its keys before its caller learns of it.
+Where nodes hang, the ttl is 2 s: to be slow is no failure. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
 ";
 
 /// As Markdown.

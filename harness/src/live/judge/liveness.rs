@@ -225,7 +225,7 @@ fn judge_outage(record: &Scaled<'_>) -> Option<Finding> {
         client: Some(client),
         story: format!(
             "no call ended during the outage from {} to {}: the {name} of c{client} waited until \
-             the nodes were back. Give each node a timeout",
+             the nodes were back. Give each node a timeout that is shorter than this outage",
             ms(window.start),
             ms(window.end)
         ),
