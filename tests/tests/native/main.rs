@@ -1,29 +1,8 @@
 //! The native client on real servers. One program, because each takes long to link.
 
-mod addresses;
 mod api;
-mod attacks;
-mod batches;
-mod blocking;
-mod bursts;
-mod cleanup;
-mod contention;
-mod dialects;
-mod fake;
+mod connections;
 mod faults;
-mod health;
-mod idle;
-mod lists;
-mod loss;
-mod peers;
-mod pollers;
-mod reach;
-mod reach_tls;
-mod restart_guard;
-mod runtime;
-mod security;
-mod shared;
+mod recipes;
 mod support;
-mod transports;
-mod uses;
-mod uses_faults;
+mod waiting;

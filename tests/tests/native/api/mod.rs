@@ -1,15 +1,22 @@
 //! The native client's whole interface, on real servers.
 
+mod acquiring;
+mod blocking;
+mod dialects;
 mod executors;
+mod fake;
 mod fences;
 mod handover;
+mod health;
 mod holding;
 mod inspect;
 mod nodes;
+mod peers;
 mod resources;
+mod runtime;
 mod secrets;
+mod shared;
 mod using;
-mod waiting;
 
 use std::time::Duration;
 

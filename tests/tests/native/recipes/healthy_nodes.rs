@@ -12,7 +12,7 @@ use redlatch_tests::{
 };
 use tokio::sync::oneshot;
 
-use super::support::{FOREVER, endless, ends};
+use crate::support::{FOREVER, endless, ends};
 
 fn client(cluster: &Cluster, name: &str) -> Redlatch {
     let builder = client_builder().client_name(name);
@@ -294,7 +294,7 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
 
 #[tokio::test]
 async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
-    use super::support::{FOREVER, endless, ends};
+    use crate::support::{FOREVER, endless, ends};
     let cluster = Cluster::start(3);
     let redlatch = new_client(cluster.urls());
     let ask = async |_| redlatch.is_done("hook", 7).await;

@@ -11,7 +11,7 @@ use redlatch_tests::{
     Certificates, ClientAuth, Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually,
 };
 
-use super::support::{CHILD, ends, run_in_child};
+use crate::support::{CHILD, ends, run_in_child};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -459,14 +459,14 @@ async fn the_scripts_that_a_release_has_loaded_are_enough_and_the_doctor_names_t
         round_trip(&redlatch, "job:1").await.expect("a lock");
 
         let missing = async || {
-            let report = redlatch.check_health(super::support::endless()).await.expect("a report");
+            let report = redlatch.check_health(crate::support::endless()).await.expect("a report");
             assert!(report.diagnostics.iter().all(|it| it.problem.kind() != "scripts_forbidden"));
             report.diagnostics.into_iter().find(|it| it.problem.kind() == "missing_scripts")
         };
         let diagnostic = missing().await.expect("a diagnostic");
         assert!(VERSIONS.iter().all(|it| diagnostic.to_string().contains(it.name)), "{diagnostic}");
         assert!(diagnostic.problem.hint().contains("load-scripts"));
-        super::support::load_scripts(&server);
+        crate::support::load_scripts(&server);
         assert_eq!(missing().await, None);
     }
 }

@@ -11,7 +11,7 @@ use redlatch_tests::{
 };
 use tokio::task::JoinHandle;
 
-use super::support::{FOREVER, connected, endless, ends, load_scripts};
+use crate::support::{FOREVER, connected, endless, ends, load_scripts};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 

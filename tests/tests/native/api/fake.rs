@@ -5,7 +5,7 @@ use std::time::Duration;
 use redlatch::{Error, Guard, LockState, NodeState, Options, Redlatch};
 use redlatch_tests::{Cluster, PATIENCE, client_builder};
 
-use super::support::{FOREVER, endless};
+use crate::support::{FOREVER, endless};
 /// What the story locks: two that share a key with a third, and one that no fence can belong to.
 const SUBJECTS: [&[&str]; 4] = [&["{a}:1"], &["{a}:2"], &["{a}:1", "{a}:2"], &["a}b"]];
 const STEPS: usize = 400;

@@ -11,7 +11,7 @@ use redlatch_tests::{
 };
 use tempfile::TempDir;
 
-use super::support::{CHILD, run_in_child};
+use crate::support::{CHILD, run_in_child};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);

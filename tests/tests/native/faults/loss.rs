@@ -17,7 +17,7 @@ use redlatch_tests::{
 
 use tokio::time::{Instant, sleep};
 
-use super::support::{FOREVER, Nodes, STRANGER, count, endless, ends, is_run, runs, settled, take};
+use crate::support::{FOREVER, Nodes, STRANGER, count, endless, ends, is_run, runs, settled, take};
 
 /// The node timeout in virtual time.
 const IMPATIENT: Duration = Duration::from_millis(200);

@@ -11,7 +11,7 @@ use redlatch_tests::{RedisServer, client_builder, eventually, new_client};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::support::{FOREVER, endless, ends};
+use crate::support::{FOREVER, endless, ends};
 
 fn fred(server: &RedisServer) -> Fred {
     server.url().parse().expect("a URL")
@@ -170,8 +170,9 @@ async fn late_acquires_that_are_answered_together_are_all_released() {
 
 #[test]
 fn the_page_shows_the_code_of_the_example() {
-    let code = include_str!("../../../examples/fred/transport.rs");
-    let (_, block) = include_str!("../../../docs/transports.md").split_once("```rust\n").unwrap();
+    let code = include_str!("../../../../examples/fred/transport.rs");
+    let (_, block) =
+        include_str!("../../../../docs/transports.md").split_once("```rust\n").unwrap();
     let (block, _) = block.split_once("}\n```").unwrap();
     assert!(code.contains(block), "copy this from the example:\n{block}");
 }

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use redlatch::Resources;
 use redlatch_tests::{RedisServer, client_builder, eventually, in_virtual_time, new_client};
 
-use super::support::{FOREVER, endless, ends, load_scripts};
+use crate::support::{FOREVER, endless, ends, load_scripts};
 
 /// More than a socket takes.
 const MANY: usize = 20_000;

@@ -9,7 +9,7 @@ use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time
 
 use tokio::time::sleep;
 
-use super::support::{FOREVER, Nodes, connected, endless, ends, runs};
+use crate::support::{FOREVER, Nodes, connected, endless, ends, runs};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 

@@ -10,7 +10,7 @@ use redlatch_harness::live::rehearsal::Rehearsal;
 use redlatch_tests::{client_builder, eventually};
 use tokio::sync::oneshot;
 
-use super::support::{FOREVER, endless, ends};
+use crate::support::{FOREVER, endless, ends};
 
 const REPLICAS: usize = 4;
 

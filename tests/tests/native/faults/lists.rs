@@ -11,7 +11,7 @@ use redlatch_tests::{
     in_virtual_time,
 };
 
-use super::support::{Nodes, connected, count, endless, ends, is_run, runs};
+use crate::support::{Nodes, connected, count, endless, ends, is_run, runs};
 
 const KEY: &str = "redlatch:settings";
 

@@ -16,7 +16,7 @@ use redlatch_tests::{
 
 use tokio::time::Instant;
 
-use super::support::{
+use crate::support::{
     FOREVER, Nodes, STRANGER, connected, count, endless, ends, is_run, load_scripts, runs, settled,
     take,
 };

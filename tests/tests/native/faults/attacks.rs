@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use tempfile::TempDir;
 
-use super::support::{CHILD, run_in_child};
+use crate::support::{CHILD, run_in_child};
 
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);

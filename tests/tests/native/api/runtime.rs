@@ -7,7 +7,7 @@ use redlatch::{Error, Redlatch};
 use redlatch_tests::{Cluster, Owner, client_builder, connect, eventually, unique_resource};
 use tokio::runtime::{Handle, Runtime};
 
-use super::support::{FOREVER, endless};
+use crate::support::{FOREVER, endless};
 
 /// A runtime whose tasks run on one thread, beside that of the test.
 fn runtime() -> Runtime {

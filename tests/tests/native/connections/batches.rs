@@ -10,7 +10,7 @@ use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
 use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
 use tokio::runtime::Handle;
 
-use super::support::{FOREVER, connected, endless, ends, is_run, load_scripts, runs, take};
+use crate::support::{FOREVER, connected, endless, ends, is_run, load_scripts, runs, take};
 
 const LOCKS: usize = 200;
 

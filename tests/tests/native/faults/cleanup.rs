@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use super::support::{
+use crate::support::{
     CHILD, FOREVER, Nodes, STRANGER, connected, count, endless, ends, is_run, load_scripts,
     run_in_child, runs, settled, take,
 };

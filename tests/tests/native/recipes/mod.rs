@@ -1,0 +1,4 @@
+//! Jobs that run once, leader election, semaphores and revocation.
+
+mod failing_nodes;
+mod healthy_nodes;
