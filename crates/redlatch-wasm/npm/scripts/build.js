@@ -74,8 +74,8 @@ function minifyModule() {
  * of it.
  */
 async function writeGlue(names) {
-    // As `initSync`, which rejects a module from another realm, as Next.js passes it. wasm-opt has
-    // renamed the module of the imports to `a`.
+    // Replaces `initSync`, which rejects a module from another realm, such as Next.js passes.
+    // wasm-opt has renamed the module of the imports to `a`.
     const start = `export function start(module) {
         __wbg_finalize_init(new WebAssembly.Instance(module, { a: __wbg_get_imports()["./core_bg.js"] }));
         return Core;
