@@ -176,7 +176,7 @@ fn no_dependency_comes_in_two_versions() {
     }
 }
 
-/// What the manifest promises is what the dependencies keep.
+/// All dependencies support the Rust version that the manifest promises.
 #[test]
 fn the_rust_version_is_no_older_than_that_of_any_dependency() {
     let metadata = metadata();

@@ -105,7 +105,7 @@ impl Servers {
         Ok("yes".to_owned())
     }
 
-    /// What the plain dialect has just compared with.
+    /// Locks in the plain dialect, and returns how it compared the token: a command, or "scripts".
     async fn compares_by(&self) -> Result<String, String> {
         for node in &self.cluster {
             node.command(&["CONFIG", "RESETSTAT"]);

@@ -1,4 +1,4 @@
-//! What a release consists of: crates, the npm package, and binaries that install.sh fetches.
+//! The parts of a release: crates, the npm package, and binaries that install.sh fetches.
 
 use std::env::consts::{ARCH, OS};
 use std::fs;

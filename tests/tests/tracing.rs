@@ -1,4 +1,4 @@
-//! What subscribers of `tracing` are told: what happened to which lock, and no secret.
+//! The events of `tracing` say what happened to which lock, and contain no secret.
 
 #![expect(clippy::unwrap_used, reason = "a log that cannot be read fails the test")]
 
@@ -29,7 +29,7 @@ impl Write for Log {
     }
 }
 
-/// What the only subscriber of this process was told.
+/// The log of the only subscriber in this process.
 static LOG: LazyLock<Log> = LazyLock::new(|| {
     let log = Log::default();
     let writer = log.clone();

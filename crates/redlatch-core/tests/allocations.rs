@@ -149,7 +149,7 @@ impl<'a> Rig<'a> {
         }
     }
 
-    /// What a server answers to `op` if it did it, in any dialect.
+    /// Returns the answer of a server that accepts `op`, in any dialect.
     fn yes(&self, op: &Op, node: usize) -> Answer {
         let fence = match op {
             Op::Acquire { proposal, .. } => proposal.map(|proposal| proposal.fence().get()),

@@ -270,7 +270,7 @@ impl Player {
         Ok(())
     }
 
-    /// What `node` was last given, or what `to kind@time` names.
+    /// Returns the latest command to `node`, or the one that `to kind@time` names.
     fn command(&self, node: NodeId, to: &[&str]) -> Result<Command, String> {
         let (kind, at) = match to {
             [] => (None, None),

@@ -3,7 +3,7 @@
 
 use redlatch_core::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict};
 
-/// What a node has said so far.
+/// A node's vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Said {
     Accepted,

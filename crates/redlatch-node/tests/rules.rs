@@ -1,4 +1,4 @@
-//! What a node does by the rules of the protocol. `tests/tests/node` shows that real servers do
+//! The node model follows the rules of the protocol. `tests/tests/node` shows that real servers do
 //! the same.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What people use locks for. `docs/recipes.md` explains it.
+//! Common uses of locks, as `docs/recipes.md` explains them.
 //!
 //! `REDLATCH_NODES=redis://localhost:7101,redis://localhost:7102 cargo run -p redlatch --example
 //! recipes`

@@ -26,7 +26,7 @@ const FOLDER: &str = env!("CARGO_MANIFEST_DIR");
 const REPLICAS: usize = 3;
 const CUSTOMERS: usize = 6;
 
-/// What a connection to the database does.
+/// SQL conditions for the state of a database connection.
 const RUNNING: &str = "state = 'active'";
 const WAITING: &str = "wait_event_type = 'Lock'";
 

@@ -40,7 +40,7 @@ enum Work {
     /// Is one subject: for this program itself.
     #[command(hide = true)]
     Subject {
-        /// What to do, in JSON.
+        /// The task, in JSON.
         task: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What is made of a run: a recorded one, and small ones with round numbers.
+//! Reports and charts of runs: a recorded one, and small ones with round numbers.
 
 use redlatch_bench::chart;
 use redlatch_bench::record::{Contention, Line, Measured, Phase, Record, Run, Seen, Spread};

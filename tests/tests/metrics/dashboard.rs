@@ -81,7 +81,7 @@ fn values(label: &str) -> BTreeSet<&'static str> {
     labels.filter(|known| known.name == label).flat_map(|label| label.values).copied().collect()
 }
 
-/// What TypeScript says of dashboards by Grafana's schema; nothing of one that is as it should be.
+/// Type-checks dashboards against Grafana's schema, and returns the errors. A valid one has none.
 fn complaints(dashboards: &[String]) -> Vec<String> {
     let modules = Path::new(MODULES);
     assert!(

@@ -92,7 +92,7 @@ async fn the_life_of_a_lock_is_counted() {
     assert!(!seen.0.contains(&resource) && !seen.0.contains(&token[..32]), "{}", seen.0);
 }
 
-/// What is exposed is what is listed, with these labels and values and no others.
+/// A scrape has exactly the listed metrics, labels and label values.
 #[tokio::test]
 async fn all_that_is_listed_is_told_and_nothing_else() {
     let (nodes, redlatch, recorder) = measured(3).await;

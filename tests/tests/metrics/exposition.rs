@@ -27,7 +27,7 @@ impl Exposition {
         samples.map(|sample| sample.value).sum()
     }
 
-    /// What is said of the family `name` in a line that begins with `# KIND`.
+    /// Returns the rest of the line that begins with `# {kind} {name}`.
     pub(crate) fn said<'a>(&'a self, kind: &str, name: &str) -> Option<&'a str> {
         let start = format!("# {kind} {name} ");
         self.0.lines().find_map(|line| line.strip_prefix(&start))

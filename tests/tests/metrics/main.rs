@@ -1,6 +1,5 @@
-//! What recorders of the `metrics` facade are told, on real servers, and what is made of it: the
-//! table in `docs/metrics.md`, the dashboard for Grafana, and the queries that it sends to
-//! Prometheus.
+//! The metrics that the client records on real servers, and their uses: the table in
+//! `docs/metrics.md`, the dashboard for Grafana, and the queries that it sends to Prometheus.
 
 #[path = "../native/support.rs"]
 #[expect(dead_code, reason = "other tests share more of it")]
@@ -35,7 +34,7 @@ impl Recorder {
         metrics::with_local_recorder(&self.recorder, || builder.build())
     }
 
-    /// What a scrape would get at this moment.
+    /// Returns the current metrics, as Prometheus would scrape them.
     pub(crate) fn scrape(&self) -> Exposition {
         Exposition(self.handle.render())
     }

@@ -72,7 +72,7 @@ async fn export(recorder: Recorder, listener: TcpListener) -> io::Result<()> {
     }
 }
 
-/// What a panel would show: the values of an answer that has some, none of them no number.
+/// Returns the values that a panel would show, or `None` if there are none or one is not a number.
 fn values(answer: &Value) -> Option<Vec<f64>> {
     let results = answer["data"]["result"].as_array()?;
     let value = |result: &Value| result["value"][1].as_str()?.parse::<f64>().ok();

@@ -242,7 +242,7 @@ fn convert(value: redis::Value) -> Value {
     }
 }
 
-/// What was compared, and whether it was worth it.
+/// Counts of the compared cases, which show whether a run exercised each of them.
 #[derive(Debug, Default)]
 struct Coverage {
     replies: usize,

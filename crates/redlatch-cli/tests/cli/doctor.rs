@@ -4,7 +4,7 @@ use redlatch_tests::{Cluster, RedisServer};
 
 use crate::support::{Ended, eventually, run};
 
-/// What makes a server one with which nothing is wrong.
+/// Arguments for a server that passes the health check.
 const SAFE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
 fn safe() -> RedisServer {

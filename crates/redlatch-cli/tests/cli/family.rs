@@ -34,7 +34,7 @@ fn the_lock_is_held_until_a_child_of_the_command_has_cleaned_up() {
     assert!(is_free(&cluster, &resource));
 }
 
-/// What a script leaves behind, and its own number.
+/// A script that leaves a background process running, and prints its own process id.
 const LEAVE: &str = "exec 3<&0; (read line <&3) >/dev/null 2>&1 & echo $$";
 
 #[test]

@@ -73,7 +73,7 @@ fn heeding_signals(program: &str) -> Command {
     command
 }
 
-/// What a command that has ended has left.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ended {
     /// As shells show it: 128 + N if signal N has ended it.
@@ -111,7 +111,7 @@ impl Ended {
         self
     }
 
-    /// What was printed, as JSON.
+    /// Parses the standard output as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).expect("JSON on standard output")

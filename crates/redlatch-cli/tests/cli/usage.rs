@@ -1,4 +1,4 @@
-//! What is asked for wrongly, and how that is told.
+//! Usage errors and their messages.
 
 use crate::support::run;
 

@@ -1,5 +1,5 @@
-//! What a lock may and must do, worked out slowly from the commands that it handed out and the
-//! replies that it got. It shares no arithmetic with the machine, and keeps everything for ever.
+//! An oracle that derives the allowed and required behaviour of a lock from its commands and
+//! replies. It shares no arithmetic with the state machine, and keeps the whole history.
 
 use redlatch_core::{
     Cause, Command, Event, Fence, Instant, Lease, MAX_NODES, NodeSet, Op, QueuePosition, Reply,
@@ -58,7 +58,7 @@ pub(crate) struct Oracle {
     is_tidy: bool,
 }
 
-/// What was told of the wait between two attempts.
+/// The wait between two attempts, as the lock reported it.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     /// When the next attempt begins, if nobody calls.
@@ -430,7 +430,7 @@ impl Oracle {
         }
     }
 
-    /// What is held after an input at `now`, if anything is.
+    /// Checks the lease, if any, that is held after an input at `now`.
     pub(crate) fn check_lease(&mut self, now: u64, lease: Option<Lease>, tidy: bool) -> Check {
         let Setup { nodes, min_validity, max_hold, wait, .. } = self.setup;
         let (majority, acquire) = (self.setup.majority(), self.acquire);
@@ -559,7 +559,7 @@ impl Oracle {
         self.tokens.last().map_or(0, |history| history.extensions)
     }
 
-    /// What is told after an input at `now`, after which `lease` is held.
+    /// Checks the event that follows an input at `now`, after which `lease` is held.
     pub(crate) fn on_event(
         &mut self,
         now: u64,
@@ -700,7 +700,7 @@ fn count(nodes: &[bool]) -> usize {
     nodes.iter().filter(|&&node| node).count()
 }
 
-/// What `reply` is as a vote.
+/// Converts `reply` to a vote.
 const fn said(reply: &Reply) -> Said {
     match reply {
         Reply::Accepted { .. } => Said::Accepted,

@@ -16,7 +16,7 @@ use crate::story::{Answer, Drain, Setup, Step, Story, What};
 /// intervals that double from 1 ns to a day, and 64 tries to renew.
 const MAX_TIMEOUTS: usize = 2_000;
 
-/// What went in and what came out.
+/// An input or output of the lock in a transcript.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Line {
     In(u64, Input, Result<(), WrongPhase>),
@@ -37,7 +37,7 @@ pub(crate) enum Input {
     Reply(CommandId, Reply),
 }
 
-/// What is wrong, and how it came to it.
+/// A failed check, and the transcript that led to it.
 pub(crate) struct Failure {
     why: String,
     transcript: Vec<Line>,
@@ -57,7 +57,7 @@ pub(crate) struct Run {
     pub(crate) handed: Vec<Handed>,
     /// The latest time seen.
     pub(crate) now: u64,
-    /// What the clock read last.
+    /// The latest reading of the clock.
     clock: Instant,
     acquires: u8,
     /// Everything was drained after every input so far.
@@ -359,7 +359,7 @@ impl Run {
         Ok(())
     }
 
-    /// What one input leads to is bounded, and as long as it is not drained the timeout is now.
+    /// Checks that one input has bounded output, and that the timeout is now until it is drained.
     fn check_outputs(&self) -> Check {
         let mut fork = self.lock;
         let outputs = self.setup.nodes * if self.tidy { 1 } else { 2 } + 1;

@@ -1,4 +1,4 @@
-//! What may happen to a lock: any configuration, any inputs, in any order, at any time.
+//! Random stories for a lock: any configuration, any inputs, in any order, at any time.
 
 use core::fmt;
 use core::num::NonZeroU32;
@@ -28,8 +28,7 @@ impl fmt::Debug for Story {
     }
 }
 
-/// What the lock is configured with, in plain numbers: the oracle does not ask the machine for
-/// them.
+/// The lock's configuration in plain numbers, so that the oracle need not ask the state machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
@@ -42,7 +41,7 @@ pub(crate) struct Setup {
     pub(crate) min_delay: u64,
     pub(crate) max_delay: u64,
     pub(crate) max_hold: Option<u64>,
-    /// What the clock reads when the story begins.
+    /// The reading of the clock when the story begins.
     pub(crate) origin: u64,
     /// A lease that is good for so long is taken over at the start.
     pub(crate) adopted: Option<u64>,
@@ -134,8 +133,8 @@ pub(crate) enum Drain {
     Majority,
 }
 
-/// What the clock does before the input. Times of one story have many scales, so they are told in
-/// the lock's own.
+/// The change of the clock before an input. Time scales vary widely, so a change can be relative to
+/// the lock's validity or deadlines.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum When {
     Now,
@@ -200,7 +199,7 @@ pub(crate) enum What {
     },
 }
 
-/// What a node says.
+/// A node's answer to a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Answer {
     Accepted(Number),
@@ -411,7 +410,7 @@ fn friendly_answers() -> impl Strategy<Value = Answer> + Clone {
 }
 
 impl When {
-    /// What the clock reads, from what it read last.
+    /// Returns the reading of the clock that follows `last`.
     pub(crate) fn read(
         self,
         setup: &Setup,

@@ -1,4 +1,4 @@
-//! What a lock may be configured with: if it exists it is legal, and an error says what to do.
+//! The configuration of a lock: every value that exists is legal, and an error says what to do.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ fn lost_but_for_node_2(rig: &mut Rig) -> Command {
     late
 }
 
-/// What was handed out last is one release of `attempt` to node 2.
+/// Asserts that the only new command is a release of `attempt` to node 2.
 fn assert_one_release(rig: &mut Rig, attempt: u32) {
     let commands = rig.commands();
     assert_eq!(commands.len(), 1, "{commands:?}");

@@ -1,4 +1,4 @@
-//! What ends a candidacy.
+//! Failures that end a candidacy.
 
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::{Failure, is_suspension};

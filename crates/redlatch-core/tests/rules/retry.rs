@@ -429,7 +429,7 @@ const fn nonce_of(caller: u8) -> [u8; 16] {
     [caller, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
 }
 
-/// What is configured is what is kept.
+/// A configuration returns the retry policy that it was given.
 #[test]
 fn a_configuration_reads_back() {
     let retry = attempts(3).with_delays(millis(1), millis(2));

@@ -1,5 +1,5 @@
-//! What a session decides for its driver: explanations, when to give up, and when nothing is left
-//! to be done.
+//! The decisions that a session makes for its driver: explanations, when to give up, and when
+//! nothing is left to be done.
 
 use redlatch_core::wire::{KeyState, is_denied};
 use redlatch_core::{

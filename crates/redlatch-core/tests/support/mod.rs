@@ -15,11 +15,11 @@ use redlatch_core::{
 
 /// The ttl of [`config`], in ms.
 pub(crate) const TTL: u64 = 1_000;
-/// What 1 % and 2 ms of drift leave of it.
+/// The ttl minus the drift margin of 1 % and 2 ms.
 pub(crate) const VALIDITY: u64 = 988;
 /// After how long a key of that ttl is certainly gone.
 pub(crate) const EXPIRY: u64 = 1_012;
-/// What [`config`] gives a node to answer: a tenth of the ttl.
+/// The node timeout of [`config`]: a tenth of the ttl.
 pub(crate) const NODE_TIMEOUT: u64 = 100;
 
 pub(crate) const YES: Reply = Reply::Accepted { fence: None };
@@ -210,7 +210,7 @@ impl Rig {
         self.drain();
     }
 
-    /// What was handed out since this was last asked.
+    /// Returns the commands that the lock has produced since the last call.
     pub(crate) fn commands(&mut self) -> Vec<Command> {
         let commands = self.handed_out[self.seen..].to_vec();
         self.seen = self.handed_out.len();

@@ -311,7 +311,7 @@ fn a_server_is_spoken_to_as_it_understands() {
     }
 }
 
-/// What tells no version is spoken to as the oldest server is.
+/// A server that reports no valid version is treated as the oldest one.
 #[test]
 fn an_unknown_server_gets_scripts() {
     for info in [

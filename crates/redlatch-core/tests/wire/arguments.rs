@@ -73,8 +73,8 @@ fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
     assert!(RELEASE.text.contains("..'00000000'redis.call('SET',KEYS[1],a,'PX',500)"));
 }
 
-/// What proxies of Alibaba's Tair accept: each key of a command is an element of `KEYS` with a
-/// fixed place.
+/// Returns whether each key of a command is an element of `KEYS` with a fixed index, as the proxies
+/// of Alibaba's Tair require.
 fn has_fixed_keys(script: &Script) -> bool {
     let calls = script.text.split("call('").skip(1);
     calls.into_iter().all(|call| {

@@ -1,4 +1,4 @@
-//! What may be locked, and where its keys are.
+//! Valid resource names, and the cluster slots of their keys.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use redlatch_core::wire::{Dialect, Form, Keys, KeysError, Wire};
 
 use crate::{TOKEN, acquire_fenced, seal};
 
-/// What each byte adds to a CRC-16/XMODEM.
+/// The lookup table of CRC-16/XMODEM.
 static TABLE: LazyLock<Vec<u16>> = LazyLock::new(|| {
     let shifted = |crc: u32, _| (crc << 1) ^ if crc & 0x8000 != 0 { 0x1_1021 } else { 0 };
     (0..256).map(|byte| (0..8).fold(byte << 8, shifted) as u16).collect()
@@ -41,7 +41,7 @@ fn seen_slot(key: &[u8]) -> u16 {
     panic!("{key:?} is in the slots of both a and b");
 }
 
-/// What Redis 7.0.15 answered to `CLUSTER KEYSLOT`; the first stands in the specification as well.
+/// The answers of Redis 7.0.15 to `CLUSTER KEYSLOT`. The first is also in the specification.
 const KNOWN_SLOTS: [(&str, u16); 13] = [
     ("123456789", 12_739),
     ("foo", 12_182),

@@ -17,7 +17,7 @@ use redlatch_wasm::{Builder, Node, NodeError, Redlatch, Runtime, Task, Value};
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
 
-/// What is wrong with a node.
+/// A fault of a simulated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,

@@ -17,7 +17,7 @@ use redlatch_simulator::sim::{Sessions, System, World};
 use naive::Naive;
 
 thread_local! {
-    /// What JavaScript hands in, and then what it gets.
+    /// The buffer for the input from JavaScript, and then for the output.
     static TEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -82,8 +82,8 @@ fn plan(seed: u64, faults: Vec<Fault>) -> Plan {
     Plan { shape, faults, ..calm }
 }
 
-/// What happens until the horizon. Messages and reads are left out: there is no room for them in
-/// the picture.
+/// Runs the plan until its horizon, and returns the history. Messages and reads are left out: there
+/// is no room for them in the picture.
 fn history<S: System>(system: &S, plan: &Plan) -> Result<String, PlanError> {
     let mut world = World::new(system, plan, Invariants::NONE)?;
     let end = u64::from(plan.shape.horizon_ms) * 1_000_000;
