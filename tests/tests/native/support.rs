@@ -1,4 +1,4 @@
-//! What the tests of faults, losses and clean-up share.
+//! Helpers that the native tests share.
 
 use std::env;
 use std::path::Path;
@@ -12,11 +12,10 @@ use redlatch_tests::{
     Then, client_builder, eventually, new_client,
 };
 
-/// Longer than any test runs. What takes a share of this does not end within a test at all, so a
-/// test that passes has not waited for it.
+/// Longer than any test runs, so a test that passes has not waited for a timeout of this length.
 pub(crate) const FOREVER: Duration = Duration::from_secs(600);
 
-/// Who holds a resource that a test took by hand.
+/// The token that [`take`] stores.
 pub(crate) const STRANGER: &str = "somebody else";
 
 /// Servers with a proxy before each, and their scripts loaded, so that an acquire is one command.
@@ -35,16 +34,17 @@ impl Nodes {
         Self { servers, proxies }
     }
 
-    /// A client by way of the proxies, connected to all nodes.
+    /// Returns a client that is connected to all nodes through the proxies.
     pub(crate) async fn connect(&self) -> Redlatch {
         let redlatch = new_client(self.proxies.iter().map(FaultProxy::url));
         connected(&redlatch).await;
         redlatch
     }
 
-    /// A client that no fault of the proxies touches, not connected yet.
+    /// Returns a client that bypasses the proxies. It is not connected yet.
     pub(crate) fn bystander(&self) -> Redlatch {
-        // It has other addresses than those of the proxies, so any key of theirs would keep it out.
+        // Its node list differs from that of a proxied client, whose keys would otherwise keep it
+        // out even on a minority.
         let builder = client_builder().accept_other_nodes();
         self.servers.urls().iter().fold(builder, redlatch::Builder::node).build().expect("a client")
     }
@@ -102,24 +102,23 @@ pub(crate) async fn connected(redlatch: &Redlatch) {
     .await;
 }
 
-/// Takes `resource` on a node by hand.
+/// Locks `resource` on one node, as another client would.
 pub(crate) fn take(server: &RedisServer, resource: &str) {
     server.command(&["SET", resource, STRANGER, "PX", "600000"]);
 }
 
-/// A lock of which nothing ends by itself within a test: neither its ttl nor the patience with
-/// nodes.
+/// Options whose ttl and node timeout never pass within a test.
 pub(crate) fn endless() -> Options {
     Options::new(FOREVER).node_timeout(FOREVER)
 }
 
-/// The end of `future`, which must have one.
+/// Awaits `future`, and panics if it hangs.
 pub(crate) async fn ends<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.expect("it ends")
 }
 
-/// Waits until `redlatch` has had every answer that nodes owe it, and has seen to what it learnt
-/// from them. It takes no new locks then. No guard may be alive, and no node silent.
+/// Shuts `redlatch` down, and waits until it has handled the answers to all pending requests. No
+/// guard may be alive, and no node silent.
 pub(crate) async fn settled(redlatch: &Redlatch) {
     ends(redlatch.shutdown_within(FOREVER)).await;
 }
@@ -143,7 +142,7 @@ pub(crate) fn count(proxy: &FaultProxy, script: Script) -> usize {
     proxy.log().iter().filter(|command| is_run(command, script)).count()
 }
 
-/// Tells a test that it runs in a process of its own, and what it is about.
+/// The environment variable that marks a child process and carries its argument.
 pub(crate) const CHILD: &str = "REDLATCH_TEST_CHILD";
 
 /// Runs the test `name` of `module` again, in a process of its own that trusts `authority`.

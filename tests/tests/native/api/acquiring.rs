@@ -59,7 +59,7 @@ async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
         .expect("it");
 }
 
-/// A client is one holder per grant, not one holder.
+/// Locks are not re-entrant.
 #[tokio::test]
 async fn a_client_excludes_itself() {
     let cluster = Cluster::start(3);
@@ -124,8 +124,8 @@ fn attempts_are_bounded_by_their_number() {
         assert!(matches!(error, Error::Contended { .. }), "{error:?}");
         redlatch.shutdown().await;
         assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
-        // One after each acquire (R4), and one more for each change of its place: when the client
-        // begins to listen for notifications, and when it leaves.
+        // One release follows each acquire (R4). The client may send one more when it begins to
+        // listen for notifications, and one when it leaves the queue.
         let releases = count(&nodes.proxies[0], RELEASE);
         assert!((3..=5).contains(&releases), "{releases}");
     });
@@ -144,7 +144,7 @@ async fn a_deadline_that_has_passed_asks_no_node() {
     }
     redlatch.shutdown().await;
     for (node, before) in cluster.iter().zip(before) {
-        // One more: that of the first count.
+        // The first call of `connections_of` added one connection.
         assert_eq!(connections_of(node), before + 1);
     }
 }
@@ -168,7 +168,7 @@ fn a_deadline_ends_the_wait_for_a_taken_lock() {
     });
 }
 
-/// R9: not even a node timeout that was set longer outlasts the deadline.
+/// R9: the deadline also cuts a longer node timeout short.
 #[test]
 fn a_deadline_ends_the_wait_for_silent_nodes() {
     in_virtual_time(async {
@@ -195,7 +195,7 @@ fn a_deadline_ends_the_wait_for_silent_nodes() {
         );
         assert!(votes.iter().take(2).all(|(_, vote)| *vote == Vote::NoAnswer), "{votes}");
         assert!(error.to_string().contains(&format!("{}: no answer yet", cluster[0].addr())));
-        // R4, R12: what the third node gave is given back, and so is what the others give later.
+        // R4, R12: the client releases the third node's key, and the keys that the others set late.
         cluster[0].resume();
         cluster[1].resume();
         eventually_free(&cluster, "job").await;

@@ -95,7 +95,7 @@ fn work_is_done_under_a_lock_that_is_renewed_and_released() {
     wait_until_free(&cluster, "job");
 }
 
-/// R11: a thread cannot be stopped, but what it did is not said to be done under the lock.
+/// R11: the client cannot stop a thread, so `using` reports the loss when the work returns.
 #[test]
 fn work_that_outlasts_its_lock_is_told_so() {
     let cluster = Cluster::start(3);
@@ -195,7 +195,7 @@ fn nodes_are_declared_fresh() {
     redlatch.try_acquire("job", options()).expect("a free lock").release().expect("a release");
 }
 
-/// Clones of one client, and clients of their own.
+/// Half of the threads share a client, and the others have one each.
 #[test]
 fn threads_exclude_each_other() {
     let cluster = Cluster::start(3);

@@ -48,7 +48,7 @@ impl Kind {
         self.configure(RedisServer::builder()).start()
     }
 
-    /// What only this kind deletes with.
+    /// Returns the server's own compare-and-delete command, if it has one.
     fn delete(self) -> Option<&'static str> {
         match self {
             Self::Usual => None,
@@ -58,7 +58,7 @@ impl Kind {
     }
 }
 
-/// Those that compare without a script.
+/// Returns the kinds that compare and delete without a script, with their commands.
 fn newer() -> impl Iterator<Item = (Kind, &'static str)> {
     ALL.into_iter().filter_map(|kind| Some((kind, kind.delete()?)))
 }
@@ -96,7 +96,7 @@ fn is_free(cluster: &Cluster, resource: &str) -> bool {
     cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
 }
 
-/// What any dialect does on any server.
+/// Checks the behaviour that all dialects share on all servers.
 async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     eventually("all nodes have the token", async || all_hold(cluster, "job")).await;
@@ -108,7 +108,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     assert_eq!(inspection.nodes.len(), 3);
     assert!(inspection.nodes.iter().all(|node| node.state.is_ok()), "{inspection:?}");
 
-    // R10: an extension lengthens, and only what is ours.
+    // R10: an extension prolongs only our own keys.
     for node in cluster {
         node.command(&["PEXPIRE", "job", "60000"]);
     }
@@ -126,7 +126,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     assert_eq!(cluster[1].owner_of("job"), Owner::Token("somebody".to_owned()));
     assert!(cluster[1].pttl_ms("job") <= Some(60_000));
 
-    // R12: what is left is released, and only what is ours.
+    // R12: a release deletes only our own remaining keys.
     assert_eq!(
         guard.release().await.expect_err("most nodes reject it").loss(),
         Some(Loss::Rejected)
@@ -243,7 +243,7 @@ fn grant(server: &RedisServer, rights: &[String]) {
     server.command(&[&user, rights.as_slice()].concat());
 }
 
-/// A lock that is taken, refused, looked at, extended and released by the user `locker`.
+/// Acquires, inspects, extends and releases a lock as the user `locker`.
 async fn round_trip(server: &RedisServer) -> Result<(), String> {
     let url = format!("redis://locker:{PASSWORD}@{}", server.addr());
     let redlatch = client_builder().node(url).plain().build();
@@ -286,7 +286,7 @@ async fn a_valkey_in_disguise_is_recognised() {
     assert_eq!(scripts_run(&cluster), 0);
 }
 
-/// Each node is spoken to as it understands.
+/// The client chooses the commands for each node separately.
 #[tokio::test]
 async fn one_lock_spans_servers_of_all_kinds() {
     let cluster = Cluster::start_with(3, |index, builder| ALL[index].configure(builder));
@@ -304,7 +304,7 @@ async fn one_lock_spans_servers_of_all_kinds() {
     exercise(&cluster, &scripts, &plain(&cluster)).await;
 }
 
-/// R3: what one dialect holds, the other does not take.
+/// R3.
 #[tokio::test]
 async fn the_dialects_exclude_each_other() {
     let cluster = Kind::Usual.cluster();
@@ -328,7 +328,7 @@ async fn the_plain_dialect_has_no_fence_and_locks_one_resource_at_a_time() {
     assert!(error.to_string().contains("locks one resource at a time"), "{error}");
 }
 
-/// R13: it is not told how long the key lives, and waits all the same.
+/// R13: `SET NX` does not report the key's ttl, but the client can still wait.
 #[tokio::test]
 async fn the_plain_dialect_waits_for_a_lock() {
     for kind in ALL {

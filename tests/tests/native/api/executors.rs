@@ -1,4 +1,4 @@
-//! Any executor will do, and any number of workers.
+//! The client works on any executor, and with many concurrent workers.
 
 use super::*;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use redlatch::{Guard, LeaseParts, LeaseView};
 
-/// One round trip of everything that awaits.
+/// Calls each async operation once.
 async fn round_trip(redlatch: &Redlatch, resource: &str) {
     let guard = redlatch.acquire(resource, options()).await.expect("a free lock");
     assert!(redlatch.try_acquire(resource, options()).await.is_err());
@@ -97,7 +97,7 @@ async fn sixty_four_workers_have_a_resource_each() {
     for node in &cluster {
         let locks: Vec<String> = node.query(&["KEYS", "job:*"]);
         assert_eq!(locks, Vec::<String>::new());
-        // One connection for all of them, beside those of this test and of the fixture.
+        // All workers share one connection. The filter skips the fixture's connections.
         let ours: String = node.query(&["CLIENT", "LIST"]);
         let ours = ours.lines().filter(|line| line.contains("cmd=evalsha")).count();
         assert!(ours <= 1, "{ours} connections");

@@ -1,4 +1,4 @@
-//! The nodes in memory that `Redlatch::fake` has answer as Redis does: one story, told to both.
+//! Runs the same random steps on `Redlatch::fake` and on Redis, and compares the results.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use redlatch::{Error, Guard, LockState, NodeState, Options, Redlatch};
 use redlatch_tests::{Cluster, PATIENCE, client_builder};
 
 use crate::support::{FOREVER, endless};
-/// What the story locks: two that share a key with a third, and one that no fence can belong to.
+/// The locks under test: two single resources, both together, and a name that cannot have a fence.
 const SUBJECTS: [&[&str]; 4] = [&["{a}:1"], &["{a}:2"], &["{a}:1", "{a}:2"], &["a}b"]];
 const STEPS: usize = 400;
 
-/// What came of one step, as far as it must be the same everywhere.
+/// The part of a step's result that must be the same for the fake and for Redis.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     /// Whether its fence, if it has one, is larger than all before it for one of its resources.
@@ -21,7 +21,7 @@ enum Outcome {
     Invalid,
     Extended(bool),
     Released(bool),
-    /// What a majority says, and how many nodes know of a fence.
+    /// Whether a majority holds the lock, and how many nodes have a fence.
     Seen {
         held: bool,
         fences: usize,
@@ -29,7 +29,7 @@ enum Outcome {
     Nothing,
 }
 
-/// A small generator, so that both are told the same.
+/// A seeded random generator, so that both clients run the same steps.
 struct Dice(u64);
 
 impl Dice {
@@ -40,7 +40,7 @@ impl Dice {
     }
 }
 
-/// One who takes part in the story.
+/// A client under test, with the locks that it holds.
 struct Teller {
     redlatch: Redlatch,
     held: Vec<(usize, Guard)>,
@@ -87,7 +87,7 @@ impl Teller {
         }
     }
 
-    /// Notes a fence; whether it is larger than all before it.
+    /// Records a fence, and returns whether it is larger than all earlier ones.
     fn note(&mut self, subject: usize, fence: u64) -> bool {
         let resources: &[usize] = [&[0][..], &[1], &[0, 1], &[]][subject];
         let is_larger = resources.iter().all(|&resource| fence > self.fences[resource]);
@@ -138,7 +138,7 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
     }
 }
 
-/// R18. Who waits asks once an hour, unless it is called.
+/// R18. Without a notification, a waiter would retry only after an hour.
 #[tokio::test]
 async fn the_nodes_of_a_fake_call_those_who_wait() {
     const HOUR: Duration = Duration::from_secs(3600);
@@ -155,7 +155,7 @@ async fn the_nodes_of_a_fake_call_those_who_wait() {
             })
         })
         .collect();
-    // Each has asked, and been refused.
+    // Lets each waiter make its first attempt.
     tokio::task::yield_now().await;
     redlatch.try_acquire("job", FOREVER).await.expect_err("it is taken");
     guard.release().await.expect("a release");

@@ -33,7 +33,7 @@ async fn fences_rise_from_grant_to_grant_and_are_never_given_twice() {
     assert!(fences.windows(2).all(|pair| pair[0] < pair[1]), "{fences:?}");
 }
 
-/// R15: a lease is granted with a fence for which a majority is registered, exactly.
+/// R15: a lease is granted only when a majority has registered its exact fence.
 #[tokio::test]
 async fn nodes_whose_numbers_differ_are_brought_to_one_fence() {
     let cluster = Cluster::start(3);
@@ -105,7 +105,7 @@ async fn a_name_that_can_have_no_fence_can_be_locked_without() {
     guard.release().await.expect("a release");
 }
 
-/// R15: the number outlives the key by the retention that was asked for.
+/// R15: the fence outlives the lock's key for the configured retention.
 #[tokio::test]
 async fn a_fence_number_is_kept_for_the_retention() {
     let cluster = Cluster::start(1);

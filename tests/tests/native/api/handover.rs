@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use redlatch::{Error, LeaseParts, Loss};
 
-/// The lease of a lock that every node has.
+/// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {
     let guard = redlatch.acquire(resource, options()).await.expect("a free lock");
     eventually_taken(cluster, resource).await;
@@ -27,13 +27,13 @@ async fn a_lease_is_handed_over_and_held_on() {
     assert!(parts.valid_until > SystemTime::now());
     eventually("it is somebody else's now", async || !view.is_valid()).await;
 
-    // Nobody releases it on the way, not even the giver's shutdown.
+    // The lock stays held in transit, even if the giver shuts down.
     drop(view);
     giver.shutdown().await;
     drop(giver);
     assert_eq!(holder(&cluster, "job"), Some(token.clone()));
 
-    // What travels is text.
+    // The lease can be rebuilt from text.
     let sent = LeaseParts {
         token: Token::from_hex(token.as_bytes()).expect("a token"),
         resources: "job".into(),
@@ -57,8 +57,8 @@ async fn a_lease_is_handed_over_and_held_on() {
     eventually_free(&cluster, "job").await;
 }
 
-/// The guard goes when its lease is handed over. That is no reason to release the lock, whichever
-/// the client's thread notices first.
+/// `into_parts` consumes the guard. That must not release the lock, whether the client's thread
+/// sees the drop or the handover first.
 #[tokio::test]
 async fn a_guard_that_hands_its_lease_over_releases_nothing() {
     let cluster = Cluster::start(1);
@@ -122,7 +122,7 @@ async fn a_lease_that_has_ended_cannot_be_adopted() {
     redlatch.release(&parts).await.expect("a release");
 }
 
-/// The giver's wall clock cannot give the taker more than a lease can have.
+/// Even if the giver's wall clock is ahead, the taker gets at most one ttl.
 #[tokio::test]
 async fn a_lease_from_the_future_is_good_for_its_ttl_at_most() {
     let cluster = Cluster::start(1);
@@ -140,7 +140,7 @@ async fn parts_are_released_without_adopting_them() {
     let parts = parts_of(&cluster, &giver, "job").await;
     taker.release(&parts).await.expect("a release");
     eventually_free(&cluster, "job").await;
-    // Somebody else's lock is not touched by a second one.
+    // A second release leaves the next holder's lock alone.
     let other = giver.acquire("job", options()).await.expect("a free lock");
     let token = holder(&cluster, "job");
     let error = taker.release(&parts).await.expect_err("there is nothing to release");

@@ -1,4 +1,4 @@
-//! What is found of nodes: warnings while they are used, and the closer look of `examine`.
+//! Diagnostics of nodes, both during normal use and from `check_health`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use redlatch_tests::{
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
 
-/// What a server has with which nothing is wrong.
+/// Server arguments that cause no diagnostic.
 const SAFE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
 fn safe_cluster(count: usize) -> Cluster {
@@ -32,7 +32,7 @@ fn kinds(diagnostics: &[Diagnostic]) -> Vec<&'static str> {
     diagnostics.iter().map(|diagnostic| diagnostic.problem.kind()).collect()
 }
 
-/// Everything that a client's listener was told.
+/// The diagnostics that `on_diagnostic` has received.
 #[derive(Clone, Default)]
 struct Heard(Arc<Mutex<Vec<Diagnostic>>>);
 
@@ -67,7 +67,7 @@ async fn a_listener_hears_once_of_each_problem_of_a_node() {
     };
     round_trip().await;
     heard.wait_for("not_persistent").await;
-    // It connects anew, and finds what it knows and something new.
+    // After reconnecting, the client finds the known problem and a new one.
     server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
     server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]);
     server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
@@ -100,7 +100,7 @@ async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
         guard.release().await.expect("a release");
         redlatch.shutdown().await;
     }
-    // By now all are connected and judged; the last to be heard is of a client that knows better.
+    // The safe nodes have all been checked. An unsafe node now shows that the callback works.
     let unsafe_server = RedisServer::start();
     let redlatch =
         heard.listen(client_builder().node(unsafe_server.url())).build().expect("a client");
@@ -126,8 +126,7 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
     heard.wait_for("same_server").await;
 }
 
-/// Two of the nodes 0, 1, 2 and two of the nodes 0, 1, 3 can be different ones. One node more or
-/// less is fine.
+/// The lists 0, 1, 2 and 0, 1, 4 allow disjoint majorities. Adding or removing one node is safe.
 #[test]
 fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
     in_virtual_time(async {
@@ -157,7 +156,7 @@ fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
             previous = ids(0);
         }
         assert_eq!(kinds(&listener.0.lock().expect("a list")), Vec::<&str>::new());
-        // The doctor changes nothing, so it finds the same again.
+        // A health check registers nothing, so a second one finds the same problems.
         for _ in 0..2 {
             let report = check(&client(&[0, 1, 4], client_builder().restart_guard(FOREVER))).await;
             let ours = report.diagnostics.into_iter().filter(|diagnostic| {
@@ -186,7 +185,7 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
     let blocked = Mutex::new(blocked);
     let builder = client_builder().node(server.url()).on_diagnostic(move |diagnostic| {
         if diagnostic.problem.kind() == "evicts" {
-            // Until the test has ended.
+            // Blocks until the test ends.
             let ended = blocked.lock().expect("nobody else waits").recv();
             assert!(ended.is_err(), "nothing is sent");
         }
@@ -202,7 +201,7 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
     drop(release);
 }
 
-// Examinations.
+// Health checks.
 
 #[test]
 fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
@@ -219,7 +218,7 @@ fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
         assert_eq!(first.node.as_deref(), Some(&*cluster[0].addr().to_string()));
         assert_eq!(first.problem, Problem::NotPersistent);
         assert_eq!(second.node.as_deref(), Some(&*cluster[1].addr().to_string()));
-        // It had connected, so it is the answer that does not come.
+        // The client was already connected, so the error is a missing answer.
         assert_eq!(
             second.problem,
             Problem::Unreachable { error: "no answer within 1 s".to_owned() }
@@ -227,7 +226,7 @@ fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
         cluster[0].command(&["CONFIG", "SET", "appendonly", "yes"]);
         cluster[1].resume();
         assert_eq!(check(&redlatch).await.diagnostics, []);
-        // A connection that broke meanwhile is no diagnostic.
+        // A connection that broke between two checks causes no diagnostic.
         cluster[2].command(&["CLIENT", "KILL", "TYPE", "normal"]);
         assert_eq!(check(&redlatch).await.diagnostics, []);
         assert_eq!(check(&redlatch).await.nodes.len(), 3);
@@ -255,7 +254,7 @@ fn programs_without_async_can_examine() {
     assert_eq!(kinds(&report.diagnostics), ["not_persistent", "one_node"]);
 }
 
-/// A connection to a real server that changes what it says of itself.
+/// A connection that rewrites the answers of a real server.
 #[derive(Clone)]
 struct Disguised {
     connection: MultiplexedConnection,
@@ -297,13 +296,13 @@ fn undisguised(_: &str, value: Value) -> Value {
     value
 }
 
-/// What `INFO` answers, with other words in it.
+/// Replaces text in an answer to `INFO`.
 fn replaced(value: Value, from: &str, to: &str) -> Value {
     let text: String = redis::from_redis_value(value).expect("a text");
     Value::BulkString(text.replace(from, to).into_bytes())
 }
 
-/// What `TIME` answers, that many seconds later.
+/// Adds `by` seconds to an answer to `TIME`.
 fn shifted(value: Value, by: i64) -> Value {
     let (seconds, micros): (i64, i64) = redis::from_redis_value(value).expect("a time");
     let text = |number: i64| Value::BulkString(number.to_string().into_bytes());
@@ -325,7 +324,7 @@ fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
         let ahead = |name: &str, value| if name == "TIME" { shifted(value, 7) } else { value };
         let behind = |name: &str, value| if name == "TIME" { shifted(value, -3600) } else { value };
         let redlatch = client_of(&cluster, &[ahead, undisguised, behind]).await;
-        // Of 10 s, 102 ms.
+        // A ttl of 10 s allows 102 ms of drift.
         let report = redlatch.check_health(Duration::from_secs(10)).await.expect("a ttl");
         let diagnostics = &report.diagnostics;
         let [one, other] = diagnostics.as_slice() else { panic!("{report:?}") };
@@ -335,7 +334,7 @@ fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
                 panic!("{report:?}")
             };
             assert_eq!((&**from, *allowance), ("node 1", Duration::from_millis(102)));
-            // Less what the questions took.
+            // The round trips are deducted from the difference.
             let apart = Duration::from_secs(apart);
             assert!(
                 *by <= apart + Duration::from_millis(1) && *by + PATIENCE >= apart,
@@ -345,7 +344,7 @@ fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
         let readings: Vec<_> = report.nodes.iter().flat_map(|node| node.clock).collect();
         assert!(readings[0].ahead_us > readings[1].ahead_us, "{readings:?}");
         assert!(readings[2].ahead_us < readings[1].ahead_us, "{readings:?}");
-        // Of 800 s, 8.002 s: the one that is 7 s ahead may be.
+        // A ttl of 800 s allows 8.002 s, so the node that is 7 s ahead passes.
         let longer = redlatch.check_health(Duration::from_secs(800)).await.expect("a ttl");
         assert_eq!(kinds(&longer.diagnostics), ["clock_differs"], "{longer:?}");
     });

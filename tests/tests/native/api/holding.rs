@@ -1,4 +1,4 @@
-//! What a guard tells and does.
+//! The state and the operations of a guard.
 
 use super::*;
 use std::time::Instant;
@@ -64,7 +64,7 @@ async fn extensions_asked_for_at_once_are_all_answered() {
     assert!(all.iter().all(Result::is_ok), "{all:?}");
 }
 
-/// R11: told by a deadline; no node needs to answer.
+/// R11: a timer reports the loss, so no node needs to answer.
 #[test]
 fn a_lock_that_is_not_extended_is_lost_for_good() {
     in_virtual_time(async {

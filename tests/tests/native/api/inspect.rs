@@ -1,4 +1,4 @@
-//! A look at a lock from outside.
+//! Inspecting a lock without holding it.
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
             if *told == fence)
     });
     assert!(taken.count() >= 2, "{inspection:?}");
-    // It changed nothing.
+    // The inspection did not affect the lock.
     assert!(guard.is_valid());
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");
@@ -35,7 +35,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
     assert_eq!(inspection.state, LockState::Free);
 }
 
-/// To rslock a node that is down is one without a key.
+/// rslock reports a node that is down as free.
 #[tokio::test]
 async fn a_look_names_the_node_that_is_down() {
     let cluster = Cluster::start(3);
@@ -51,7 +51,7 @@ async fn a_look_names_the_node_that_is_down() {
     assert_eq!(inspection.state, LockState::Undecided, "{inspection:?}");
 }
 
-/// Servers close connections that were idle, and nobody looks all the time.
+/// Servers close idle connections, which can happen between two inspections.
 #[tokio::test]
 async fn a_look_is_not_spoiled_by_connections_that_were_closed_meanwhile() {
     let cluster = Cluster::start(3);
@@ -104,8 +104,8 @@ async fn a_split_is_undecided() {
     assert_eq!(inspection.nodes[2].state, Ok(NodeState::Held { remaining: None, fence: None }));
 }
 
-/// pottery tells the longest of three answers of five, and aioredlock tells nothing unless all
-/// agree.
+/// pottery reports the longest of three answers out of five, and aioredlock reports nothing unless
+/// all nodes agree.
 #[tokio::test]
 async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
     let cluster = Cluster::start(5);

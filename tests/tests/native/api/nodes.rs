@@ -1,4 +1,4 @@
-//! The ways to name a node, and what their names are good for.
+//! The ways to configure a node, and how errors name it.
 
 use super::*;
 
@@ -76,7 +76,7 @@ async fn an_error_names_each_node_that_could_not_be_asked() {
     }
     let error = redlatch.try_acquire("job", options()).await.expect_err("all are down");
     let Error::NoQuorum { votes, .. } = &error else { panic!("{error:?}") };
-    // Two that failed are enough to know; the third may not have been heard yet.
+    // Two failures decide the attempt, so the third may still be pending.
     let failed = votes.iter().filter(|(_, vote)| matches!(vote, Vote::Failed(_))).count();
     assert!(failed >= 2, "{votes}");
     let text = error.to_string();
@@ -99,7 +99,7 @@ async fn a_managed_connection_finds_its_restarted_server_again() {
     guard.release().await.expect("a release");
 }
 
-/// A majority of servers, not of names, also for a client that refuses no list.
+/// A quorum counts servers and not names, even with `accept_other_nodes`.
 #[tokio::test]
 async fn one_server_under_two_names_counts_once_and_is_told() {
     let cluster = Cluster::start(2);
@@ -118,7 +118,7 @@ async fn one_server_under_two_names_counts_once_and_is_told() {
         eventually_free(&cluster, "job").await;
     }
 
-    // With a third node there is a majority, of two servers; the twin gives it no third vote.
+    // With a third node, two distinct servers form a majority. The alias adds no vote.
     let redlatch = twice(format!("redis://localhost:{port}")).node(cluster[1].url());
     let redlatch = redlatch.build().expect("three names");
     let guard = redlatch.try_acquire("job", options()).await.expect("two servers");
@@ -180,7 +180,7 @@ fn options_that_contradict_each_other_are_refused() {
     assert!(build(|b| b.restart_guard(Duration::from_secs(1 << 32))).contains("1 ms to 100 years"));
 }
 
-/// Lazy: a client of nodes that are not there yet is a client.
+/// The client connects lazily, so it can be built before its nodes are up.
 #[tokio::test]
 async fn nodes_that_start_after_the_client_are_used() {
     let cluster = Cluster::start(3);

@@ -14,7 +14,7 @@ use redlatch_tests::{Cluster, Owner, PATIENCE, client_builder, eventually, uniqu
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
 
-/// Ours, in both dialects.
+/// Creates a Redlatch client for each dialect.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
     let builder = || {
         let builder = client_builder();
@@ -27,7 +27,7 @@ fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
-/// Theirs, of every kind.
+/// Creates a client of each other library.
 fn theirs(cluster: &Cluster) -> [Peer; 2] {
     [
         Peer::Rslock(rslock::LockManager::new(cluster.urls())),
@@ -41,7 +41,7 @@ enum Peer {
     RedlockPy(Python),
 }
 
-/// A lock that it holds.
+/// A lock that a peer holds.
 enum PeerLock {
     Rslock(Box<rslock::Lock>),
     RedlockPy { resource: String, token: String },
@@ -105,7 +105,7 @@ impl PeerLock {
         }
     }
 
-    /// As the fixture shows it: escaped, where it is no text.
+    /// Returns the token as `owner_of` shows it: escaped unless it is UTF-8.
     fn token(&self) -> String {
         match self {
             Self::Rslock(lock) => match str::from_utf8(&lock.val) {
@@ -190,7 +190,7 @@ async fn a_lock_of_theirs_keeps_us_out_until_they_release_it() {
     }
 }
 
-/// R13: their key tells how long it lives, like ours.
+/// R13: `retry_after` comes from the ttl of the peer's key.
 #[tokio::test]
 async fn a_refusal_by_their_lock_tells_when_it_ends() {
     let cluster = Cluster::start(3);
@@ -228,7 +228,7 @@ async fn a_lock_of_ours_keeps_them_out_until_we_release_it() {
     }
 }
 
-/// R10, R12: whoever comes too late does nothing to the next holder.
+/// R10, R12.
 #[tokio::test]
 async fn our_late_release_and_extension_leave_their_lock_alone() {
     let cluster = Cluster::start(3);
@@ -294,7 +294,7 @@ async fn a_lock_of_a_peer_that_is_gone_is_ours_when_it_expires() {
     }
 }
 
-/// R15: a lock of theirs in between has no number, and takes none away.
+/// R15: a peer's lock has no fence, and does not reset ours.
 #[tokio::test]
 async fn our_fences_rise_across_their_locks() {
     let cluster = Cluster::start(3);

@@ -37,7 +37,7 @@ async fn sets_that_share_a_resource_exclude_each_other() {
     let fence = first.fence();
     first.release().await.expect("a release");
     apart.release().await.expect("a release");
-    // R15: they shared a key, so they are ordered by it.
+    // R15: the two sets share a key, so their fences are ordered.
     let next = redlatch.acquire(["{a:b}2", "{a:b}3"], options()).await.expect("free locks");
     assert!(next.fence() > fence);
 }
@@ -54,7 +54,7 @@ async fn a_node_takes_all_resources_or_none() {
     assert_eq!(cluster[0].owner_of(PAIR[1]), Owner::Token("somebody".to_owned()));
     guard.release().await.expect("a release");
 
-    // With two nodes taken in part, nothing is left anywhere.
+    // If two nodes each have one of the keys, the attempt fails and leaves no key behind.
     cluster[1].command(&["SET", PAIR[0], "somebody"]);
     let error = redlatch.try_acquire(PAIR, options()).await.expect_err("a majority is taken");
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");

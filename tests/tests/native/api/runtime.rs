@@ -1,4 +1,4 @@
-//! A native client that carries its locks on a runtime of the application's. On real servers.
+//! A client that runs on the application's runtime instead of its own thread.
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
@@ -76,7 +76,7 @@ fn no_lock_is_got_and_none_is_kept_after_the_runtime_has_ended() {
     let resource = unique_resource("ended");
     let guard = pollster::block_on(redlatch.acquire(&resource, options)).expect("a lock");
     drop(runtime);
-    // Nobody renews it. It is told to be lost, rather than believed in for ever.
+    // Nothing can renew the lock now, so the guard reports it as lost.
     pollster::block_on(guard.lost());
     let other = unique_resource("after");
     let late = pollster::block_on(redlatch.acquire(&other, endless()));

@@ -1,4 +1,4 @@
-//! What is printed never has a token or a password in it.
+//! No printed value contains a token or a password.
 
 use super::*;
 use std::fmt::{Debug, Display};
@@ -32,7 +32,7 @@ impl Paper {
         }
     }
 
-    /// That no token is there that the test does not know.
+    /// Checks that nothing looks like a token, which also finds tokens unknown to the test.
     #[track_caller]
     fn assert_has_no_token(&self) {
         let text =
@@ -108,7 +108,7 @@ async fn what_a_server_repeats_is_not_passed_on() {
     paper.assert_has_no_token();
 }
 
-/// Tries to enter with `login`, and gets an error that says `expected` and no password.
+/// Logs in with `login`, and checks that the error contains `expected` and no password.
 async fn assert_no_entry(login: &str, expected: &str) {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
     let urls = cluster.iter().map(|node| format!("redis://{login}{}", node.addr()));
@@ -134,7 +134,7 @@ async fn a_password_that_is_missing_is_named_as_such() {
     assert_no_entry("", "uthentication required").await;
 }
 
-/// The canary: the search finds what it looks for.
+/// The canary for `assert_has_no_token`.
 #[test]
 #[should_panic(expected = "a token is in")]
 fn a_token_that_is_shown_is_found() {

@@ -48,7 +48,7 @@ async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last
         assert!(redlatch.try_acquire("db", endless()).await.unwrap_err().is_contended());
         assert_eq!(cluster[0].query::<Option<String>>(&["SET", "db", "theirs", "NX"]), None);
         assert!(matches!(redlatch.inspect("db").await.unwrap().state, LockState::Shared { .. }));
-        // As the command does it, with a lease file.
+        // The command hands a lease over like this, through a lease file.
         let adopted = redlatch.adopt(&reader.into_parts().unwrap(), &endless()).unwrap();
         adopted.extend().await.unwrap();
         adopted.release().await.unwrap();

@@ -21,7 +21,7 @@ async fn the_work_is_done_under_the_lock_and_its_output_returned() {
         })
         .await;
     assert_eq!(output, Ok("done".to_owned()));
-    // Released before it returned: a majority at least.
+    // A majority has released the lock before `using` returns.
     assert_eq!(holder(&cluster, "job"), None);
     eventually_free(&cluster, "job").await;
 }
@@ -142,7 +142,7 @@ async fn work_whose_future_is_dropped_releases_the_lock() {
     eventually_free(&cluster, "job").await;
 }
 
-/// It compiles.
+/// This compiles only if the future is `Send`.
 #[tokio::test]
 async fn the_future_of_work_moves_between_threads() {
     let cluster = Cluster::start(3);

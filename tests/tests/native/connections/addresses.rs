@@ -15,7 +15,7 @@ fn client(url: &str) -> Redlatch {
     client_builder().node(url).build().expect(url)
 }
 
-/// Other clients look there, and two databases are two locks.
+/// Other clients accept these forms too. The same name in two databases is two locks.
 #[tokio::test]
 async fn the_database_may_stand_in_the_path_or_in_the_query() {
     let server = RedisServer::start();
@@ -36,13 +36,13 @@ async fn the_database_may_stand_in_the_path_or_in_the_query() {
 fn an_address_that_does_not_work_is_answered_by_what_to_write() {
     let encode = "percent-encode";
     let table = [
-        // These would be other servers.
+        // Parsed as URLs, these would name the wrong host.
         ("redis://user:57#x@localhost", encode),
         ("redis://user:57/x@localhost", encode),
         ("redis://user:57?x@localhost", encode),
         ("redis://user:57?a=x@localhost", encode),
         ("redis+cluster://user:57#x@localhost", encode),
-        // What is left when a list is cut at a comma or a space.
+        // The fragments of an address that was split at a comma or a space.
         ("redis://:pass", encode),
         ("word@localhost:6379", encode),
         ("redis://:pass,word@localhost:port", encode),
@@ -63,7 +63,7 @@ fn an_address_that_does_not_work_is_answered_by_what_to_write() {
     }
 }
 
-/// Programs with such addresses run, so they are no error.
+/// Existing programs use such addresses, so they must not become an error.
 #[tokio::test]
 async fn parts_of_an_address_without_effect_are_named() {
     let server = RedisServer::start();

@@ -14,7 +14,7 @@ use crate::support::{FOREVER, connected, endless, ends, is_run, load_scripts, ru
 
 const LOCKS: usize = 200;
 
-/// On the runtime of the test, so that all calls of a `join_all` are ready together.
+/// Creates a client on the test's runtime, so that all calls of a `join_all` are ready together.
 async fn client(builder: Builder, url: String) -> Redlatch {
     let builder = builder.node(url).accept_other_nodes().runtime(Handle::current());
     let redlatch = builder.build().expect("a client");
@@ -22,7 +22,7 @@ async fn client(builder: Builder, url: String) -> Redlatch {
     redlatch
 }
 
-/// The same, after it has checked that the server has all keys.
+/// Creates a client and waits until it sends batches.
 async fn batching_client(builder: Builder, server: &RedisServer) -> Redlatch {
     let redlatch = client(builder, server.url()).await;
     until_batches(&redlatch, server).await;

@@ -6,7 +6,7 @@ use redlatch_tests::{RedisServer, client_builder, eventually, in_virtual_time, n
 
 use crate::support::{FOREVER, endless, ends, load_scripts};
 
-/// More than a socket takes.
+/// More commands than fit into a socket's buffer.
 const MANY: usize = 20_000;
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! Nodes that are more than one server with one address: masters that sentinels name, Redis
-//! Clusters, names and passwords that change; and both versions of the protocol that servers speak.
+//! Nodes whose server or login can change: Sentinel, Redis Cluster, DNS names and rotating
+//! passwords. Also RESP2 and RESP3.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::AtomicBool;
@@ -71,7 +71,7 @@ struct Watched {
 impl Watched {
     async fn start() -> Self {
         let servers = Cluster::start_with(2, |_, builder| {
-            // Without the wait for more replicas, which there are none of.
+            // Starts replication at once instead of waiting for more replicas.
             let args = ["--masterauth", PASSWORD, "--repl-diskless-sync-delay", "0"];
             builder.password(PASSWORD).args(&args)
         });
@@ -108,7 +108,7 @@ impl Watched {
     }
 }
 
-/// R5: at worst the node's answer is not known.
+/// R5: at worst, the node gives no answer during the failover.
 #[tokio::test]
 async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     let watched = Watched::start().await;
@@ -121,7 +121,7 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
         guard.release().await.expect("a majority");
         has_key
     };
-    // To be connected by way of a sentinel may take longer than a node has to answer.
+    // Connecting through a sentinel may take longer than the other nodes need to grant the lock.
     eventually("the node is the master", async || leads(0, "first").await).await;
     let held = hold(&redlatch, "job").await;
     let owner = || watched.servers[0].owner_of("job");
@@ -193,7 +193,8 @@ async fn waiters_are_notified_while_sentinels_disagree() {
     assert_waiter_is_notified(&redlatch, &servers[0], guard).await;
 }
 
-/// R16: what is promoted has another `run_id`, and votes when its master's keys have expired.
+/// R16: a promoted replica has another `run_id`, so it votes only after its master's keys have
+/// expired.
 #[tokio::test]
 async fn the_restart_guard_sees_a_failover() {
     let watched = Watched::start().await;
@@ -284,7 +285,7 @@ async fn a_redis_cluster_is_one_node() {
     let servers = three_masters().await;
     let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
     let plain = client_builder().node(cluster_url(&servers)).plain().build().expect("a client");
-    // Names in slots of all three.
+    // These names cover the slots of all three masters.
     for name in ["a", "b", "c", "d", "e", "f"] {
         let guard = hold(&redlatch, name).await;
         assert!(guard.fence().is_some());
@@ -327,7 +328,7 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     assert!(!error.to_string().contains(PASSWORD), "{error}");
 }
 
-/// `ASK` while it moves, `MOVED` afterwards.
+/// The old server answers `ASK` while the slot moves, and `MOVED` afterwards.
 #[tokio::test]
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
@@ -352,12 +353,12 @@ async fn a_lock_follows_its_slot_to_another_server() {
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
     let first = guard.fence();
     guard.release().await.expect("a release");
-    // R15: the fence came along.
+    // R15: the new server has the fence too.
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     assert!(guard.fence() > first);
 }
 
-/// A command with several keys is refused meanwhile, unless they all exist.
+/// While a slot moves, Redis rejects a command with several keys unless they all exist.
 #[tokio::test]
 async fn a_lock_is_released_while_its_slot_is_being_moved() {
     let servers = three_masters().await;
@@ -391,7 +392,7 @@ struct Replicated {
 
 impl Replicated {
     async fn start() -> Self {
-        // Without the wait for more replicas, which there are none of.
+        // Starts replication at once instead of waiting for more replicas.
         let configure =
             |builder: RedisServerBuilder| builder.args(&["--repl-diskless-sync-delay", "0"]);
         let this = Self { servers: redis_cluster(1, configure, RedisServer::port).await };
@@ -433,14 +434,14 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     let begun = async || cluster.replica().try_query::<()>(&["CLUSTER", "FAILOVER"]).is_ok();
     eventually("the failover begins", begun).await;
     cluster.replica_leads().await;
-    // It may call the cluster down for a moment, and then the lock is at risk.
+    // The new master may briefly report the cluster as down, which fails an extension.
     eventually("the new master extends it", async || guard.extend().await.is_ok()).await;
     let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
     let first = guard.fence();
     guard.release().await.expect("a release");
     assert_eq!(cluster.replica().owner_of("job"), Owner::Nobody);
-    // R15: the fence came along.
+    // R15: the new server has the fence too.
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     assert!(guard.fence() > first);
 }
@@ -452,7 +453,7 @@ async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     let cluster = Replicated::start().await;
     let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
     cluster.replica().pause();
-    // Whatever is written from now on does not even wait for it.
+    // Disconnects the replica, so that later writes do not reach its socket buffer.
     cluster.master().command(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
     let first = hold(&redlatch, "job").await;
     cluster.master().kill();
@@ -493,7 +494,7 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
     let guard = hold(&redlatch, "job").await;
     let kill = || server.command(&["CLIENT", "KILL", "USER", "locker"]);
 
-    // On the server alone: nobody is let in, and nobody's password is told.
+    // The password changes only on the server: the login fails, and the error hides the password.
     server.command(&["ACL", "SETUSER", "locker", "resetpass", ">second"]);
     kill();
     let error = redlatch.try_acquire("other", options()).await.expect_err("a wrong password");
@@ -532,9 +533,9 @@ async fn a_provider_that_fails_or_panics_is_asked_again() {
     eventually("it is let in at last", async || acquire().await.is_ok()).await;
 }
 
-// Names that lead elsewhere.
+// DNS names that change.
 
-/// Leads every name to these addresses.
+/// Resolves every name to these addresses.
 struct Names(Arc<Mutex<Vec<SocketAddr>>>);
 
 impl redis::io::AsyncDNSResolver for Names {
@@ -566,7 +567,7 @@ async fn a_name_is_resolved_at_each_connection() {
     let servers = Cluster::start(2);
     let (redlatch, addresses) = named(&servers[0]).await;
 
-    // The old address stays in the list: whichever answers is the server.
+    // The old address stays in the list, and the client uses the one that answers.
     *addresses.lock().expect("no panic") = vec![servers[0].addr(), servers[1].addr()];
     servers[0].kill();
     let moved = async || redlatch.try_acquire("job", options()).await.is_ok();
@@ -591,13 +592,13 @@ async fn memorydb_is_recognized_by_its_name() {
     }
 }
 
-/// As where a name has been given to another server, and the old one has become its replica.
+/// Simulates a DNS failover in which the old server becomes a replica of the new one.
 #[tokio::test]
 async fn a_node_that_has_become_a_replica_is_looked_for_anew() {
     let servers = Cluster::start(2);
     let (redlatch, addresses) = named(&servers[0]).await;
     *addresses.lock().expect("no panic") = vec![servers[1].addr()];
-    // No connection is closed by that.
+    // `REPLICAOF` closes no connection.
     servers[0].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()]);
     let moved = async || redlatch.try_acquire("job", options()).await.is_ok();
     eventually("the name leads to the other server", moved).await;

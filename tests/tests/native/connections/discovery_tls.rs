@@ -33,8 +33,8 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
     guard.release().await.expect("a release");
 }
 
-/// The system's certificates are read from a variable, so a process of its own reads them. Whether
-/// this is that process; it does `work` with the node.
+/// In a child process, runs `work` with a client of the node and returns true. These tests need a
+/// child because an environment variable selects the system's certificates.
 fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     let Ok(url) = env::var(CHILD) else { return false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -43,7 +43,7 @@ fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     true
 }
 
-/// It says why, and nothing that is secret.
+/// Checks that the error blames the certificate and shows no password.
 async fn assert_not_trusted(url: &str) {
     let redlatch = client_builder().node(url).build().expect("a client");
     let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
@@ -83,7 +83,7 @@ fn sentinels_and_the_master_that_they_name_are_reached_by_tls() {
     if in_child(async |redlatch| round_trip(&redlatch, "job").await) {
         return;
     }
-    // Without a port that does not speak TLS nobody can have come by one.
+    // The master has no plain TCP port, so the client must have used TLS.
     let master = RedisServer::builder().unix_only().password(PASSWORD).tls(ClientAuth::Optional);
     let master = master.start();
     let sentinels = Sentinels::start_tls(3, SENTINEL_PASSWORD, &master, PASSWORD);
@@ -118,7 +118,7 @@ async fn tls_cluster(authority: &Certificates) -> Cluster {
 fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     const NAME: &str = "all_servers_of_a_redis_cluster_are_reached_by_tls";
     let everywhere = async |redlatch: Redlatch| {
-        // Names in slots of all three.
+        // These names cover the slots of all three masters.
         for name in ["a", "b", "c", "d", "e", "f"] {
             round_trip(&redlatch, name).await;
         }
@@ -133,7 +133,7 @@ fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     let servers = runtime.block_on(tls_cluster(&authority));
     let hosts: Vec<_> =
         servers.iter().map(|server| format!("127.0.0.1:{}", server.tls_port())).collect();
-    // One is asked for the others, which have to be reached by TLS as well.
+    // The client discovers the other servers from the first, and must use TLS for them too.
     let url = format!("rediss+cluster://:{PASSWORD}@{}", hosts[0]);
     run_in_child(module_path!(), NAME, &url, Some(&authority.ca()));
     let used = |server: &RedisServer| {

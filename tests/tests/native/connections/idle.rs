@@ -9,7 +9,7 @@ fn options() -> Options {
     Options::new(Duration::from_secs(600)).node_timeout(Duration::from_secs(2))
 }
 
-/// A client that has been idle, and whose connections lead nowhere.
+/// Returns an idle client whose open connections drop all requests.
 async fn forgotten(cluster: &Cluster) -> (Redlatch, Vec<FaultProxy>) {
     let proxies: Vec<_> = cluster.iter().map(FaultProxy::start).collect();
     let builder = client_builder();

@@ -28,7 +28,7 @@ fn client<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Redlatch {
         .expect("a client")
 }
 
-/// Everything that needs a right of its own.
+/// Runs every operation that needs a different ACL right.
 async fn round_trip(redlatch: &Redlatch, resource: &str) -> Result<(), String> {
     let guard = redlatch.try_acquire(resource, options()).await.map_err(|e| e.to_string())?;
     match redlatch.try_acquire(resource, options()).await {
@@ -54,7 +54,7 @@ async fn a_password_in_the_url_lets_us_in() {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
     let redlatch = client(cluster.urls());
     round_trip(&redlatch, "job").await.expect("a round trip");
-    // Also by the user's name that Redis gives to whoever has none.
+    // The password also works with the explicit user name `default`.
     let named = cluster.iter().map(|node| format!("redis://default:{PASSWORD}@{}", node.addr()));
     round_trip(&client(named), "job").await.expect("a round trip");
 }
@@ -86,7 +86,7 @@ const SCRIPTS: &[&str] = &[
     "+zrem",
     "+zrange",
 ];
-/// In addition, to be called when a lock is released instead of asking from time to time.
+/// In addition, for notifications.
 const CALLS: &[&str] = &["&redlatch:notify:*", "+subscribe", "+publish", "+pubsub|numsub", "+zadd"];
 /// In addition, with a restart guard.
 const GUARD: &[&str] = &["~redlatch:run_id", "~redlatch:quarantine", "+info"];
@@ -118,12 +118,13 @@ fn as_locker(server: &RedisServer) -> Builder {
     client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
 }
 
-/// That a round trip needs each of `rights` and nothing else.
+/// Checks that a round trip needs each of `rights` and nothing else.
 async fn assert_minimal(rights: &[&str], configure: impl Fn(Builder) -> Builder) {
     let attempt = async |rights: &[&str]| {
-        // A new one each time: the client before still repeats its releases, which remove waiters.
+        // Each attempt gets a new server, because the previous client still repeats its releases,
+        // which remove waiters.
         let server = RedisServer::start();
-        // A waiter that has gone. Who releases the lock removes it.
+        // A stale waiter, which the release has to remove.
         server.command(&["ZADD", "redlatch:queue:{job:1}", "1", &"0123456789abcdef".repeat(2)]);
         grant(&server, rights);
         let redlatch = configure(as_locker(&server)).build().expect("a client");
@@ -153,7 +154,7 @@ async fn a_restart_guard_needs_these_rights_in_addition() {
     assert_minimal(&rights, |builder| builder.restart_guard(FOREVER)).await;
 }
 
-/// R18. It waits for an hour, unless it is called.
+/// R18. Without a notification, the waiter could sleep for an hour.
 #[tokio::test]
 async fn with_these_rights_in_addition_waiters_are_called() {
     const HOUR: Duration = Duration::from_secs(3600);
@@ -173,7 +174,7 @@ async fn with_these_rights_in_addition_waiters_are_called() {
     ended.expect("no panic").expect("the lock").release().await.expect("a release");
 }
 
-/// Whoever may not be called does not try to queue, and waits all the same.
+/// A client that lacks a right for notifications polls instead.
 #[tokio::test]
 async fn whatever_right_to_be_called_is_missing_who_waits_gets_the_lock() {
     for left_out in &CALLS[..4] {
@@ -263,7 +264,7 @@ fn read(path: &Path) -> Vec<u8> {
     fs::read(path).expect("a file of the fixture")
 }
 
-/// What a client has to show and to trust.
+/// Returns TLS settings that trust `ca` and present the client certificate of `own`.
 fn tls(ca: &Certificates, own: Option<&Certificates>) -> TlsCertificates {
     let client_tls = own.map(|own| ClientTlsConfig {
         client_cert: read(&own.client()),
@@ -309,7 +310,7 @@ async fn a_server_that_asks_for_a_certificate_gets_ours() {
     }
 }
 
-/// That no node was reached, and the error names a majority of them and no password.
+/// Checks that the error is `NoQuorum`, names a majority of the nodes and shows no password.
 #[track_caller]
 fn assert_no_quorum(error: &Error, cluster: &Cluster) {
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
@@ -333,7 +334,7 @@ async fn a_certificate_of_somebody_elses_authority_is_not_trusted() {
     assert!(error.to_string().contains("certificate"), "{error}");
 }
 
-/// The provider of rustls is chosen by us: no panic, whatever other crates switch on.
+/// Redlatch chooses the crypto provider, so rustls does not panic if other crates enable several.
 #[tokio::test]
 async fn a_url_with_tls_does_not_trust_just_anybody() {
     let cluster = tls_cluster(ClientAuth::Optional);
@@ -343,7 +344,7 @@ async fn a_url_with_tls_does_not_trust_just_anybody() {
     assert!(error.to_string().contains("certificate"), "{error}");
 }
 
-/// The system's certificates are read from a variable, so a process of its own reads them.
+/// An environment variable selects the system's certificates, so the test needs a child process.
 #[test]
 fn a_url_with_tls_trusts_the_systems_certificates() {
     const NAME: &str = "a_url_with_tls_trusts_the_systems_certificates";
@@ -357,7 +358,7 @@ fn a_url_with_tls_trusts_the_systems_certificates() {
     run_in_child(module_path!(), NAME, &server.tls_url(), Some(&ca));
 }
 
-/// What one crate of a process chooses holds for all of it, so a process of its own looks.
+/// The crypto provider is global to the process, so the test needs a child process.
 #[test]
 fn whoever_gives_a_client_with_tls_need_not_choose_a_crypto_provider() {
     const NAME: &str = "whoever_gives_a_client_with_tls_need_not_choose_a_crypto_provider";
@@ -371,7 +372,7 @@ fn whoever_gives_a_client_with_tls_need_not_choose_a_crypto_provider() {
     run_in_child(module_path!(), NAME, "rediss://nobody.invalid", None);
 }
 
-/// Neither side would ever speak: the time for connecting bounds it.
+/// Both sides may wait for the other, so the connect timeout has to end the attempt.
 #[tokio::test]
 async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
     let server = RedisServer::builder().tls(ClientAuth::Optional).start();

@@ -22,7 +22,7 @@ fn client(transport: impl Transport) -> Redlatch {
     builder.transport("a", transport).build().expect("a client")
 }
 
-/// Implements only what it has to.
+/// A transport that cannot subscribe.
 struct SendOnly(Fred);
 
 impl Transport for SendOnly {
@@ -35,7 +35,7 @@ fn channels(server: &RedisServer) -> Vec<String> {
     server.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
 
-/// Lets `waiter` wait for a lock, and releases that when the queue `is_ready`.
+/// Lets `waiter` wait for a lock, and releases the lock when the queue `is_ready`.
 async fn hand_over(
     server: &RedisServer,
     waiter: &Redlatch,
@@ -60,7 +60,7 @@ async fn hand_over(
 async fn a_waiter_is_notified_through_its_transport_also_after_the_subscription_was_lost() {
     let server = RedisServer::start();
     let waiter = client(fred(&server));
-    // The place of a waiter that listens is its nonce alone. It does not try again by itself.
+    // A listener's entry in the queue is its bare nonce. The retry delay rules out polling.
     let listens = |queue: &[String]| queue.iter().any(|place| place.len() == 32);
     let options = endless().wait(10 * FOREVER).retry_delay(FOREVER, FOREVER);
     hand_over(&server, &waiter, options.clone(), listens).await;
@@ -105,7 +105,7 @@ async fn a_node_that_is_down_is_named_and_gets_no_old_commands_when_it_is_back()
     eventually("it answers, and has not counted", is_back).await;
 }
 
-/// Answers `INFO` with nothing, and all other commands like this.
+/// Answers `INFO` with nil, and all other commands with the function's result.
 struct Broken(fn() -> Result<Reply, Error>);
 
 impl Transport for Broken {
@@ -150,7 +150,7 @@ impl Transport for Scripted {
     }
 }
 
-/// R6. On the test's thread, so that the client finds both answers when it looks the next time.
+/// R6. The client runs on the test's thread, so that it gets both answers in one turn.
 #[tokio::test]
 async fn late_acquires_that_are_answered_together_are_all_released() {
     let (gate, may_answer) = watch::channel(false);

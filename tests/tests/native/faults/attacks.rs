@@ -109,7 +109,7 @@ async fn an_application_cannot_reach_the_locks_of_another() {
         &["SET", "b:job", "mine"],
         &["EVALSHA", release, "2", "b:job", "redlatch:queue:{b:job}", &token, "1"],
         &["EVALSHA", acquire, "2", "b:job", fence, &token, "1000", "1", "1", "1", "0"],
-        // Names with braces lead to no other place.
+        // A hash tag in the name gives no access to the other application's keys.
         &["EVALSHA", acquire, "2", "a:{b:job}", fence, &token, "1000", "1", "1", "1", "0"],
         // Stalls them: fences, queues, and the restart guard.
         &["SET", fence, "4503599627370496"],
@@ -120,12 +120,12 @@ async fn an_application_cannot_reach_the_locks_of_another() {
         let error = attack(&server, args).expect_err(&args.join(" "));
         assert_eq!(error.code(), Some("NOPERM"), "{args:?}: {error}");
     }
-    // Not even for a moment: the arguments of our scripts start no long loop.
+    // No argument makes our scripts block the server with a long loop.
     let several = RELEASE_SEVERAL.sha1;
     let endless = attack(&server, &["EVALSHA", several, "1", "a:x", &token, "1000000000000000"]);
     assert!(endless.is_err(), "{endless:?}");
 
-    // A huge ttl, and a guard of its own, are nobody else's.
+    // One application's long ttl and restart guard do not affect the other.
     let (ours, theirs) = (client(&server, "a"), client(&server, "b"));
     ours.declare_fresh().await;
     theirs.declare_fresh().await;
@@ -167,7 +167,7 @@ async fn a_forged_notification_gives_no_lock_and_delays_nobody() {
     guard.expect("the lock").release().await.expect("a release");
 }
 
-/// The server does nothing else meanwhile.
+/// A script blocks the server, so its work must be bounded.
 #[tokio::test]
 async fn one_release_removes_only_some_of_the_waiters_that_are_gone() {
     const WAITERS: usize = 10_000;
@@ -185,8 +185,8 @@ async fn one_release_removes_only_some_of_the_waiters_that_are_gone() {
     assert!((WAITERS - 100..WAITERS).contains(&left), "{left}");
 }
 
-/// A server that accepts everything until it is sent `last`, and then answers without end. Counts
-/// the bytes that it gets rid of.
+/// Starts a server that answers OK until it receives `last`, and then sends an endless answer.
+/// Returns its address and the number of bytes sent.
 fn endless_server(
     last: &'static [u8],
     tls: Option<Arc<ServerConfig>>,
@@ -245,7 +245,7 @@ fn server_config(certificates: &Certificates) -> Arc<ServerConfig> {
 #[test]
 fn an_endless_answer_ends_the_connection() {
     const NAME: &str = "an_endless_answer_ends_the_connection";
-    // What the systems on both ends keep for a connection.
+    // An upper bound for the kernel's socket buffers at both ends.
     const BUFFERS: usize = 16 * 1024 * 1024;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");

@@ -26,7 +26,7 @@ use crate::support::{
 /// The node timeout in virtual time, and the first interval after which nodes are asked again.
 const IMPATIENT: Duration = Duration::from_millis(200);
 
-/// A lock whose nodes are asked again soon.
+/// Options with a short node timeout, so that the client retries soon.
 fn impatient() -> Options {
     Options::new(FOREVER).node_timeout(IMPATIENT)
 }
@@ -35,7 +35,7 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// The lock keys on a server whose names begin like `resource`; fence numbers are none.
+/// Returns the keys whose names begin with `resource`, which excludes fence keys.
 fn keys(server: &RedisServer, resource: &str) -> Vec<String> {
     server.query(&["KEYS", &format!("{resource}*")])
 }
@@ -46,7 +46,7 @@ fn connections(server: &RedisServer) -> usize {
     list.lines().filter(|line| line.contains("user=default")).count()
 }
 
-/// Polls `future` once; what it is waiting for goes on.
+/// Polls `future` once to start its operation.
 async fn begin<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
@@ -67,7 +67,7 @@ impl Held {
         Self { acquire, release }
     }
 
-    /// Waits until the node was asked to release by another connection.
+    /// Waits until another connection has sent the node a release.
     async fn overtaken(&self, proxy: &FaultProxy) {
         self.acquire.wait_struck(1).await;
         self.release.wait_struck(1).await;
@@ -105,7 +105,7 @@ fn an_acquire_that_arrives_after_its_release_is_released_again() {
     });
 }
 
-/// R4, R6: the same after an attempt that got nothing.
+/// R4, R6.
 #[test]
 fn a_late_acquire_of_a_failed_attempt_is_released() {
     in_virtual_time(async {
@@ -126,7 +126,8 @@ fn a_late_acquire_of_a_failed_attempt_is_released() {
     });
 }
 
-/// R3, R6: a late acquire of an earlier attempt is neither a vote of the present one nor left.
+/// R3, R6: the late acquire does not count as a vote for the current attempt, and its key is
+/// released.
 #[test]
 fn a_late_acquire_of_an_earlier_attempt_is_released() {
     in_virtual_time(async {
@@ -196,8 +197,8 @@ fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     });
 }
 
-/// A client that is cut off cannot undo what arrives later: that node has the key until its ttl,
-/// the others give the lock.
+/// A disconnected client cannot undo a late acquire. That node keeps the key for its ttl, and the
+/// other nodes still grant the lock.
 #[test]
 fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
     in_virtual_time(async {
@@ -223,8 +224,8 @@ fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
     });
 }
 
-/// R4, R5: a node that applied and could not say so is unknown, and is released all the same.
-/// upstash/lock and Redisson leave it.
+/// R4, R5: a node whose reply was lost may have the key, so it gets a release. upstash/lock and
+/// Redisson leave the key behind.
 #[test]
 fn a_key_whose_reply_was_lost_is_released() {
     in_virtual_time(async {
@@ -241,7 +242,7 @@ fn a_key_whose_reply_was_lost_is_released() {
                 [1, 2].map(|_| proxy.inject(acquires().nth(1), Fault::DropReply(Then::Reset)))
             };
 
-            // A minority: the lock is had, and freed everywhere.
+            // A minority of replies is lost: the lock is granted, and later released on all nodes.
             let lost = lose(&nodes.proxies[2]);
             let resource = unique_resource("lost-reply");
             let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
@@ -286,7 +287,7 @@ async fn a_slow_minority_keeps_nothing() {
 
 // Attempts that fail.
 
-/// R4, also for nodes that said no or nothing at all.
+/// R4, also for nodes that rejected the acquire or did not answer.
 #[tokio::test]
 async fn a_failed_acquire_leaves_no_key() {
     for taken in 1..=3 {
@@ -339,7 +340,7 @@ fn stalled_nodes_keep_nothing_when_they_go_on() {
 async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
-    // Nodes that are not equally fast make more moments.
+    // Different delays give more intermediate states in which to drop the future.
     nodes.proxies[1].inject(runs(ACQUIRE), Fault::DelayRequest(ms(2)));
     nodes.proxies[2].inject(runs(ACQUIRE), Fault::DelayReply(ms(3)));
     let resource = unique_resource("dropped");
@@ -374,7 +375,8 @@ async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
     println!("{granted} of {round} were granted before they were dropped");
 }
 
-/// The stages by name: not polled, asked, applied but not known, waiting, granted but not taken.
+/// Drops the future before its first poll, while requests are pending, while replies are pending,
+/// while it waits, and after the grant.
 #[tokio::test]
 async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
     let nodes = Nodes::start(3);
@@ -448,13 +450,12 @@ async fn drop_when<T>(future: impl Future<Output = T>, moment: impl Future<Outpu
     .await;
 }
 
-/// The places in the queue of `resource` on a server.
+/// Counts the entries in the queue of `resource`.
 fn places(server: &RedisServer, resource: &str) -> usize {
     server.query(&["ZCARD", &format!("redlatch:queue:{{{resource}}}")])
 }
 
-/// Waits for `resource`, which is taken, until each of these has been asked to queue that; then
-/// gives up.
+/// Waits for a locked `resource` until all servers have queued the waiter, and then gives up.
 async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     let options = endless().retry_delay(ms(1), ms(20)).wait(FOREVER);
     let queued = eventually("it is queued", async || {
@@ -464,7 +465,7 @@ async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     eventually("it left", async || servers.iter().all(|it| places(it, resource) == 0)).await;
 }
 
-/// R18: in whatever order the releases come that waited for a connection.
+/// R18: releases that waited for a connection may arrive in any order.
 #[test]
 fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
     in_virtual_time(async {
@@ -483,11 +484,10 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         nodes.proxies.iter().for_each(FaultProxy::clear_log);
         take(&nodes.servers[1], &resource);
         take(&nodes.servers[2], &resource);
-        // The first release to the second node breaks its connection, and the next one takes its
-        // time.
+        // The first release to the second node breaks its connection, and reconnecting hangs.
         let broken = nodes.proxies[1].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Reset));
         nodes.proxies[1].connections(Connections::Hang);
-        // The first node owes answers until all have been asked to forget the waiter.
+        // The first node's replies are held until the waiter has asked all nodes to remove it.
         let owed = nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
         let releases = async |node: usize, times| {
             let asked = async || count(&nodes.proxies[node], RELEASE) == times;
@@ -501,7 +501,7 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         drop_when(redlatch.acquire(&resource, options), refused).await;
         releases(2, 2).await;
         owed.release();
-        // Its yes came late, so it is asked once more.
+        // The first node accepted the acquire late, so it gets another release.
         releases(0, 3).await;
         nodes.proxies[1].connections(Connections::Pass);
         settled(&redlatch).await;
@@ -509,7 +509,7 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
     });
 }
 
-/// R18: as well where it is repeated because the node did not have the script.
+/// R18: here the release is repeated because the node did not have the script.
 #[tokio::test]
 async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
     let nodes = Nodes::start(1);
@@ -535,7 +535,7 @@ async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
     assert_eq!(places(server, &resource), 0);
 }
 
-/// A lease that only a bare majority had would not outlive one node more.
+/// A lease on a bare majority would not survive the loss of one node.
 #[tokio::test]
 async fn a_node_that_is_slow_at_a_handover_gets_the_lock_all_the_same() {
     let nodes = Nodes::start(3);
@@ -564,7 +564,7 @@ async fn a_dropped_guard_releases() {
     assert!(nodes.are_free(&resource));
 }
 
-/// R12: what was begun goes on, whoever waits for it.
+/// R12: an operation that has started finishes even if its future is dropped.
 #[tokio::test]
 async fn a_dropped_release_or_extension_is_finished_by_the_client() {
     let nodes = Nodes::start(3);
@@ -682,7 +682,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
 
 // Nodes that cannot be reached when the lock is released.
 
-/// R12: not held from the call on, whatever the nodes answer, and whether they do.
+/// R12: the lease ends when the release begins, before any node has answered.
 #[tokio::test]
 async fn a_lock_is_not_held_while_it_is_released() {
     for is_dropped in [false, true] {
@@ -691,7 +691,7 @@ async fn a_lock_is_not_held_while_it_is_released() {
         let resource = unique_resource("releasing");
         let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
         let view = guard.view();
-        // All nodes free the lock, and nobody hears of it.
+        // All nodes free the lock, but the client gets no reply.
         let rules = nodes.inject(|| runs(RELEASE), Fault::HoldReply);
         let release = tokio::spawn(async move {
             match is_dropped {
@@ -755,7 +755,7 @@ fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
     });
 }
 
-/// R5: a release that too few nodes answered is not called one; the rest is done when they are
+/// R5: a release that too few nodes answered is an error. The client finishes it when they are
 /// back.
 #[test]
 fn an_unconfirmed_release_is_told_and_finished() {
@@ -777,8 +777,8 @@ fn an_unconfirmed_release_is_told_and_finished() {
     });
 }
 
-/// R13, R12: the release of a lease that is over asks nobody in vain. node-redlock tries eleven
-/// times, for two seconds, and then throws.
+/// R12, R13: releasing an expired lease sends no command. node-redlock tries eleven times, for two
+/// seconds, and then throws.
 #[test]
 fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
     in_virtual_time(async {
@@ -843,7 +843,7 @@ fn a_shutdown_ends_whatever_the_nodes_do() {
         assert_eq!(held, [redlatch::Resources::from(&resource)]);
         assert!(!guard.is_valid());
 
-        // Nodes that never were there.
+        // Nodes that were down from the start.
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
         nodes.servers.iter().for_each(RedisServer::kill);
@@ -901,7 +901,7 @@ async fn no_connection_outlives_its_client() {
         eventually("all connections are closed", none).await;
         assert!(nodes.are_free(&resource));
     }
-    // Nor if a node hangs, or the client is dropped in the middle.
+    // The keys are also released if a node hangs and an acquire is dropped half-way.
     let redlatch = nodes.bystander();
     connected(&redlatch).await;
     nodes.servers[0].pause();
@@ -962,8 +962,8 @@ async fn a_runtime_that_never_ran_closes_its_client() {
     assert!(matches!(ends(redlatch.acquire("job", endless())).await, Err(Error::Closed)));
 }
 
-/// Whether this process runs the test `name` and no other. If it does not, a process that does is
-/// started, and must succeed: threads of a process can be counted only if nobody else has any.
+/// Returns whether this is a child process that runs only the test `name`. Otherwise runs that
+/// child, which must succeed. Threads can be counted only when no other test is running.
 fn is_alone(name: &str) -> bool {
     let is_alone = std::env::var_os(CHILD).is_some();
     if !is_alone {
@@ -1003,7 +1003,7 @@ fn no_thread_outlives_its_client() {
         drop(guard);
         eventually("the thread ends", gone).await;
         drop(view);
-        // With nodes that hang, for which it waits as long as its timeouts say.
+        // With hung nodes, the thread ends after the client's timeouts.
         let hurried = || {
             let builder = Redlatch::builder().accept_other_nodes();
             nodes.servers.urls().iter().fold(builder, Builder::node).build().expect("a client")
@@ -1023,8 +1023,7 @@ fn no_thread_outlives_its_client() {
     drop(runtime);
 }
 
-/// A driver that waits for a silent node sleeps. It looks at its deadlines, and not at the clock
-/// all the time.
+/// A driver that waits for a silent node sleeps until its next deadline instead of polling.
 #[test]
 fn waiting_for_a_silent_node_costs_nothing() {
     in_virtual_time(async {
@@ -1032,8 +1031,8 @@ fn waiting_for_a_silent_node_costs_nothing() {
         let redlatch = nodes.connect().await;
         let resource = unique_resource("asleep");
 
-        // The lock is released, and its driver lingers for as long as an acquire might come late.
-        // Just before the end of that it does come, and the node is silent again.
+        // After the release, the driver keeps waiting for a late reply to its acquire. That reply
+        // arrives just before the wait ends, and then the node is silent again.
         let options = Options::new(ms(4_000)).node_timeout(ms(400));
         let late = nodes.proxies[2].inject(runs(ACQUIRE), Fault::HoldReply);
         nodes.proxies[2].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Hang));
@@ -1053,7 +1052,7 @@ fn waiting_for_a_silent_node_costs_nothing() {
     });
 }
 
-/// A connection that is being made goes with the client, even if that may take for ever.
+/// Dropping the client cancels a connection attempt, however long its timeout is.
 #[tokio::test]
 async fn a_client_that_goes_while_it_connects_leaves_no_connection() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -1066,6 +1065,6 @@ async fn a_client_that_goes_while_it_connects_leaves_no_connection() {
     let (mut connection, _) = ends(silent.accept()).await.expect("it has begun to connect");
     drop(redlatch);
     let mut handshake = Vec::new();
-    // It ends, in whatever way.
+    // Both a close and a reset are fine.
     let _ = ends(connection.read_to_end(&mut handshake)).await;
 }

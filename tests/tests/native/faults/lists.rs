@@ -72,7 +72,7 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
             .await;
         other.using("another", endless(), async |_| {}).await.expect("no lock is shared");
     }
-    // Without the rule.
+    // The canary: `accept_other_nodes` lets a second holder in.
     let second = client(builder(&cluster, &[2, 3, 4]).accept_other_nodes()).await;
     second.using("job", endless(), async |_| assert!(held.is_valid())).await.expect("two holders");
     held.release().await.expect("a release");
@@ -129,7 +129,7 @@ fn the_first_lock_waits_for_nothing_but_its_acquire() {
 fn one_server_that_is_listed_twice_is_refused() {
     in_virtual_time(async {
         let cluster = Cluster::start(2);
-        // Without `INFO`, only the scripts can find it.
+        // Without `INFO`, only the scripts can detect the duplicate.
         let users = [("all", "+info"), ("blind", "-info"), ("released", "-info -eval")];
         for (user, rights) in users {
             for server in &cluster {
@@ -239,7 +239,8 @@ fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
         for (step, pair) in steps.windows(2).enumerate() {
             assert!(is_safe(pair[1]).await, "step {step}");
             join_all([pair[0], pair[0], pair[1], pair[1]].map(&work)).await;
-            // From three nodes to three others. Two lists of four always meet in their three.
+            // Skipping a step is unsafe only between lists of three. Majorities of the two lists of
+            // four always overlap.
             if step % 2 == 0 {
                 assert!(!is_safe(steps[step + 2]).await, "the old list still counts");
             }

@@ -26,7 +26,7 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Waits until somebody has extended by way of `proxy` for `n` times since the log was cleared.
+/// Waits until the log of `proxy` has `n` extensions.
 async fn renewed(proxy: &FaultProxy, n: usize) {
     eventually("it is renewed", async || count(proxy, EXTEND) >= n).await;
 }
@@ -52,7 +52,7 @@ async fn an_extension_holds_for_the_ttl_again() {
     let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
     nodes.taken(&resource).await;
     for server in &nodes.servers {
-        // As if most of it were gone.
+        // As if most of the ttl had passed.
         server.command(&["PEXPIRE", &resource, "5000"]);
     }
     let before = guard.valid_until();
@@ -63,7 +63,7 @@ async fn an_extension_holds_for_the_ttl_again() {
     ends(guard.release()).await.expect("three nodes");
 }
 
-/// R10: neither does it cut short what somebody else has made longer.
+/// R10.
 #[tokio::test]
 async fn an_extension_never_shortens_a_key() {
     let nodes = Nodes::start(3);
@@ -95,7 +95,7 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
         let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
         nodes.taken(&resource).await;
         let Owner::Token(token) = nodes.servers[0].owner_of(&resource) else { panic!("not there") };
-        // Nodes that are down for a while, without forgetting.
+        // Two nodes become unreachable, but keep their data.
         for proxy in nodes.proxies.iter().skip(1) {
             proxy.connections(Connections::Refuse);
             proxy.reset_all();
@@ -116,7 +116,7 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
     });
 }
 
-/// R10: what was missed is tried again by the client itself, until the end.
+/// R10: the client retries a failed extension until the lease ends.
 #[test]
 fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
     in_virtual_time(async {
@@ -135,7 +135,7 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
         for rule in refusals.iter().chain(&again) {
             rule.wait_struck(1).await;
         }
-        // Nobody asks for it any more.
+        // The client retries without another call of `extend`.
         eventually("it is extended", async || !guard.is_at_risk()).await;
         assert!(guard.is_valid());
         assert!(Instant::now() + guard.remaining() > end);
@@ -144,7 +144,7 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
     });
 }
 
-/// A vote is what a node said to this question, not to one before it.
+/// The error must not show answers from an earlier round.
 #[test]
 fn an_error_tells_the_votes_of_its_own_round() {
     in_virtual_time(async {
@@ -183,7 +183,7 @@ fn an_extension_that_comes_too_late_revives_nothing() {
             assert_eq!(ends(guard.lost()).await, Loss::Expired);
             assert!(!guard.is_valid());
 
-            // Somebody else has it meanwhile.
+            // Another client acquires the lock meanwhile.
             let rival = nodes.bystander();
             let theirs = ends(rival.acquire(&resource, endless().wait(FOREVER))).await;
             let theirs = theirs.expect("a lock that is over");
@@ -195,7 +195,7 @@ fn an_extension_that_comes_too_late_revives_nothing() {
             assert!(theirs.is_valid());
             ends(theirs.release()).await.expect("three nodes");
 
-            // And afterwards nobody has it.
+            // The lease stays lost when the lock is free again.
             assert_eq!(ends(guard.extend()).await.unwrap_err().loss(), Some(Loss::Expired));
             assert!(!guard.is_valid() && guard.remaining() == Duration::ZERO);
             let asked = count(&nodes.proxies[0], EXTEND);
@@ -208,8 +208,7 @@ fn an_extension_that_comes_too_late_revives_nothing() {
     });
 }
 
-/// R11: `is_valid` and `lost` tell one story. Once a guard has said that it is not held, it never
-/// says that it is.
+/// R11: `is_valid` agrees with `lost`, and never changes back from false to true.
 #[test]
 fn a_guard_that_was_over_is_not_valid_again() {
     in_virtual_time(async {
@@ -218,8 +217,8 @@ fn a_guard_that_was_over_is_not_valid_again() {
         let resource = unique_resource("again");
         let options = Options::new(Duration::from_secs(2)).node_timeout(ms(200));
         let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
-        // Late in its life the lock is extended. The nodes do so, but their answers come after the
-        // round was given up; and what is asked then hangs.
+        // The nodes accept an extension shortly before the lease ends, but their answers come after
+        // the round has timed out. The retries hang.
         let late = nodes.inject(|| runs(EXTEND).nth(1), Fault::HoldReply);
         let next = nodes.inject(|| runs(EXTEND), Fault::HoldRequest);
         eventually("its life is nearly over", async || guard.remaining() < ms(800)).await;
@@ -238,7 +237,7 @@ fn a_guard_that_was_over_is_not_valid_again() {
 
 // Renewal.
 
-/// R14. rslock never renews below half a second, and says that all was well.
+/// R14. rslock never renews a ttl below half a second, and still reports success.
 #[test]
 fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
     in_virtual_time(async {
@@ -257,8 +256,7 @@ fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
     });
 }
 
-/// R14: neither before nor after it was asked for. Redisson renews locks that were released
-/// (#7272).
+/// R14. Redisson renews locks that were released (its issue 7272).
 #[test]
 fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
     in_virtual_time(async {
@@ -315,7 +313,7 @@ fn the_longest_hold_ends_a_lock_whatever_its_ttl() {
     });
 }
 
-/// Whoever sees the end before he is told hears the same reason as whoever waits for it.
+/// A caller that sees the lease end before the client's timer fires gets the same reason.
 #[tokio::test]
 async fn the_reason_of_a_loss_does_not_depend_on_who_asks_first() {
     let nodes = Nodes::start(3);
@@ -342,7 +340,7 @@ async fn the_reason_of_a_loss_does_not_depend_on_who_asks_first() {
     }
 }
 
-/// The work goes on while the lock is extended, and hears nothing of a node that is slow.
+/// Slow nodes do not block the work during a renewal.
 #[test]
 fn work_goes_on_while_an_extension_is_under_way() {
     in_virtual_time(async {
@@ -368,8 +366,8 @@ fn work_goes_on_while_an_extension_is_under_way() {
     });
 }
 
-/// What the work says is what the caller gets. node-redlock and pottery put the trouble of their
-/// release in its place.
+/// The caller gets the work's result. node-redlock and pottery replace it with the error of the
+/// release.
 #[test]
 fn a_release_that_fails_does_not_mask_what_the_work_says() {
     in_virtual_time(async {
@@ -395,7 +393,7 @@ fn a_release_that_fails_does_not_mask_what_the_work_says() {
 
 // Loss.
 
-/// What breaks a majority while a lock is held.
+/// A fault that takes a majority away from a held lock.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Killed,
@@ -424,8 +422,8 @@ impl Trouble {
     }
 }
 
-/// R11: work is stopped when its lock is lost, whatever it is that happened. node-redlock tells it
-/// a lifetime too late, or never, and does not come back.
+/// R11: every kind of loss stops the work. node-redlock reports the loss one ttl too late, or
+/// hangs.
 #[test]
 fn work_is_stopped_when_a_majority_is_lost() {
     in_virtual_time(async {
@@ -459,8 +457,8 @@ fn work_is_stopped_when_a_majority_is_lost() {
     });
 }
 
-/// The error says that the lock was lost before the work was done: also if the work looked at its
-/// lease, saw that it is over, and returned; or did not look, and kept its thread.
+/// `using` reports the loss even if the work returns normally after the lease has ended, whether
+/// the work yields or blocks its thread.
 #[tokio::test]
 async fn work_that_ends_after_its_lock_is_not_done_under_it() {
     for blocks in [false, true] {
@@ -481,7 +479,7 @@ async fn work_that_ends_after_its_lock_is_not_done_under_it() {
     }
 }
 
-/// R1, R11: the holder is told before anybody else can have the lock.
+/// R1, R11: the holder learns of the loss before another client can get the lock.
 #[test]
 fn nobody_else_holds_the_lock_before_its_loss_is_told() {
     in_virtual_time(async {
@@ -518,7 +516,7 @@ fn nobody_else_holds_the_lock_before_its_loss_is_told() {
     });
 }
 
-/// R12: what is left of a lost lock is released, and only that.
+/// R12: releasing a lost lock deletes only its own keys.
 #[test]
 fn a_release_after_the_loss_touches_no_rival() {
     in_virtual_time(async {
@@ -563,7 +561,7 @@ fn a_stolen_lock_is_lost_with_the_next_renewal() {
     });
 }
 
-/// A lock that was released was not lost.
+/// R12: a release is not a loss.
 #[test]
 fn lost_pends_for_ever_after_a_release() {
     in_virtual_time(async {
@@ -583,7 +581,7 @@ fn lost_pends_for_ever_after_a_release() {
         drop(dropped);
         nodes.freed(&resource).await;
 
-        // Past the end that the leases had, and past the end of the client.
+        // Waits until the leases would have expired and the client has shut down.
         let over = acquire().await;
         ends(over.lost()).await;
         drop(over);

@@ -28,7 +28,7 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Acquires, extends and releases, each of which must succeed, and end.
+/// Acquires, extends and releases a lock. Each step must succeed.
 async fn live(redlatch: &Redlatch, resource: &str, options: Options) {
     let guard = ends(redlatch.try_acquire(resource, options)).await.expect("a majority");
     ends(guard.extend()).await.expect("a majority");
@@ -179,7 +179,8 @@ async fn a_node_that_forgot_does_not_vote() {
     let guard = ends(holder.try_acquire(&resource, endless())).await.expect("two nodes");
     nodes.servers[1].restart();
     nodes.servers[2].resume();
-    // Two nodes may be free now, though the third may have heard of the holder late.
+    // The third node may have got the holder's acquire late. Deleting that key makes two nodes
+    // free.
     nodes.servers[2].command(&["DEL", &resource]);
     let error = ends(rival.try_acquire(&resource, endless())).await.expect_err("held");
     let forgetful = error.votes().expect("votes").iter().nth(1).expect("the second node");
@@ -211,7 +212,7 @@ async fn a_hung_minority_is_not_waited_for() {
     }
 }
 
-/// R9: extension and release of a lock that the node has, too. redsync has no timeout for these.
+/// R9, for an extension and a release. redsync has no timeout for these.
 #[tokio::test]
 async fn a_node_that_hangs_while_it_holds_a_key_is_not_waited_for() {
     let nodes = Nodes::start(3);
@@ -312,7 +313,7 @@ fn a_connection_that_went_silent_is_replaced() {
     });
 }
 
-/// The same while somebody waits for a lock and asks more often than silence is borne for.
+/// The waiter's retries, which are more frequent than the node timeout, must not hide the silence.
 #[test]
 fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
     in_virtual_time(async {
@@ -340,11 +341,11 @@ fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
 async fn paused_clients_and_sleeping_servers_are_only_slow() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
-    // A minority: nothing is waited for.
+    // A paused minority delays nothing.
     nodes.servers[0].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
     let resource = unique_resource("pause");
     live(&redlatch, &resource, endless()).await;
-    // A majority: no quorum, and nothing stays.
+    // A paused majority means no quorum, and no key is left.
     nodes.servers[1].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
     let options = Options::new(FOREVER).node_timeout(IMPATIENT);
     let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
@@ -352,7 +353,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
     nodes.servers[0].command(&["CLIENT", "UNPAUSE"]);
     nodes.servers[1].command(&["CLIENT", "UNPAUSE"]);
     nodes.freed(&resource).await;
-    // All of them, for a while: the lock comes when they do.
+    // If all nodes sleep, the lock is granted when they wake up.
     let sleeping: Vec<_> = (nodes.servers.iter())
         .map(|server| {
             let client = redis::Client::open(server.unix_url()).expect("a client");
@@ -370,7 +371,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
 
 // Even numbers, and several contenders.
 
-/// R8: a tie is lost, and known to be. node-redlock never settles here.
+/// R8: a tie ends the attempt with an error. node-redlock never settles here.
 #[tokio::test]
 async fn an_even_split_is_lost_and_ends() {
     for (count, options) in [2, 4]
@@ -398,7 +399,7 @@ async fn an_even_split_is_lost_and_ends() {
     }
 }
 
-/// R8: it is lost as soon as a majority has refused. pottery waits for the hung node.
+/// R8: the attempt fails as soon as a majority has rejected it. pottery waits for the hung node.
 #[tokio::test]
 async fn refusals_of_a_majority_decide_without_the_hung_node() {
     let nodes = Nodes::start(3);
@@ -423,7 +424,7 @@ async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
     nodes.servers[2].kill();
     let resource = unique_resource("minorities");
 
-    // Each has one node before it asks the other one.
+    // Each client locks one node before its acquire reaches the other.
     let held = [
         nodes.proxies[1].inject(runs(ACQUIRE).nth(1), Fault::HoldRequest),
         others[0].inject(runs(ACQUIRE).nth(1), Fault::HoldRequest),
@@ -538,7 +539,7 @@ fn replies_after_the_ttl_are_no_success() {
             let error = result.expect_err("late");
             let is_late = matches!(error, Error::NoQuorum { .. } | Error::TooLate { .. });
             assert!(is_late, "{fault:?}: {error}");
-            // The remedy, and the client that it concerns.
+            // The error says what is wrong, and names a node.
             let text = error.to_string();
             let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
             assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
@@ -548,8 +549,7 @@ fn replies_after_the_ttl_are_no_success() {
     });
 }
 
-/// R1: whatever the nodes take to answer is taken off. The holder never believes for longer than a
-/// majority of keys lives.
+/// R1: the nodes' response time is deducted, so the lease never outlives a majority of the keys.
 #[test]
 fn validity_counts_from_before_the_first_byte() {
     in_virtual_time(async {
@@ -630,7 +630,7 @@ async fn a_ttl_that_leaves_nothing_is_refused() {
     assert!(matches!(reason, InvalidInput::Config(ConfigError::NodeTimeoutZero)), "{reason}");
     assert!(nodes.proxies.iter().all(|proxy| proxy.log().is_empty()));
 
-    // The shortest that is legal leaves less than a millisecond.
+    // A very short ttl leaves almost no validity.
     let resource = unique_resource("short");
     if let Ok(guard) = ends(redlatch.acquire(&resource, ms(4))).await {
         assert!(guard.remaining() < ms(2));
@@ -639,7 +639,8 @@ async fn a_ttl_that_leaves_nothing_is_refused() {
 
 // Connections that break.
 
-/// R7: a command that may have been carried out is repeated, and its own token is no refusal.
+/// R7: the client repeats a command that may have run, and a node accepts the token that it already
+/// has.
 #[tokio::test]
 async fn a_command_whose_connection_breaks_is_repeated() {
     for fault in [Fault::DropRequest(Then::Reset), Fault::DropReply(Then::Reset), Fault::Duplicate]
@@ -673,7 +674,7 @@ async fn a_killed_connection_costs_no_vote() {
         ends(guard.release()).await.expect("the node");
         kill();
     }
-    // In the middle of one, which the server has and does not carry out.
+    // During a command that the server has received but not run.
     connected(&redlatch).await;
     server.command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
     let acquired = tokio::spawn({
@@ -689,7 +690,7 @@ async fn a_killed_connection_costs_no_vote() {
     ends(guard.release()).await.expect("the node");
 }
 
-/// `SCRIPT FLUSH` is not seen, not even by one node alone.
+/// Callers do not notice `SCRIPT FLUSH`, even with a single node.
 #[tokio::test]
 async fn flushed_scripts_are_sent_again() {
     let nodes = Nodes::start(1);
@@ -726,8 +727,8 @@ async fn a_flushed_lock_is_lost_with_the_next_extension() {
     assert!(nodes.are_free(&resource), "an extension created a key");
 }
 
-/// R15: the largest number of a majority alone would not do, if nodes count differently and
-/// majorities change.
+/// R15: the largest counter of a majority would not be enough when counters differ and majorities
+/// change.
 #[tokio::test]
 async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
     let nodes = Nodes::start(3);
@@ -754,11 +755,11 @@ async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
 
 // Nodes that answer errors.
 
-/// A node that answers errors, and how it is told that it should no longer.
+/// A node that answers with errors.
 struct Ailing {
     server: Arc<RedisServer>,
     url: String,
-    /// What its error says.
+    /// A text that its error must contain.
     says: &'static str,
     secrets: Vec<&'static str>,
 }
@@ -776,13 +777,13 @@ impl Ailing {
         Self::new(build(RedisServer::builder()).start(), says)
     }
 
-    /// R4, R5: with one more node that is well there is no quorum, the error names the node and
-    /// tells what it says, and shows neither token nor password; the well node keeps no key.
+    /// R4, R5: checks that this node and a healthy one form no quorum. The error must name this
+    /// node and quote its answer without token or password, and the healthy node must keep no key.
     async fn assert_unknown(&self) {
         self.beside_a_well_one().await;
     }
 
-    /// The same; then `cure` ends it and the node votes again.
+    /// Like `assert_unknown`, and then checks that the node votes again after `cure`.
     async fn assert_unknown_until(&self, cure: impl FnOnce(&RedisServer)) {
         let (redlatch, _proxy, _well) = self.beside_a_well_one().await;
         cure(&self.server);
@@ -799,7 +800,7 @@ impl Ailing {
         // Both servers are the test's own, so the name may be short: an error that repeats
         // arguments has room for the token then.
         let resource = "r".to_owned();
-        // What the well node saw is what the other was sent.
+        // The proxy of the healthy node records the token, which both nodes get.
         let asked = proxy.inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
         let (result, ()) = ends(async {
             tokio::join!(redlatch.try_acquire(&resource, endless()), async {
@@ -815,7 +816,7 @@ impl Ailing {
         assert_eq!(name, self.server.addr().to_string());
         let Vote::Failed(why) = vote else { panic!("{}: {error}", self.says) };
         assert!(why.contains(self.says), "{:?} does not say {:?}", why, self.says);
-        // Nothing that only the client library or the script's author could read.
+        // The message has no internals of redis-rs or of the script.
         assert!(!why.contains(" - ") && !why.contains("script: "), "{why}");
         let text = format!("{error} {error:?} {redlatch:?}");
         for token in tokens(&proxy) {
@@ -825,7 +826,7 @@ impl Ailing {
         for secret in &self.secrets {
             assert!(!text.contains(secret), "{}: a secret is in {text}", self.says);
         }
-        // redlock-rb lets such errors escape from a look.
+        // An inspection still succeeds. redlock-rb raises such errors instead.
         let inspection = ends(redlatch.inspect(&resource)).await.expect("a good name");
         assert_eq!(inspection.nodes.len(), 2);
         let owner = async || well.owner_of(&resource) == Owner::Nobody;
@@ -996,7 +997,7 @@ async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     let nodes = Nodes::start(3);
     let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
     nodes.proxies[0].connections(Connections::Refuse);
-    // Room for the fixture and for nobody beside it, once this connection is there.
+    // This connection takes the only slot.
     let client = redis::Client::open(nodes.servers[0].url()).expect("a client");
     let _taken = client.get_connection().expect("a connection");
     nodes.servers[0].command(&["CONFIG", "SET", "maxclients", "1"]);

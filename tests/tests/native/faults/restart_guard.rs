@@ -1,5 +1,4 @@
-//! Nodes that may have forgotten keys do not vote until all that they may have forgotten has
-//! expired (R16).
+//! A node that may have lost keys does not vote until those keys would have expired (R16).
 
 use std::fs;
 use std::time::Duration;
@@ -28,7 +27,7 @@ fn options(ttl: Duration) -> Options {
     Options::new(ttl).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
-/// A cluster whose nodes vote.
+/// Creates a guarded client and declares its nodes fresh, so that they vote.
 async fn fresh(cluster: &Cluster, max_ttl: Duration) -> Redlatch {
     let redlatch = guarded(cluster, max_ttl);
     assert_eq!(redlatch.declare_fresh().await.len(), cluster.len());
@@ -107,7 +106,7 @@ async fn a_node_that_waits_already_does_not_believe_that_it_is_fresh() {
     assert_quarantined(redlatch.try_acquire("job", options(FOREVER)).await, FOREVER);
 }
 
-/// The hazard is real: this is what the guard is for.
+/// The canary: shows the hazard that the restart guard prevents.
 #[tokio::test]
 async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
     let cluster = Cluster::start(3);
@@ -119,7 +118,7 @@ async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
     }
     let second = redlatch.acquire("job", options(FOREVER)).await.expect("a majority forgot");
     assert!(first.is_valid() && second.is_valid());
-    // R15: the fence tells them apart all the same.
+    // R15: the fences still order the two holders.
     assert!(second.fence() > first.fence());
 }
 
@@ -144,7 +143,7 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
         };
         assert!(!first.is_valid(), "two holders");
         assert!(refusals > 0);
-        // A majority of the second lock has at least one of the two, which waited by its own clock.
+        // The second lock's majority includes a restarted node, which has waited by its own clock.
         let waited = cluster
             .iter()
             .zip(&restarted)
@@ -154,7 +153,7 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
     });
 }
 
-/// R13, R16: whoever waits is let in when the nodes vote again.
+/// R13, R16.
 #[test]
 fn an_acquire_waits_for_the_end_of_the_quarantine() {
     in_virtual_time(async {
@@ -180,9 +179,9 @@ async fn on_every_node(cluster: &Cluster) {
     eventually("all nodes have the token", async || is_on_every_node(cluster)).await;
 }
 
-/// That nobody gets a lock, neither the one that was held nor another.
+/// Checks that neither the held lock nor another one can be acquired.
 async fn assert_nobody_gets_in(redlatch: &Redlatch) {
-    // Of this one the third node still has the key, so it is refused rather than quarantined.
+    // The third node still has this key, so the error need not be `Quarantined`.
     let error = redlatch.try_acquire("job", options(FOREVER)).await.expect_err("no vote");
     let mut votes = error.votes().expect("votes").iter();
     assert!(votes.any(|(_, vote)| matches!(vote, Vote::Quarantined { .. })), "{error}");
@@ -190,7 +189,7 @@ async fn assert_nobody_gets_in(redlatch: &Redlatch) {
     assert!(redlatch.declare_fresh().await.is_empty(), "they wait already");
 }
 
-/// R16: the key is there again, but whether others were lost nobody knows.
+/// R16: this key survived, but the client cannot know whether others were lost.
 #[tokio::test]
 async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
     // Otherwise Redis may put a write off while it syncs an earlier one, and lose it here.
@@ -205,12 +204,12 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
     }
     assert!(is_on_every_node(&cluster));
     assert_nobody_gets_in(&redlatch).await;
-    // The holder's own key is there, so it may hold on.
+    // The holder's key survived, so it can still extend the lock.
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");
 }
 
-/// R16: the marker is gone with all the rest.
+/// R16: `FLUSHALL` also deletes the marker.
 #[tokio::test]
 async fn a_node_that_was_flushed_is_quarantined() {
     let cluster = Cluster::start(3);
@@ -226,7 +225,7 @@ async fn a_node_that_was_flushed_is_quarantined() {
 /// R16: a snapshot from before the lock has the marker of a process that has ended.
 #[tokio::test]
 async fn a_node_that_was_restored_from_an_old_snapshot_is_quarantined() {
-    // The fixture switches snapshots off at the start, not their loading.
+    // The fixture disables automatic snapshots, but a server still loads one.
     let cluster = Cluster::start(3);
     let redlatch = fresh(&cluster, FOREVER).await;
     for node in &cluster {
@@ -251,7 +250,7 @@ async fn a_node_that_was_restored_from_an_old_snapshot_is_quarantined() {
     assert!(first.is_valid());
 }
 
-/// R16: no holder may rely on a key for longer than others keep away.
+/// R16: a lease must not outlast the quarantine.
 #[test]
 fn a_ttl_above_the_longest_is_refused() {
     in_virtual_time(async {
@@ -268,7 +267,7 @@ fn a_ttl_above_the_longest_is_refused() {
     });
 }
 
-/// R16: and its votes come back without anybody's doing.
+/// R16: the quarantine ends without an operator.
 #[test]
 fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
     in_virtual_time(async {
@@ -281,7 +280,7 @@ fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
         assert_eq!(cluster[0].owner_of("job"), Owner::Nobody);
         guard.release().await.expect("a release");
 
-        // Without the second node there is no majority but with the first.
+        // With the second node down, a majority needs the first.
         cluster[1].kill();
         let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("it votes again");
         assert_ne!(cluster[0].owner_of("job"), Owner::Nobody);
@@ -289,7 +288,7 @@ fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
     });
 }
 
-/// R16: it takes two of five to be without a majority of the rest.
+/// R16: five nodes tolerate two that do not vote, for either reason.
 #[tokio::test]
 async fn nodes_in_quarantine_and_nodes_that_are_down_add_up() {
     let cluster = Cluster::start(5);

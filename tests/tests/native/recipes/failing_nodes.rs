@@ -1,5 +1,5 @@
-//! Runs once, leaders and semaphores while two of five nodes stand still or restart. Each scenario
-//! has a planted bug that it finds.
+//! `once`, `lead` and semaphores while two of five nodes hang or restart. Each test also checks
+//! that it finds a planted bug.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -81,7 +81,7 @@ async fn leaders(works_after_stop: bool) -> Vec<(usize, bool)> {
             let work = |lock: redlatch::LeaseView| {
                 most.fetch_max(leading.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 terms.lock().expect("a list").push(lock.fence());
-                // Stops when it is told to, in the midst of its work.
+                // Asks the leader to stop in the middle of its work.
                 drop(stop.lock().expect("a stop").take());
                 std::future::pending::<()>()
             };

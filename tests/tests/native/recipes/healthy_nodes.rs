@@ -1,5 +1,5 @@
-//! What people use locks for: run a job once, elect a leader, limit how many work at a time, see
-//! who holds a lock, and break it.
+//! The recipes on healthy nodes: run a job once, elect a leader, limit concurrency, see who holds a
+//! lock, and revoke it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ async fn inspect(redlatch: &Redlatch, resource: &str) -> Inspection {
     redlatch.inspect(resource).await.expect("a name")
 }
 
-/// Waits until so many clients wait for the lock.
+/// Waits until `count` clients wait for the lock.
 async fn waiting(redlatch: &Redlatch, resource: &str, count: usize) -> Inspection {
     let what = format!("{count} clients wait for {resource}");
     eventually(&what, async || inspect(redlatch, resource).await.waiters.len() == count).await;
@@ -200,7 +200,7 @@ async fn clients_with_another_number_of_permits_are_reported() {
     eventually("it is reported", async || heard.lock().expect("a list").contains(&problem)).await;
 }
 
-// Who holds it.
+// The holder's name.
 
 /// Waits in vain for a lock that is taken, and returns the error.
 async fn refusal(redlatch: &Redlatch, resource: &str) -> Error {
@@ -255,7 +255,7 @@ async fn an_anonymous_client_tells_nobody_its_name() {
     assert_eq!(inspect(&client(&cluster, "other"), "job").await.holder, None);
 }
 
-// Break it.
+// Revoke.
 
 #[tokio::test]
 async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {

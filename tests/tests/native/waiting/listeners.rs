@@ -1,7 +1,6 @@
-//! Waiters queue in the nodes and are called (R18). On real servers.
+//! Waiters queue on the nodes, which notify them (R18).
 //!
-//! Time is never what gets a lock here where a call is to be shown: those who are to be called ask
-//! once an hour.
+//! In tests of notifications, waiters retry only once an hour, so no retry can get them the lock.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,7 +26,7 @@ fn hourly() -> Options {
     options.retry_delay(HOUR, HOUR)
 }
 
-/// Asks again and again.
+/// Retries within 20 ms.
 fn often() -> Options {
     hourly().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
 }
@@ -43,8 +42,8 @@ fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
     tokio::spawn(async move { redlatch.acquire(resource, options).await })
 }
 
-/// Takes the lock, on every node: a majority is enough for it, and where others came first it may
-/// have no key. Who waits then takes no place there, because there the key is kept for it.
+/// Acquires the lock and waits until every node has its key. A waiter would not queue on a node
+/// without the key, because that node would reserve the lock for it.
 async fn hold<'a>(
     redlatch: &Redlatch,
     nodes: impl IntoIterator<Item = &'a RedisServer>,
@@ -64,7 +63,7 @@ async fn granted(waiting: Waiting) -> Guard {
     ended.expect("it ends").expect("no panic").expect("the lock")
 }
 
-/// Gives a waiter up, and returns when its future is gone.
+/// Cancels a waiter, and waits until its future is dropped.
 async fn give_up(waiting: Waiting) {
     waiting.abort();
     assert!(waiting.await.is_err_and(|error| error.is_cancelled()));
@@ -75,8 +74,8 @@ fn channels(node: &RedisServer) -> Vec<String> {
     node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
 
-/// Has `redlatch` listen to every node: whoever waits for the first time polls until it does, and
-/// takes a place only where it does.
+/// Makes `redlatch` subscribe on every node. A client subscribes only when it first waits, and
+/// polls until then.
 async fn listening<'a>(redlatch: &Redlatch, nodes: impl IntoIterator<Item = &'a RedisServer>) {
     let nodes: Vec<_> = nodes.into_iter().collect();
     for node in &nodes {
@@ -98,13 +97,13 @@ fn queue_of(resource: &str) -> String {
     format!("redlatch:queue:{{{resource}}}")
 }
 
-/// Who waits. Behind the waiters, the queue has clients that did not use their reservations yet.
+/// Returns the waiters, without the marks (`!`) of clients that have unused reservations.
 fn queue(node: &RedisServer, resource: &str) -> Vec<String> {
     let members: Vec<String> = node.query(&["ZRANGE", &queue_of(resource), "0", "-1"]);
     members.into_iter().filter(|member| !member.starts_with('!')).collect()
 }
 
-/// Waits until so many are in the queue of each node.
+/// Waits until each node's queue has this number of waiters.
 async fn queued<'a>(
     nodes: impl IntoIterator<Item = &'a RedisServer>,
     resource: &str,
@@ -129,7 +128,7 @@ fn calls_of(node: &RedisServer, command: &str) -> u64 {
     value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
 }
 
-// Calls.
+// Notifications.
 
 /// R18.
 #[tokio::test]
@@ -146,7 +145,7 @@ async fn who_waits_is_called_when_the_lock_is_released() {
     queued(&cluster, "job", 0).await;
 }
 
-/// The connections on which it is called are made while it polls.
+/// The client opens its subscriptions while its first waiter polls.
 #[tokio::test]
 async fn who_waits_at_the_first_time_is_called_as_well() {
     let cluster = Cluster::start(3);
@@ -214,7 +213,7 @@ fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
     });
 }
 
-/// Nobody listens for a client that was killed.
+/// A killed client has no subscription.
 #[tokio::test]
 async fn a_waiter_whose_client_is_gone_is_passed_over() {
     let cluster = Cluster::start(3);
@@ -230,7 +229,7 @@ async fn a_waiter_whose_client_is_gone_is_passed_over() {
     queued(&cluster, "job", 0).await;
 }
 
-/// R18: a key that is kept for somebody who does not come is free again by itself.
+/// R18: an unused reservation expires.
 #[test]
 fn a_key_is_not_kept_for_long_for_a_waiter_that_does_not_come() {
     in_virtual_time(async {
@@ -269,13 +268,13 @@ fn messages_that_are_no_calls_are_ignored() {
         }
         guard.release().await.expect("a release");
         let _guard = granted(waiting).await;
-        // The call is heard after them, and nothing was begun before it: one release and one
-        // acquire.
+        // The real notification came last, and the others triggered no attempt: the node ran one
+        // release and one acquire.
         assert_eq!(calls_of(&cluster[0], "evalsha"), asked + 2);
     });
 }
 
-// Calls that are lost.
+// Lost notifications.
 
 #[tokio::test]
 async fn a_client_that_was_cut_off_listens_again() {
@@ -292,7 +291,7 @@ async fn a_client_that_was_cut_off_listens_again() {
     drop(granted(waiting).await);
 }
 
-/// Its connection for calls may be back before the one for commands, which nobody has needed yet.
+/// The subscription may reconnect before the connection for commands, which reconnects on demand.
 #[tokio::test]
 async fn a_node_that_was_away_queues_waiters_again() {
     let server = RedisServer::start();
@@ -317,7 +316,7 @@ async fn a_node_that_was_away_queues_waiters_again() {
     drop(granted(late).await);
 }
 
-/// What is told of one connection for calls is not taken for news of the next.
+/// The failure of one subscription must not be attributed to the next.
 #[tokio::test]
 async fn a_connection_that_breaks_while_it_is_made_does_not_end_the_next() {
     let server = RedisServer::start();
@@ -333,7 +332,7 @@ async fn a_connection_that_breaks_while_it_is_made_does_not_end_the_next() {
     assert_eq!((broken.struck(), connections.len()), (1, 2));
 }
 
-/// A client that may not listen from now on: its connections are closed, and calls go nowhere.
+/// The user loses its right to channels, so Redis closes its subscriptions.
 #[tokio::test]
 async fn who_misses_its_call_polls() {
     let cluster = Cluster::start_with(3, |_, builder| {
@@ -360,7 +359,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
     });
     let locker = new_client(cluster.iter().map(|node| node.url_as("locker")));
     let guard = hold(&locker, &cluster, "job").await;
-    // There is somebody to call, which it may not.
+    // The holder has a waiter, but no right to notify it.
     let other = listener(&cluster).await;
     let waiting = wait(&other, "job", often());
     queued(&cluster, "job", 1).await;
@@ -375,9 +374,9 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
     assert!(cluster.iter().all(|node| queue(node, "job").is_empty()));
 }
 
-// Ways to a node.
+// Kinds of connection.
 
-/// That a waiter of this client is called by the one server that it uses.
+/// Checks that `server` notifies a waiter of this client.
 async fn assert_called(redlatch: &Redlatch, server: &RedisServer) {
     listening(redlatch, [server]).await;
     let guard = hold(redlatch, [server], "job").await;
@@ -427,7 +426,7 @@ async fn calls_come_to_whoever_the_credentials_name() {
     assert_called(&redlatch.expect("a client"), &server).await;
 }
 
-/// A second connection cannot be had where the application makes them.
+/// The client cannot subscribe on connections that the application provides.
 #[tokio::test]
 async fn connections_of_the_application_are_polled() {
     let server = RedisServer::start();
@@ -462,7 +461,7 @@ async fn who_waits_for_several_resources_polls() {
     drop(granted(both).await);
 }
 
-/// Its release hands over all the same.
+/// A lock on several resources does not queue, but its release still notifies waiters.
 #[tokio::test]
 async fn whoever_released_several_resources_calls_those_who_wait_for_one() {
     let cluster = Cluster::start(3);
@@ -474,7 +473,7 @@ async fn whoever_released_several_resources_calls_those_who_wait_for_one() {
     }
     let waiting = ["{a}:1", "{a}:2"].map(|resource| wait(&redlatch, resource, hourly()));
     for node in &cluster {
-        // A name with a hash tag brings its own.
+        // The queue's key reuses the hash tag of the name.
         for queue in ["redlatch:queue:{a}:1", "redlatch:queue:{a}:2"] {
             let is_queued = || node.query::<usize>(&["ZCARD", queue]) == 1;
             eventually("both wait", async || is_queued()).await;
@@ -495,7 +494,7 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
     let mut theirs = rslock::LockManager::new(cluster.urls());
     theirs.set_retry(10_000, Duration::from_millis(5));
     let lock = theirs.lock("job", FOREVER).await.expect("a free lock");
-    // They call nobody, so ours polls.
+    // rslock sends no notifications, so our waiter polls.
     let waiting = wait(&redlatch, "job", often());
     queued_by_majority(&cluster, "job").await;
     theirs.unlock(&lock).await;
@@ -512,7 +511,7 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
     ended.expect("it ends").expect("theirs got it as well");
 }
 
-// Nothing is left.
+// Cleanup.
 
 fn connections(node: &RedisServer) -> usize {
     let list: String = node.query(&["CLIENT", "LIST"]);
@@ -586,7 +585,7 @@ async fn a_client_that_is_dropped_while_it_waits_leaves_nothing() {
     guard.release().await.expect("a release");
 }
 
-/// Who never waits has one connection to each node, as ever.
+/// A client that never waits has only one connection to each node.
 #[tokio::test]
 async fn who_does_not_wait_is_not_listened_for() {
     let cluster = Cluster::start(3);

@@ -102,7 +102,7 @@ fn a_client_that_notifications_do_not_reach_keeps_its_turn() {
             let held = other.acquire("db", endless()).await.expect("a free lock");
             let mut line = Line::default();
             for client in [&limited, &other] {
-                // Without a place, it would not ask again.
+                // With this retry delay, the waiter gets the lock only through its queue position.
                 line.join(&cluster, client, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
             }
             let first: Vec<String> =
