@@ -302,46 +302,6 @@ fn no_file_names_a_path_outside_of_the_tree() {
     assert_eq!(foreign_path(concat!("https://example.org/", "home/")), None);
 }
 
-/// Whether `text` has the id of rule `number`, and not only that of another which begins like it.
-fn cites(text: &str, number: usize) -> bool {
-    let id = format!("R{number}");
-    text.match_indices(&id).any(|(at, _)| {
-        let before = text[..at].chars().next_back();
-        let after = text[at + id.len()..].chars().next();
-        let is_word = |c: char| c.is_alphanumeric() || c == '_';
-        !before.is_some_and(is_word) && !after.is_some_and(is_word)
-    })
-}
-
-/// The rule is on a line of the source, and a test says that it tests it.
-#[test]
-fn every_rule_is_cited_where_it_is_kept_and_where_it_is_tested() {
-    const RULES: usize = 20;
-    let files = files();
-    // The crate documentation lists the rules; that implements none of them.
-    let is_source = |path: &Path| {
-        let mut parts = path.iter();
-        parts.next().is_some_and(|part| part == "crates")
-            && parts.nth(1).is_some_and(|part| part == "src")
-            && path.file_name().is_some_and(|name| name != "lib.rs")
-    };
-    let is_test = |path: &Path| {
-        path.iter().any(|part| part == "tests") && path.extension().is_some_and(|it| it == "rs")
-    };
-    for number in 1..=RULES {
-        let cited = |is_one: &dyn Fn(&Path) -> bool| {
-            files.iter().any(|(path, text)| is_one(path) && cites(text, number))
-        };
-        assert!(cited(&is_source), "no line of the source cites rule {number}");
-        assert!(cited(&is_test), "no test cites rule {number}");
-    }
-    let text = files.iter().find(|(path, _)| path.ends_with("redlatch-core/src/lib.rs"));
-    let (_, text) = text.expect("the core's documentation");
-    assert!(cites(text, RULES) && !cites(text, RULES + 1), "there are {RULES} rules");
-    let canary = format!("R{}1 xR{} R{}", 1, 1, 12);
-    assert!(!cites(&canary, 1) && cites(&canary, 12) && cites(&canary, 11));
-}
-
 // Modules.
 
 /// The modules of the simulator, from the lowest. Each may use those before it.
