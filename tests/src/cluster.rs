@@ -70,7 +70,7 @@ impl Cluster {
         self.servers.is_empty()
     }
 
-    /// Who holds `resource`, by each node's word.
+    /// The holder of `resource` on each node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Vec<Owner> {
         self.iter().map(|server| server.owner_of(resource)).collect()

@@ -5,14 +5,14 @@
 //! stands in front of a server and does to single commands what a network may do to them: it is a
 //! link of `redlatch_harness::live`. [`Sentinels`] watch a server and its replicas, and
 //! [`redis_cluster()`] is a node of several servers. [`Certificates`] are made afresh for TLS,
-//! [`unique_resource`] names a lock that no other test touches, and [`eventually`] waits for what
-//! no call can wait for.
+//! [`unique_resource`] names a lock that no other test touches, and [`eventually`] waits for a
+//! condition.
 //!
 //! A test in which a ttl or a timeout has to pass runs [`in_virtual_time`]. Any other test uses
 //! times that only a hang can reach.
 //!
-//! A fixture never skips: without `redis-server` the test fails and says what installs it. What
-//! breaks within a fixture panics, because a test cannot go on without its world. Every wait is
+//! A fixture never skips: without `redis-server` the test fails and says what installs it. A
+//! fixture panics on any failure, because the test cannot continue without it. Every wait is
 //! bounded by [`PATIENCE`] or less.
 //!
 //! Calls on servers block the calling thread, at most for a few seconds and normally for less than
@@ -39,7 +39,7 @@ pub use sentinel::Sentinels;
 pub use server::{Owner, RedisServer};
 pub use tls::{Certificates, ClientAuth};
 pub use virtual_time::{in_virtual_time, timers_started};
-pub use wait::{PATIENCE, eventually};
+pub use wait::{PATIENCE, eventually, eventually_blocking};
 
 /// Names a resource that no other test, in this process or another, ever uses.
 ///

@@ -1,4 +1,4 @@
-//! The harness's link as a fixture: what breaks within it panics.
+//! The harness's link as a fixture: it panics instead of returning errors.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl FaultProxy {
     ///
     /// # Panics
     ///
-    /// If the proxy's thread is no more.
+    /// If the proxy's thread has ended.
     pub fn connections(&self, mode: Connections) {
         self.link.connections(mode).expect("the proxy obeys");
     }
@@ -60,7 +60,7 @@ impl FaultProxy {
     ///
     /// # Panics
     ///
-    /// If the proxy's thread is no more.
+    /// If the proxy's thread has ended.
     pub fn reset_all(&self) {
         self.link.reset_all().expect("the proxy obeys");
     }
@@ -69,7 +69,7 @@ impl FaultProxy {
     ///
     /// # Panics
     ///
-    /// If the proxy's thread is no more.
+    /// If the proxy's thread has ended.
     pub fn heal(&self) {
         self.link.heal().expect("the proxy obeys");
     }
@@ -85,7 +85,7 @@ impl FaultProxy {
     #[must_use]
     pub fn log(&self) -> Vec<Command> {
         let log = self.link.log();
-        // A log with a hole proves nothing, so there is none to be had.
+        // An incomplete log could let a test pass by mistake.
         assert_eq!(log.missed, 0, "too many commands: call clear_log in between");
         let from_client = log.commands.into_iter().filter(|logged| logged.fate != Fate::Copied);
         from_client.map(|logged| logged.command).collect()
@@ -118,7 +118,7 @@ impl Rule {
         self.0.struck()
     }
 
-    /// How many of those the server has answered, whether or not the client was told.
+    /// How many of those the server has answered, whether or not the client got the answer.
     #[must_use]
     pub fn answered(&self) -> usize {
         self.0.answered()
@@ -143,7 +143,7 @@ impl Rule {
         self.0.wait_answered(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Ends the rule: it strikes no more, and what it held goes on its way.
+    /// Ends the rule: it matches no more commands, and forwards those that it held.
     pub fn release(&self) {
         self.0.release();
     }

@@ -28,7 +28,7 @@ pub struct RedisServer {
     place: Place,
 }
 
-/// What a node says about the holder of a resource.
+/// The holder of a resource on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// The key does not exist.
@@ -239,7 +239,7 @@ impl RedisServer {
         }
     }
 
-    /// What `PTTL` says: the time left, -1 for a key without one, -2 for no key; `None` from a node
+    /// Returns `PTTL`: the time left, -1 for a key without one, -2 for no key; `None` from a node
     /// that is paused or not running.
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Option<i64> {

@@ -1,4 +1,4 @@
-//! Waiting for what no call can wait for.
+//! Waiting for a condition by polling it.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 /// A time that only a hang can reach, on a machine however slow.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Time between two looks: short beside a test, long beside the look itself.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The time between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Waits until `condition` holds, looking again and again for at most [`PATIENCE`].
+/// Waits until `condition` holds, for at most [`PATIENCE`].
 ///
 /// # Panics
 ///
@@ -19,6 +19,16 @@ pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition().await {
         assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain: {what}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Blocks the thread until `condition` holds, for tests without a runtime.
+///
+/// # Panics
+///
+/// As [`eventually`], or if it is called within a runtime.
+pub fn eventually_blocking(what: &str, mut condition: impl FnMut() -> bool) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.expect("a runtime").block_on(eventually(what, async || condition()));
 }

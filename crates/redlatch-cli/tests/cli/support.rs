@@ -6,6 +6,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Output, Stdio};
 
+pub(crate) use redlatch_tests::eventually_blocking as eventually;
 use redlatch_tests::{Cluster, Owner};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
@@ -207,14 +208,6 @@ impl Drop for Running {
         drop(self.child.kill());
         drop(self.child.wait());
     }
-}
-
-/// Waits for what no call can wait for.
-#[track_caller]
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.expect("a runtime");
-    runtime.block_on(redlatch_tests::eventually(what, async || condition()));
 }
 
 /// On how many nodes somebody holds the lock.
