@@ -3,9 +3,12 @@
 use std::env;
 use std::path::Path;
 use std::process;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use redlatch::{Options, Redlatch};
+use redlatch::{Builder, Error, Guard, InvalidInput, LockState, Options, Redlatch};
+use redlatch_core::Token;
 use redlatch_core::wire::{Script, all_scripts};
 use redlatch_tests::{
     Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Rule,
@@ -15,8 +18,196 @@ use redlatch_tests::{
 /// Longer than any test runs, so a test that passes has not waited for a timeout of this length.
 pub(crate) const FOREVER: Duration = Duration::from_secs(600);
 
+/// A retry delay that no test waits for.
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
+/// The node timeout in virtual time, or where no node is expected to answer.
+pub(crate) const IMPATIENT: Duration = ms(200);
+
 /// The token that [`take`] stores.
 pub(crate) const STRANGER: &str = "somebody else";
+
+pub(crate) const PASSWORD: &str = "correct-horse-battery-staple";
+pub(crate) const SENTINEL_PASSWORD: &str = "guard-dog";
+
+// Options.
+
+pub(crate) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// Options whose ttl and node timeout never pass within a test.
+pub(crate) fn endless() -> Options {
+    Options::new(FOREVER).node_timeout(FOREVER)
+}
+
+/// Options with a ttl that outlives the test, and a node timeout that only a hang can reach.
+pub(crate) fn patient() -> Options {
+    Options::new(FOREVER).node_timeout(PATIENCE)
+}
+
+/// The usual options: [`patient`], with a wait that only a hang can exhaust.
+pub(crate) fn options() -> Options {
+    patient().wait(6 * PATIENCE)
+}
+
+/// The usual options with short retry delays, for contended locks.
+pub(crate) fn eager() -> Options {
+    options().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
+}
+
+/// Options with a ttl that outlives the test, and the node timeout [`IMPATIENT`].
+pub(crate) fn impatient() -> Options {
+    Options::new(FOREVER).node_timeout(IMPATIENT)
+}
+
+// Clients.
+
+/// Returns a builder with all nodes of `cluster`.
+pub(crate) fn builder(cluster: &Cluster) -> Builder {
+    cluster.urls().iter().fold(client_builder(), Builder::node)
+}
+
+/// A client of all nodes of `cluster`.
+pub(crate) fn client(cluster: &Cluster) -> Redlatch {
+    builder(cluster).build().expect("a client")
+}
+
+/// Returns a builder that logs in as the user that [`grant`] creates.
+pub(crate) fn as_locker(server: &RedisServer) -> Builder {
+    client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
+}
+
+/// Builds a client and waits until it is connected to every node.
+pub(crate) async fn ready(builder: Builder) -> Redlatch {
+    let redlatch = builder.build().expect("a client");
+    connected(&redlatch).await;
+    redlatch
+}
+
+/// Waits until `redlatch` has a connection to every node.
+pub(crate) async fn connected(redlatch: &Redlatch) {
+    eventually("every node is connected", async || {
+        let inspection = redlatch.inspect("nobody locks this").await.expect("a good name");
+        inspection.nodes.iter().all(|node| node.state.is_ok())
+    })
+    .await;
+}
+
+/// Shuts `redlatch` down, and waits until it has handled the answers to all pending requests. No
+/// guard may be alive, and no node silent.
+pub(crate) async fn settled(redlatch: &Redlatch) {
+    ends(redlatch.shutdown_within(FOREVER)).await;
+}
+
+/// Acquires a lock, and checks that it is exclusive and can be inspected and extended.
+pub(crate) async fn acquire_and_check(redlatch: &Redlatch, resource: &str) -> Guard {
+    let guard = redlatch.try_acquire(resource, options()).await.expect("a free lock");
+    let error = redlatch.try_acquire(resource, options()).await.expect_err("it is taken");
+    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    let inspection = redlatch.inspect(resource).await.expect("a name");
+    assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
+    guard.extend().await.expect("an extension");
+    guard
+}
+
+/// Returns the reason of an `Error::Invalid`, and panics on any other result.
+#[track_caller]
+pub(crate) fn invalid<T: std::fmt::Debug>(result: Result<T, Error>) -> InvalidInput {
+    match result {
+        Err(Error::Invalid(reason)) => reason,
+        other => panic!("expected an invalid request, got {other:?}"),
+    }
+}
+
+pub(crate) fn hex(token: Token) -> String {
+    String::from_utf8(token.to_hex().to_vec()).expect("digits")
+}
+
+// Servers.
+
+pub(crate) fn load_scripts(server: &RedisServer) {
+    for script in all_scripts() {
+        server.command(&["SCRIPT", "LOAD", script.text]);
+    }
+}
+
+/// Locks `resource` on one node, as another client would.
+pub(crate) fn take(server: &RedisServer, resource: &str) {
+    server.command(&["SET", resource, STRANGER, "PX", "600000"]);
+}
+
+/// Gives the user `locker` these rights and no others.
+pub(crate) fn grant(server: &RedisServer, rights: &[impl AsRef<str>]) {
+    let password = format!(">{PASSWORD}");
+    let mut command = vec!["ACL", "SETUSER", "locker", "reset", "on", &password];
+    command.extend(rights.iter().map(AsRef::as_ref));
+    server.command(&command);
+}
+
+/// The token that a majority of the nodes has.
+pub(crate) fn holder(cluster: &Cluster, resource: &str) -> Option<String> {
+    let owners = cluster.owner_of(resource);
+    let tokens = owners.iter().filter_map(|owner| match owner {
+        Owner::Token(token) => Some(token),
+        Owner::Nobody | Owner::Unknown => None,
+    });
+    let held = tokens.max_by_key(|token| cluster.holds(resource, token))?.clone();
+    (cluster.holds(resource, &held) * 2 > cluster.len()).then_some(held)
+}
+
+/// Whether every node is running and has no key for `resource`.
+pub(crate) fn is_free(cluster: &Cluster, resource: &str) -> bool {
+    cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
+}
+
+/// Whether every node is running and has a key for `resource`.
+pub(crate) fn is_taken(cluster: &Cluster, resource: &str) -> bool {
+    cluster.owner_of(resource).iter().all(is_token)
+}
+
+pub(crate) fn is_token(owner: &Owner) -> bool {
+    matches!(owner, Owner::Token(_))
+}
+
+/// Waits until every node is free. A release returns as soon as a majority has confirmed it.
+pub(crate) async fn eventually_free(cluster: &Cluster, resource: &str) {
+    eventually("every node is free", async || is_free(cluster, resource)).await;
+}
+
+/// Waits until every node has the key. An acquire returns as soon as a majority has accepted it.
+pub(crate) async fn eventually_taken(cluster: &Cluster, resource: &str) {
+    let what = format!("all nodes have a key for {resource}");
+    eventually(&what, async || is_taken(cluster, resource)).await;
+}
+
+/// Counts the calls of `command`, by clients and by scripts.
+pub(crate) fn calls_of(node: &RedisServer, command: &str) -> u64 {
+    let info: String = node.query(&["INFO", "commandstats"]);
+    let prefix = format!("cmdstat_{command}:calls=");
+    let value = info.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
+}
+
+/// Returns the channels for notifications, one for each client that listens.
+pub(crate) fn channels(node: &RedisServer) -> Vec<String> {
+    node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
+}
+
+/// Counts the open connections, without the fixture's.
+pub(crate) fn connections(server: &RedisServer) -> usize {
+    let list: String = server.query(&["CLIENT", "LIST"]);
+    list.lines().filter(|line| line.contains("user=default")).count()
+}
+
+/// Counts the connections that the server has ever accepted, without the one that asks.
+pub(crate) fn total_connections(server: &RedisServer) -> u64 {
+    let info: String = server.query(&["INFO", "stats"]);
+    let value = info.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
+    value.expect("a field").trim().parse::<u64>().expect("a number") - 1
+}
+
+// Proxies.
 
 /// Servers with a proxy before each, and their scripts loaded, so that an acquire is one command.
 pub(crate) struct Nodes {
@@ -45,8 +236,7 @@ impl Nodes {
     pub(crate) fn bystander(&self) -> Redlatch {
         // Its node list differs from that of a proxied client, whose keys would otherwise keep it
         // out even on a minority.
-        let builder = client_builder().accept_other_nodes();
-        self.servers.urls().iter().fold(builder, redlatch::Builder::node).build().expect("a client")
+        builder(&self.servers).accept_other_nodes().build().expect("a client")
     }
 
     /// Injects a fault on every proxy.
@@ -72,12 +262,9 @@ impl Nodes {
         owners.iter().all(|owner| matches!(owner, Owner::Nobody | Owner::Unknown))
     }
 
-    /// Waits until every node has a key for `resource`: a grant needs a majority only, and what the
-    /// others were sent may still be on its way.
+    /// As [`eventually_taken`].
     pub(crate) async fn taken(&self, resource: &str) {
-        let what = format!("all nodes have a key for {resource}");
-        let is_token = |owner: &Owner| matches!(owner, Owner::Token(_));
-        eventually(&what, async || self.servers.owner_of(resource).iter().all(is_token)).await;
+        eventually_taken(&self.servers, resource).await;
     }
 
     /// Waits until no node that answers has a key for `resource`.
@@ -85,42 +272,6 @@ impl Nodes {
         let what = format!("the keys of {resource} are gone");
         eventually(&what, async || self.are_free(resource)).await;
     }
-}
-
-pub(crate) fn load_scripts(server: &RedisServer) {
-    for script in all_scripts() {
-        server.command(&["SCRIPT", "LOAD", script.text]);
-    }
-}
-
-/// Waits until `redlatch` has a connection to every node.
-pub(crate) async fn connected(redlatch: &Redlatch) {
-    eventually("every node is connected", async || {
-        let inspection = redlatch.inspect("nobody locks this").await.expect("a good name");
-        inspection.nodes.iter().all(|node| node.state.is_ok())
-    })
-    .await;
-}
-
-/// Locks `resource` on one node, as another client would.
-pub(crate) fn take(server: &RedisServer, resource: &str) {
-    server.command(&["SET", resource, STRANGER, "PX", "600000"]);
-}
-
-/// Options whose ttl and node timeout never pass within a test.
-pub(crate) fn endless() -> Options {
-    Options::new(FOREVER).node_timeout(FOREVER)
-}
-
-/// Awaits `future`, and panics if it hangs.
-pub(crate) async fn ends<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it ends")
-}
-
-/// Shuts `redlatch` down, and waits until it has handled the answers to all pending requests. No
-/// guard may be alive, and no node silent.
-pub(crate) async fn settled(redlatch: &Redlatch) {
-    ends(redlatch.shutdown_within(FOREVER)).await;
 }
 
 /// Every command that runs `script`, by its hash or by its text.
@@ -140,6 +291,32 @@ pub(crate) fn is_run(command: &Command, script: Script) -> bool {
 /// How many commands that run `script` a proxy has seen.
 pub(crate) fn count(proxy: &FaultProxy, script: Script) -> usize {
     proxy.log().iter().filter(|command| is_run(command, script)).count()
+}
+
+// Futures and processes.
+
+/// Awaits `future`, and panics if it hangs.
+pub(crate) async fn ends<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, future).await.expect("it ends")
+}
+
+/// Creates a runtime for the calling thread.
+pub(crate) fn new_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+}
+
+/// Runs `future` on a new runtime.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    new_runtime().block_on(future)
+}
+
+/// Sets its flag when the work that owns it is dropped.
+pub(crate) struct Stopped(pub(crate) Arc<AtomicBool>);
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
 }
 
 /// The environment variable that marks a child process and carries its argument.

@@ -1,13 +1,16 @@
 //! Acquire, and how long it waits.
 
-use super::*;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use redlatch::{Guard, Vote};
+use redlatch::{Error, Guard, Options, Redlatch, Vote};
+use redlatch_core::Token;
 use redlatch_core::wire::{ACQUIRE, RELEASE};
-use redlatch_tests::unique_resource;
+use redlatch_tests::{Cluster, PATIENCE, eventually, in_virtual_time, unique_resource};
 
-use crate::support::{Nodes, count, take};
+use crate::support::{
+    FOREVER, Nodes, calls_of, client, count, eventually_free, holder, invalid, is_free, options,
+    take, total_connections,
+};
 
 #[tokio::test]
 async fn a_free_lock_is_acquired_on_every_node() {
@@ -80,19 +83,12 @@ async fn an_acquire_waits_until_the_lock_is_released() {
         let (redlatch, resource) = (redlatch.clone(), resource.clone());
         async move { redlatch.acquire(&resource, options()).await }
     });
-    let asked = || cluster.iter().all(|node| stat_calls(node, "evalsha") >= 2);
+    let asked = || cluster.iter().all(|node| calls_of(node, "evalsha") >= 2);
     eventually("the waiter has asked", async || asked()).await;
     assert!(!waiter.is_finished());
     guard.release().await.expect("a release");
     let next = waiter.await.expect("no panic").expect("the lock");
     assert!(next.is_valid());
-}
-
-fn stat_calls(server: &RedisServer, command: &str) -> u64 {
-    let info: String = server.query(&["INFO", "commandstats"]);
-    let prefix = format!("cmdstat_{command}:calls=");
-    let value = info.lines().find_map(|line| line.strip_prefix(&prefix));
-    value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
 }
 
 #[test]
@@ -136,7 +132,7 @@ fn attempts_are_bounded_by_their_number() {
 async fn a_deadline_that_has_passed_asks_no_node() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let before: Vec<_> = cluster.iter().map(connections_of).collect();
+    let before: Vec<_> = cluster.iter().map(total_connections).collect();
     for deadline in [Instant::now(), Instant::now().checked_sub(PATIENCE).expect("uptime")] {
         let error = redlatch.acquire_by(deadline, "job", options()).await.expect_err("too late");
         assert!(matches!(error, Error::DeadlineExceeded { votes: None, .. }));
@@ -144,8 +140,8 @@ async fn a_deadline_that_has_passed_asks_no_node() {
     }
     redlatch.shutdown().await;
     for (node, before) in cluster.iter().zip(before) {
-        // The first call of `connections_of` added one connection.
-        assert_eq!(connections_of(node), before + 1);
+        // The first call of `total_connections` added one connection.
+        assert_eq!(total_connections(node), before + 1);
     }
 }
 
@@ -216,7 +212,7 @@ async fn a_deadline_that_is_far_away_changes_nothing() {
 async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
     let cluster = Cluster::start(1);
     let redlatch = client(&cluster);
-    let before = connections_of(&cluster[0]);
+    let before = total_connections(&cluster[0]);
     for (asked, expected) in [
         (Options::new(Duration::ZERO), "1 ms to 100 years"),
         (Options::new(Duration::from_micros(1_500)), "whole milliseconds"),
@@ -229,7 +225,7 @@ async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
         assert!(error.contains(expected), "{asked:?}: {error}");
     }
     redlatch.shutdown().await;
-    assert_eq!(connections_of(&cluster[0]), before + 1);
+    assert_eq!(total_connections(&cluster[0]), before + 1);
 }
 
 #[tokio::test]

@@ -6,46 +6,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redlatch::blocking::Redlatch;
-use redlatch::{Error, LockState, Loss, Options};
-use redlatch_tests::{Cluster, Owner, PATIENCE, client_builder, eventually};
+use redlatch::{Error, LockState, Loss};
+use redlatch_tests::{Cluster, PATIENCE, eventually_blocking};
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
+use crate::support::{
+    FOREVER, block_on, builder, client, eager, eventually_free, eventually_taken, is_free, options,
+};
 
-fn client(cluster: &Cluster) -> Redlatch {
-    let builder = client_builder();
-    let builder = cluster.urls().iter().fold(builder, |builder, url| builder.node(url));
-    builder.build().expect("a client").into()
-}
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-fn is_free(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
-}
-
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.expect("a runtime for the test's own wait");
-    runtime.block_on(eventually(what, async || condition()));
-}
-
-fn wait_until_free(cluster: &Cluster, resource: &str) {
-    wait_until("every node is free", || is_free(cluster, resource));
-}
-
-/// A grant needs a majority only, and what the others were sent may still be on its way.
-fn wait_until_taken(cluster: &Cluster, resource: &str) {
-    let is_taken = || cluster.owner_of(resource).iter().all(|owner| *owner != Owner::Nobody);
-    wait_until("every node is taken", is_taken);
+fn blocking_client(cluster: &Cluster) -> Redlatch {
+    client(cluster).into()
 }
 
 #[test]
 fn a_lock_is_taken_extended_and_released() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let guard = redlatch.acquire("job", options()).expect("a free lock");
     assert!(guard.is_valid());
     assert!(guard.fence().is_some());
@@ -67,7 +42,7 @@ fn a_lock_is_taken_extended_and_released() {
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
 
     guard.release().expect("a release");
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
     assert_eq!(redlatch.inspect("job").expect("a name").state, LockState::Free);
     redlatch.try_acquire("job", options()).expect("a free lock").release().expect("a release");
 }
@@ -75,31 +50,31 @@ fn a_lock_is_taken_extended_and_released() {
 #[test]
 fn work_is_done_under_a_lock_that_is_renewed_and_released() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let renewed = options().ttl(Duration::from_secs(15));
     let output = redlatch.using("job", renewed, |lease| {
         assert!(lease.fence().is_some());
         let error = redlatch.try_acquire("job", options()).expect_err("it is taken");
         assert!(matches!(error, Error::Contended { .. }), "{error:?}");
         let before = Cell::new(lease.remaining());
-        wait_until("it is renewed", || before.replace(lease.remaining()) < before.get());
+        eventually_blocking("it is renewed", || before.replace(lease.remaining()) < before.get());
         lease.is_valid()
     });
     assert_eq!(output, Ok(true));
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
 
     let panics = || redlatch.using("job", options(), |_| panic!("this panic is part of the test"));
     let panicked: Result<Result<(), _>, _> =
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics));
     assert!(panicked.is_err());
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
 }
 
 /// R11: the client cannot stop a thread, so `using` reports the loss when the work returns.
 #[test]
 fn work_that_outlasts_its_lock_is_told_so() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let bounded = options().renew_up_to(Duration::from_millis(300));
     let output = redlatch.using("job", bounded, |lease| {
         while lease.is_valid() {
@@ -130,7 +105,7 @@ fn a_client_is_made_from_urls_alone() {
 #[test]
 fn a_deadline_is_kept() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let error = redlatch.acquire_by(Instant::now(), "job", options()).expect_err("it is late");
     assert!(matches!(error, Error::DeadlineExceeded { votes: None, .. }));
     let later = Instant::now() + FOREVER;
@@ -144,10 +119,10 @@ fn a_deadline_is_kept() {
 #[test]
 fn a_thread_waits_for_the_loss() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let lost = |resource| {
         let guard = redlatch.acquire(resource, options()).expect("a free lock");
-        wait_until_taken(&cluster, resource);
+        block_on(eventually_taken(&cluster, resource));
         thread::scope(|scope| {
             let waiting = scope.spawn(|| guard.wait_until_lost());
             cluster.iter().for_each(|node| drop(node.command(&["DEL", resource])));
@@ -165,10 +140,10 @@ fn a_thread_waits_for_the_loss() {
 #[test]
 fn a_lease_is_handed_over() {
     let cluster = Cluster::start(3);
-    let (giver, taker) = (client(&cluster), client(&cluster));
+    let (giver, taker) = (blocking_client(&cluster), blocking_client(&cluster));
     let guard = giver.acquire("job", options()).expect("a free lock");
     let fence = guard.fence();
-    wait_until_taken(&cluster, "job");
+    block_on(eventually_taken(&cluster, "job"));
     let parts = guard.into_parts().expect("a lease");
     drop(giver);
     let guard = taker.adopt(&parts, &options()).expect("a lease");
@@ -176,7 +151,7 @@ fn a_lease_is_handed_over() {
     guard.extend().expect("an extension");
     let parts = guard.into_parts().expect("a lease");
     taker.release(&parts).expect("a release");
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
     let ended = redlatch::LeaseParts { valid_until: std::time::SystemTime::now(), ..parts };
     let error = taker.adopt(&ended, &options()).expect_err("it has ended");
     assert_eq!(error.loss(), Some(Loss::Expired));
@@ -187,8 +162,7 @@ fn a_lease_is_handed_over() {
 #[test]
 fn nodes_are_declared_fresh() {
     let cluster = Cluster::start(3);
-    let builder = client_builder().restart_guard(FOREVER);
-    let builder = cluster.urls().iter().fold(builder, |builder, url| builder.node(url));
+    let builder = builder(&cluster).restart_guard(FOREVER);
     let redlatch: Redlatch = builder.build().expect("a client").into();
     assert_eq!(redlatch.declare_fresh().len(), 3);
     assert!(redlatch.declare_fresh().is_empty());
@@ -199,11 +173,11 @@ fn nodes_are_declared_fresh() {
 #[test]
 fn threads_exclude_each_other() {
     let cluster = Cluster::start(3);
-    let eager = options().retry_delay(Duration::from_millis(1), Duration::from_millis(20));
-    let (inside, shared) = (AtomicUsize::new(0), client(&cluster));
+    let eager = eager();
+    let (inside, shared) = (AtomicUsize::new(0), blocking_client(&cluster));
     thread::scope(|scope| {
         for worker in 0..6 {
-            let redlatch = if worker < 3 { shared.clone() } else { client(&cluster) };
+            let redlatch = if worker < 3 { shared.clone() } else { blocking_client(&cluster) };
             let (inside, eager) = (&inside, eager.clone());
             scope.spawn(move || {
                 for _ in 0..5 {
@@ -216,18 +190,18 @@ fn threads_exclude_each_other() {
             });
         }
     });
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
 }
 
 #[test]
 fn a_guard_moves_between_threads_and_is_released_where_it_is_dropped() {
     let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let redlatch = blocking_client(&cluster);
     let guard = redlatch.acquire("job", options()).expect("a free lock");
     let view = guard.view();
     drop(redlatch);
     let told = thread::spawn(move || guard.is_valid()).join().expect("no panic");
     assert!(told);
-    wait_until_free(&cluster, "job");
+    block_on(eventually_free(&cluster, "job"));
     assert!(!view.is_valid());
 }

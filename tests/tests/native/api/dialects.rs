@@ -2,16 +2,14 @@
 //! that has `DELEX`, and a Valkey that has `DELIFEQ`.
 
 use std::path::Path;
-use std::time::Duration;
 
-use redlatch::{Builder, Error, InvalidInput, LockState, Loss, Options, Outcome, Redlatch};
-use redlatch_tests::{
-    Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, client_builder, eventually,
+use redlatch::{Error, InvalidInput, LockState, Loss, Outcome, Redlatch};
+use redlatch_tests::{Cluster, Owner, RedisServer, RedisServerBuilder, client_builder, eventually};
+
+use crate::support::{
+    FOREVER, PASSWORD, as_locker, builder, calls_of, client, eventually_free, eventually_taken,
+    grant, options,
 };
-
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const PASSWORD: &str = "correct-horse-battery-staple";
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,43 +61,18 @@ fn newer() -> impl Iterator<Item = (Kind, &'static str)> {
     ALL.into_iter().filter_map(|kind| Some((kind, kind.delete()?)))
 }
 
-fn builder(cluster: &Cluster) -> Builder {
-    let builder = client_builder();
-    cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
-}
-
 fn plain(cluster: &Cluster) -> Redlatch {
     builder(cluster).plain().build().expect("a client")
 }
 
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-/// How often a command was called, by clients and by scripts.
-fn calls(node: &RedisServer, command: &str) -> u64 {
-    let info: String = node.query(&["INFO", "commandstats"]);
-    let prefix = format!("cmdstat_{command}:calls=");
-    let rest = info.lines().find_map(|line| line.strip_prefix(&prefix));
-    rest.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
-}
-
 fn scripts_run(cluster: &Cluster) -> u64 {
-    cluster.iter().map(|node| calls(node, "eval") + calls(node, "evalsha")).sum()
-}
-
-fn all_hold(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(|owner| *owner != Owner::Nobody)
-}
-
-fn is_free(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
+    cluster.iter().map(|node| calls_of(node, "eval") + calls_of(node, "evalsha")).sum()
 }
 
 /// Checks the behaviour that all dialects share on all servers.
 async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    eventually("all nodes have the token", async || all_hold(cluster, "job")).await;
+    eventually_taken(cluster, "job").await;
     let owners = cluster.owner_of("job");
     assert!(owners.iter().all(|owner| *owner == owners[0]), "{owners:?}");
     let error = rival.try_acquire("job", options()).await.expect_err("it is taken");
@@ -144,7 +117,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     drop(guard);
     let output = redlatch.using("job", options(), async |lease| lease.is_valid()).await;
     assert_eq!(output, Ok(true));
-    eventually("every node is free", async || is_free(cluster, "job")).await;
+    eventually_free(cluster, "job").await;
     assert_eq!(redlatch.inspect("job").await.expect("a name").state, LockState::Free);
 }
 
@@ -154,7 +127,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
 async fn the_scripts_work_on_every_kind_of_server() {
     for kind in ALL {
         let cluster = kind.cluster();
-        let [redlatch, rival] = [(); 2].map(|()| builder(&cluster).build().expect("a client"));
+        let [redlatch, rival] = [(); 2].map(|()| client(&cluster));
         exercise(&cluster, &redlatch, &rival).await;
 
         // R15, and several resources.
@@ -203,8 +176,8 @@ async fn on_newer_servers_the_plain_dialect_runs_no_script() {
         exercise(&cluster, &plain(&cluster), &plain(&cluster)).await;
         assert_eq!(scripts_run(&cluster), 0, "{kind:?}");
         for node in &cluster {
-            assert!(calls(node, delete) > 0, "{kind:?}");
-            assert!(calls(node, "set") > 0, "{kind:?}");
+            assert!(calls_of(node, delete) > 0, "{kind:?}");
+            assert!(calls_of(node, "set") > 0, "{kind:?}");
         }
     }
 }
@@ -216,10 +189,10 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let version = cluster[0].query::<String>(&["INFO", "server"]);
     let redlatch = builder(&cluster).plain().accept_other_nodes().build().expect("a client");
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    eventually("all nodes have the token", async || all_hold(&cluster, "job")).await;
+    eventually_taken(&cluster, "job").await;
     assert_eq!(scripts_run(&cluster), 6, "each connection tries EVALSHA and EVAL once");
     eventually("each node got one SET for the lock and one for the client's name", async || {
-        cluster.iter().all(|node| calls(node, "set") == 2)
+        cluster.iter().all(|node| calls_of(node, "set") == 2)
     })
     .await;
     guard.extend().await.expect("an extension");
@@ -236,18 +209,9 @@ fn rights(delete: &'static str) -> [String; 5] {
     rights.map(str::to_owned)
 }
 
-fn grant(server: &RedisServer, rights: &[String]) {
-    let password = format!(">{PASSWORD}");
-    let user = ["ACL", "SETUSER", "locker", "reset", "on", &password];
-    let rights: Vec<_> = rights.iter().map(String::as_str).collect();
-    server.command(&[&user, rights.as_slice()].concat());
-}
-
 /// Acquires, inspects, extends and releases a lock as the user `locker`.
 async fn round_trip(server: &RedisServer) -> Result<(), String> {
-    let url = format!("redis://locker:{PASSWORD}@{}", server.addr());
-    let redlatch = client_builder().node(url).plain().build();
-    let redlatch = redlatch.expect("a client");
+    let redlatch = as_locker(server).plain().build().expect("a client");
     let guard = redlatch.try_acquire("job:1", options()).await.map_err(|e| e.to_string())?;
     let inspection = redlatch.inspect("job:1").await.map_err(|e| e.to_string())?;
     if !matches!(inspection.state, LockState::Held { .. }) {
@@ -294,13 +258,13 @@ async fn one_lock_spans_servers_of_all_kinds() {
     for (node, kind) in cluster.iter().zip(ALL) {
         match kind.delete() {
             Some(delete) => {
-                assert!(calls(node, delete) > 0, "{kind:?}");
-                assert_eq!(calls(node, "evalsha") + calls(node, "eval"), 0, "{kind:?}");
+                assert!(calls_of(node, delete) > 0, "{kind:?}");
+                assert_eq!(calls_of(node, "evalsha") + calls_of(node, "eval"), 0, "{kind:?}");
             }
-            None => assert!(calls(node, "set") > 0, "{kind:?}"),
+            None => assert!(calls_of(node, "set") > 0, "{kind:?}"),
         }
     }
-    let scripts = builder(&cluster).build().expect("a client");
+    let scripts = client(&cluster);
     exercise(&cluster, &scripts, &plain(&cluster)).await;
 }
 
@@ -308,7 +272,7 @@ async fn one_lock_spans_servers_of_all_kinds() {
 #[tokio::test]
 async fn the_dialects_exclude_each_other() {
     let cluster = Kind::Usual.cluster();
-    let scripts = builder(&cluster).build().expect("a client");
+    let scripts = client(&cluster);
     exercise(&cluster, &scripts, &plain(&cluster)).await;
     exercise(&cluster, &plain(&cluster), &scripts).await;
 }
@@ -342,8 +306,8 @@ async fn the_plain_dialect_waits_for_a_lock() {
             let redlatch = redlatch.clone();
             async move { redlatch.acquire("job", options()).await.map(drop) }
         });
-        let asked: u64 = cluster.iter().map(|node| calls(node, "set")).sum();
-        let asks = || cluster.iter().map(|node| calls(node, "set")).sum::<u64>() > asked;
+        let asked: u64 = cluster.iter().map(|node| calls_of(node, "set")).sum();
+        let asks = || cluster.iter().map(|node| calls_of(node, "set")).sum::<u64>() > asked;
         eventually("the waiter asks", async || asks()).await;
         guard.release().await.expect("a release");
         waiter.await.expect("no panic").expect("the lock");
@@ -354,7 +318,7 @@ async fn the_plain_dialect_waits_for_a_lock() {
 #[tokio::test]
 async fn the_plain_dialect_adopts_no_lease_that_it_cannot_extend() {
     let cluster = Kind::Usual.cluster();
-    let scripts = builder(&cluster).build().expect("a client");
+    let scripts = client(&cluster);
     let fenced = scripts.acquire("job", options()).await.expect("a free lock");
     let fenced = fenced.into_parts().expect("a lease");
     let unfenced = options().without_fence();

@@ -1,10 +1,13 @@
 //! The client works on any executor, and with many concurrent workers.
 
-use super::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use redlatch::{Guard, LeaseParts, LeaseView};
+use redlatch::{Error, Guard, LeaseParts, LeaseView, Redlatch};
+use redlatch_tests::{Cluster, new_client};
+
+use crate::support::{block_on, client, eager, eventually_free, is_free, new_runtime, options};
 
 /// Calls each async operation once.
 async fn round_trip(redlatch: &Redlatch, resource: &str) {
@@ -56,20 +59,16 @@ fn an_executor_that_is_not_tokio_will_do() {
 fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let runtime = || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_all().build().expect("a runtime")
-    };
-    let first = runtime();
+    let first = new_runtime();
     let guard = first.block_on(redlatch.acquire("job", options())).expect("a free lock");
     drop(first);
     assert!(guard.is_valid());
-    runtime().block_on(async {
+    block_on(async {
         guard.extend().await.expect("an extension");
         assert!(redlatch.try_acquire("job", options()).await.is_err());
     });
     drop(guard);
-    runtime().block_on(eventually_free(&cluster, "job"));
+    block_on(eventually_free(&cluster, "job"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -108,7 +107,7 @@ async fn sixty_four_workers_have_a_resource_each() {
 async fn eight_workers_on_one_resource_never_meet() {
     let cluster = Cluster::start(3);
     let inside = Arc::new(AtomicUsize::new(0));
-    let eager = options().retry_delay(Duration::from_millis(1), Duration::from_millis(20));
+    let eager = eager();
     // Half of them share a client, the others have one each.
     let shared = client(&cluster);
     let workers: Vec<_> = (0..8)

@@ -1,11 +1,10 @@
 //! Runs the same random steps on `Redlatch::fake` and on Redis, and compares the results.
 
-use std::time::Duration;
+use redlatch::{Error, Guard, LockState, NodeState, Redlatch};
+use redlatch_tests::{Cluster, PATIENCE};
 
-use redlatch::{Error, Guard, LockState, NodeState, Options, Redlatch};
-use redlatch_tests::{Cluster, PATIENCE, client_builder};
+use crate::support::{FOREVER, HOUR, client, endless, patient};
 
-use crate::support::{FOREVER, endless};
 /// The locks under test: two single resources, both together, and a name that cannot have a fence.
 const SUBJECTS: [&[&str]; 4] = [&["{a}:1"], &["{a}:2"], &["{a}:1", "{a}:2"], &["a}b"]];
 const STEPS: usize = 400;
@@ -71,7 +70,7 @@ impl Teller {
     }
 
     async fn acquire(&mut self, subject: usize, fenced: bool) -> Outcome {
-        let options = Options::new(FOREVER).node_timeout(PATIENCE);
+        let options = patient();
         let options = if fenced { options } else { options.without_fence() };
         match self.redlatch.try_acquire(SUBJECTS[subject].to_vec(), options).await {
             Ok(guard) => {
@@ -114,10 +113,8 @@ impl Teller {
 async fn the_nodes_of_a_fake_answer_as_redis_does() {
     for seed in [1, 2, 3] {
         let cluster = Cluster::start(3);
-        let builder = client_builder();
-        let builder = cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url));
         let (fake, _commands) = Redlatch::fake().expect("a fake");
-        let mut real = Teller::new(builder.build().expect("a client"));
+        let mut real = Teller::new(client(&cluster));
         // A node that is not connected yet, or that has to ask for a script, takes part in a step
         // after the step is over.
         for (node, loaded) in real.redlatch.load_scripts().await {
@@ -141,7 +138,6 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
 /// R18. Without a notification, a waiter would retry only after an hour.
 #[tokio::test]
 async fn the_nodes_of_a_fake_call_those_who_wait() {
-    const HOUR: Duration = Duration::from_secs(3600);
     const WAITERS: usize = 4;
     let (redlatch, _commands) = Redlatch::fake().expect("a fake");
     let guard = redlatch.acquire("job", endless()).await.expect("a free lock");

@@ -1,9 +1,12 @@
 //! Fencing tokens (R15).
 
-use super::*;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use redlatch::{LockState, NodeState};
+use redlatch::{Error, LockState, NodeState};
+use redlatch_tests::Cluster;
+
+use crate::support::{builder, client, eventually_free, holder, invalid, options};
 
 /// How many grants a run has, and how many contenders share them.
 const GRANTS: usize = 200;

@@ -1,9 +1,12 @@
 //! A lease that is handed to another process.
 
-use super::*;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use redlatch::{Error, LeaseParts, Loss};
+use redlatch::{Error, LeaseParts, Loss, Redlatch};
+use redlatch_core::Token;
+use redlatch_tests::{Cluster, PATIENCE, eventually, in_virtual_time};
+
+use crate::support::{FOREVER, client, eventually_free, eventually_taken, hex, holder, options};
 
 /// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {

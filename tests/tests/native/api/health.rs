@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
-use redlatch::{Builder, Diagnostic, HealthReport, Options, Problem, Property, Redlatch, Severity};
+use redlatch::{Builder, Diagnostic, HealthReport, Problem, Property, Redlatch, Severity};
 use redlatch_tests::{
     Cluster, PATIENCE, RedisServer, client_builder, connect, eventually, in_virtual_time,
 };
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
+use crate::support::{FOREVER, builder, client, patient};
 
 /// Server arguments that cause no diagnostic.
 const SAFE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
@@ -20,12 +19,8 @@ fn safe_cluster(count: usize) -> Cluster {
     Cluster::start_with(count, |_, builder| builder.args(SAFE))
 }
 
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE)
-}
-
 async fn check(redlatch: &Redlatch) -> HealthReport {
-    redlatch.check_health(options()).await.expect("options that fit")
+    redlatch.check_health(patient()).await.expect("options that fit")
 }
 
 fn kinds(diagnostics: &[Diagnostic]) -> Vec<&'static str> {
@@ -62,7 +57,7 @@ async fn a_listener_hears_once_of_each_problem_of_a_node() {
     let redlatch = heard.listen(client_builder().named_node("attic", server.url()));
     let redlatch = redlatch.build().expect("a client");
     let round_trip = async || {
-        let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
         guard.release().await.expect("a release");
     };
     round_trip().await;
@@ -96,7 +91,7 @@ async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
         [client(&safe, client_builder()), client(&guarded, client_builder().restart_guard(FOREVER))]
     {
         redlatch.declare_fresh().await;
-        let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
         guard.release().await.expect("a release");
         redlatch.shutdown().await;
     }
@@ -140,7 +135,7 @@ fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
             nodes.iter().fold(listener.listen(builder), add).build().expect("a client")
         };
         let lock = async |redlatch: &Redlatch| {
-            redlatch.acquire("job", options()).await.expect("a free lock").release().await
+            redlatch.acquire("job", patient()).await.expect("a free lock").release().await
         };
         let settings =
             |node: usize| cluster[node].query::<Option<String>>(&["GET", "redlatch:settings"]);
@@ -193,7 +188,7 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
     });
     let redlatch = builder.build().expect("a client");
     for _ in 0..2 {
-        let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
         guard.extend().await.expect("an extension");
         guard.release().await.expect("a release");
         server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
@@ -207,9 +202,7 @@ async fn a_listener_that_blocks_or_panics_hurts_no_lock() {
 fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
     in_virtual_time(async {
         let cluster = safe_cluster(3);
-        let redlatch =
-            cluster.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
-        let redlatch = redlatch.build().expect("a client");
+        let redlatch = client(&cluster);
         assert_eq!(check(&redlatch).await.diagnostics, []);
         cluster[0].command(&["CONFIG", "SET", "appendonly", "no"]);
         cluster[1].pause();
@@ -236,9 +229,7 @@ fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
 #[tokio::test]
 async fn a_health_check_leaves_no_key() {
     let cluster = safe_cluster(3);
-    let redlatch =
-        cluster.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
-    let redlatch = redlatch.restart_guard(FOREVER).build().expect("a client");
+    let redlatch = builder(&cluster).restart_guard(FOREVER).build().expect("a client");
     assert_eq!(check(&redlatch).await.diagnostics, []);
     for server in &cluster {
         eventually("no key is left", async || server.query::<u64>(&["DBSIZE"]) == 0).await;
@@ -249,7 +240,7 @@ async fn a_health_check_leaves_no_key() {
 fn programs_without_async_can_examine() {
     let server = RedisServer::start();
     let redlatch = client_builder().node(server.url()).build().expect("a client");
-    let report = redlatch::blocking::Redlatch::from(redlatch).check_health(options());
+    let report = redlatch::blocking::Redlatch::from(redlatch).check_health(patient());
     let report = report.expect("options that fit");
     assert_eq!(kinds(&report.diagnostics), ["not_persistent", "one_node"]);
 }

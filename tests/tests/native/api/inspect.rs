@@ -1,8 +1,11 @@
 //! Inspecting a lock without holding it.
 
-use super::*;
+use std::time::Duration;
 
 use redlatch::{LockState, NodeState};
+use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
+
+use crate::support::{FOREVER, builder, client, eventually_free, options};
 
 #[tokio::test]
 async fn a_look_tells_a_free_lock_from_a_held_one() {

@@ -1,22 +1,15 @@
 //! The ways to configure a node, and how errors name it.
 
-use super::*;
+use std::time::Duration;
 
-use redis::AsyncConnectionConfig;
-use redis::aio::{ConnectionManager, ConnectionManagerConfig, MultiplexedConnection};
-use redlatch::{Error, Vote};
+use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redlatch::{Builder, Error, InvalidInput, Redlatch, Vote};
+use redlatch_tests::{Cluster, PATIENCE, RedisServer, client_builder, connect, eventually};
+
+use crate::support::{FOREVER, client, eventually_free, holder, options};
 
 fn redis_client(server: &RedisServer) -> redis::Client {
     redis::Client::open(server.url()).expect("a URL")
-}
-
-async fn multiplexed(server: &RedisServer) -> MultiplexedConnection {
-    let config = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(PATIENCE))
-        .set_response_timeout(Some(PATIENCE));
-    let client = redis_client(server);
-    let connection = client.get_multiplexed_async_connection_with_config(&config);
-    connection.await.expect("a connection")
 }
 
 async fn managed(server: &RedisServer) -> ConnectionManager {
@@ -34,7 +27,7 @@ async fn nodes_are_given_as_urls_as_clients_and_as_connections() {
         .node(cluster[0].url())
         .named_node("attic", cluster[1].unix_url())
         .client(redis_client(&cluster[2]))
-        .connection("cellar", multiplexed(&cluster[3]).await)
+        .connection("cellar", connect(cluster[3].url()).await.expect("a connection"))
         .connection("garage", managed(&cluster[4]).await)
         .build()
         .expect("a client");
@@ -64,7 +57,7 @@ async fn nodes_are_given_as_urls_as_clients_and_as_connections() {
 #[tokio::test]
 async fn an_error_names_each_node_that_could_not_be_asked() {
     let cluster = Cluster::start(3);
-    let broken = multiplexed(&cluster[2]).await;
+    let broken = connect(cluster[2].url()).await.expect("a connection");
     let redlatch = client_builder()
         .node(cluster[0].url())
         .named_node("attic", cluster[1].url())

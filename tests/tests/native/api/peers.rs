@@ -8,23 +8,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use redlatch::{Error, LockState, Loss, Options, Redlatch};
-use redlatch_tests::{Cluster, Owner, PATIENCE, client_builder, eventually, unique_resource};
+use redlatch::{Error, LockState, Loss, Redlatch};
+use redlatch_tests::{Cluster, Owner, PATIENCE, eventually, unique_resource};
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
+use crate::support::{FOREVER, block_on, builder, eager, eventually_taken, options};
 
 /// Creates a Redlatch client for each dialect.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
-    let builder = || {
-        let builder = client_builder();
-        cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
-    };
-    [builder(), builder().plain()].map(|builder| builder.build().expect("a client"))
-}
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
+    [builder(cluster), builder(cluster).plain()].map(|builder| builder.build().expect("a client"))
 }
 
 /// Creates a client of each other library.
@@ -236,8 +227,7 @@ async fn our_late_release_and_extension_leave_their_lock_alone() {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("late");
             let guard = redlatch.acquire(&resource, options()).await.expect("a free lock");
-            let held = || cluster.owner_of(&resource).iter().all(|o| *o != Owner::Nobody);
-            eventually("all nodes have our key", async || held()).await;
+            eventually_taken(&cluster, &resource).await;
             // As if our keys had expired early.
             for node in &cluster {
                 node.command(&["DEL", &resource]);
@@ -266,8 +256,7 @@ async fn their_late_release_leaves_our_lock_alone() {
                 node.command(&["DEL", &resource]);
             }
             let guard = redlatch.acquire(&resource, options()).await.expect("it expired");
-            let held = || cluster.owner_of(&resource).iter().all(|o| *o != Owner::Nobody);
-            eventually("all nodes have our key", async || held()).await;
+            eventually_taken(&cluster, &resource).await;
             let before = cluster.owner_of(&resource);
             peer.unlock_once(&lock).await;
             assert_eq!(cluster.owner_of(&resource), before);
@@ -342,15 +331,6 @@ fn a_mixed_fleet_never_meets() {
             scope.spawn(move || block_on(turns()));
         }
     });
-}
-
-fn eager() -> Options {
-    options().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(future)
 }
 
 fn work(inside: &AtomicUsize) {

@@ -1,8 +1,12 @@
 //! Several resources at once, and names that cannot be locked.
 
-use super::*;
+use redlatch::{Error, InvalidInput, LockState, Resources};
+use redlatch_tests::{Cluster, Owner, eventually};
 
-use redlatch::{LockState, Resources};
+use crate::support::{
+    builder, client, eventually_free, eventually_taken, holder, invalid, is_free, options,
+    total_connections,
+};
 
 const PAIR: [&str; 2] = ["{order:7}:stock", "{order:7}:invoice"];
 
@@ -71,7 +75,7 @@ async fn a_node_takes_all_resources_or_none() {
 async fn names_that_cannot_be_locked_are_refused_before_any_node_is_asked() {
     let cluster = Cluster::start(1);
     let redlatch = client(&cluster);
-    let before = connections_of(&cluster[0]);
+    let before = total_connections(&cluster[0]);
     let (longest, too_long) = ("x".repeat(1024), "x".repeat(1025));
     let nine: Vec<_> = (0..9).map(|i| format!("{{tag}}{i}")).collect();
     let none: Vec<&str> = Vec::new();
@@ -91,7 +95,7 @@ async fn names_that_cannot_be_locked_are_refused_before_any_node_is_asked() {
         assert!(error.to_string().contains(expected), "{error}");
     }
     redlatch.shutdown().await;
-    assert_eq!(connections_of(&cluster[0]), before + 1);
+    assert_eq!(total_connections(&cluster[0]), before + 1);
 
     let redlatch = client(&cluster);
     let guard = redlatch.acquire(&longest, options()).await.expect("1024 bytes are allowed");

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use redlatch::{Error, Redlatch};
-use redlatch_tests::{Cluster, Owner, client_builder, connect, eventually, unique_resource};
+use redlatch_tests::{Cluster, client_builder, connect, eventually, unique_resource};
 use tokio::runtime::{Handle, Runtime};
 
-use crate::support::{FOREVER, endless};
+use crate::support::{FOREVER, builder, endless, is_free};
 
 /// A runtime whose tasks run on one thread, beside that of the test.
 fn runtime() -> Runtime {
@@ -16,12 +16,7 @@ fn runtime() -> Runtime {
 }
 
 fn client_on(handle: &Handle, cluster: &Cluster) -> Redlatch {
-    let nodes = cluster.urls().into_iter().fold(client_builder(), redlatch::Builder::node);
-    nodes.runtime(handle.clone()).build().expect("a client")
-}
-
-fn is_free(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
+    builder(cluster).runtime(handle.clone()).build().expect("a client")
 }
 
 #[tokio::test]

@@ -1,13 +1,15 @@
 //! No printed value contains a token or a password.
 
-use super::*;
 use std::fmt::{Debug, Display};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use redlatch::LeaseParts;
+use redlatch::{Error, LeaseParts};
+use redlatch_core::Token;
 use redlatch_core::wire::SCRIPTS;
+use redlatch_tests::{Cluster, new_client};
 
-const PASSWORD: &str = "correct-horse-battery-staple";
+use crate::support::{PASSWORD, builder, client, hex, holder, options};
+
 const WRONG: &str = "wrong-horse-battery-staple";
 
 /// Everything that was printed.

@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use redlatch::{Error, Guard, LockState, Options, Redlatch};
 use redlatch_core::wire::{RELEASE, SHARED};
 use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time, new_client};
-
 use tokio::time::sleep;
 
 use crate::support::{FOREVER, Nodes, connected, endless, ends, runs};

@@ -1,10 +1,13 @@
 //! Work under a lock.
 
-use super::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use redlatch::{Error, LeaseView, Loss};
+use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
+
+use crate::support::{FOREVER, Stopped, client, eventually_free, holder, ms, options};
 
 #[tokio::test]
 async fn the_work_is_done_under_the_lock_and_its_output_returned() {
@@ -37,22 +40,6 @@ async fn work_that_fails_releases_the_lock_and_keeps_its_own_error() {
 }
 
 #[tokio::test]
-async fn work_that_panics_releases_the_lock() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let worker = {
-        let redlatch = redlatch.clone();
-        async move {
-            let work = async |_: LeaseView| panic!("this panic is part of the test");
-            let output: Result<(), _> = redlatch.using("job", options(), work).await;
-            output
-        }
-    };
-    assert!(tokio::spawn(worker).await.expect_err("it panics").is_panic());
-    eventually_free(&cluster, "job").await;
-}
-
-#[tokio::test]
 async fn work_whose_lock_is_taken_is_not_begun() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
@@ -70,13 +57,6 @@ async fn work_whose_lock_is_taken_is_not_begun() {
 #[test]
 fn work_whose_lock_is_lost_is_stopped() {
     in_virtual_time(async {
-        /// Tells when the work's future was dropped.
-        struct Stopped(Arc<AtomicBool>);
-        impl Drop for Stopped {
-            fn drop(&mut self) {
-                self.0.store(true, Ordering::Relaxed);
-            }
-        }
         let cluster = Cluster::start(3);
         let redlatch = client(&cluster);
         let stopped = Arc::new(AtomicBool::new(false));
@@ -104,42 +84,20 @@ fn work_that_takes_longer_than_the_ttl_keeps_its_lock() {
         let cluster = Cluster::start(3);
         let redlatch = client(&cluster);
         let renewed = options().ttl(Duration::from_millis(300));
-        let held_on = redlatch.using("job", renewed, async |_| {
+        let held_on = redlatch.using("job", &renewed, async |_| {
             let token = holder(&cluster, "job").expect("a majority");
             tokio::time::sleep(Duration::from_secs(1)).await;
             holder(&cluster, "job") == Some(token)
         });
         assert_eq!(held_on.await, Ok(true));
-    });
-}
 
-#[test]
-fn work_is_bounded_by_the_longest_hold() {
-    in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
-        let bounded = options().renew_up_to(Duration::from_millis(300));
-        let work = redlatch.using("job", bounded, async |_| std::future::pending::<()>().await);
-        let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
-        assert_eq!(output.unwrap_err().loss(), Some(Loss::MaxHold));
-        eventually_free(&cluster, "job").await;
+        // A guard with `renew_up_to` is renewed in the same way.
+        let guard = redlatch.acquire("other", renewed.renew_up_to(FOREVER)).await.expect("free");
+        let token = holder(&cluster, "other").expect("a majority");
+        tokio::time::sleep(ms(900)).await;
+        assert!(guard.is_valid());
+        assert_eq!(holder(&cluster, "other"), Some(token));
     });
-}
-
-#[tokio::test]
-async fn work_whose_future_is_dropped_releases_the_lock() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let begun = tokio::sync::Notify::new();
-    let work = redlatch.using("job", options(), async |_| {
-        begun.notify_one();
-        std::future::pending::<()>().await;
-    });
-    tokio::select! {
-        _ = work => panic!("it never ends"),
-        () = begun.notified() => {}
-    }
-    eventually_free(&cluster, "job").await;
 }
 
 /// This compiles only if the future is `Send`.

@@ -1,33 +1,26 @@
 //! The addresses of nodes, as people write them.
 
-use std::time::Duration;
-
-use redlatch::{Error, InvalidInput, Options, Problem, Redlatch, Severity};
+use redlatch::{Error, InvalidInput, Problem, Severity};
 use redlatch_tests::{
-    Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Sentinels, Then, client_builder,
+    Cluster, Fault, FaultProxy, Match, RedisServer, Sentinels, Then, client_builder, new_client,
 };
 
-fn options() -> Options {
-    Options::new(Duration::from_secs(600)).node_timeout(PATIENCE)
-}
-
-fn client(url: &str) -> Redlatch {
-    client_builder().node(url).build().expect(url)
-}
+use crate::support::patient;
 
 /// Other clients accept these forms too. The same name in two databases is two locks.
 #[tokio::test]
 async fn the_database_may_stand_in_the_path_or_in_the_query() {
     let server = RedisServer::start();
     let url = server.url();
-    let guard = client(&format!("{url}/2")).acquire("job", options()).await.expect("a free lock");
+    let guard =
+        new_client([format!("{url}/2")]).acquire("job", patient()).await.expect("a free lock");
     for same in
         ["/2/", "?db=2", "/?db=2", "/1?db=2", "?database=2", "?timeout=5&db=2", "?db=2#primary"]
     {
-        let error = client(&format!("{url}{same}")).try_acquire("job", options()).await;
+        let error = new_client([format!("{url}{same}")]).try_acquire("job", patient()).await;
         assert!(matches!(error, Err(Error::Contended { .. })), "{same}: {error:?}");
     }
-    let other = client(&format!("{url}?db=3")).try_acquire("job", options()).await;
+    let other = new_client([format!("{url}?db=3")]).try_acquire("job", patient()).await;
     other.expect("another lock").release().await.expect("a release");
     guard.release().await.expect("a release");
 }
@@ -68,13 +61,13 @@ fn an_address_that_does_not_work_is_answered_by_what_to_write() {
 async fn parts_of_an_address_without_effect_are_named() {
     let server = RedisServer::start();
     let url = format!("{}?socket_timeout=5&db=0&X1=s3cret#main", server.url());
-    let report = client(&url).check_health(options()).await.expect("a report");
+    let report = new_client([url]).check_health(patient()).await.expect("a report");
     let find = |it: &&redlatch::Diagnostic| it.problem.kind() == "unused_address_parts";
     let diagnostic = report.diagnostics.iter().find(find).expect("a diagnostic");
     assert_eq!(diagnostic.problem.severity(), Severity::Advice);
     let text = diagnostic.to_string();
     assert!(text.contains("`socket_timeout`, an unknown parameter, what follows `#`"), "{text}");
-    let plain = client(&server.url()).check_health(options()).await.expect("a report");
+    let plain = new_client([server.url()]).check_health(patient()).await.expect("a report");
     assert!(plain.diagnostics.iter().all(|it| !find(&it)));
 }
 
@@ -82,10 +75,10 @@ async fn parts_of_an_address_without_effect_are_named() {
 async fn a_sentinel_in_the_place_of_a_server_is_recognised() {
     let servers = Cluster::start_with(1, |_, builder| builder.password("s3cret"));
     let sentinels = Sentinels::start(1, "guard-dog", &servers[0], "s3cret");
-    let redlatch = client(&format!("redis://:guard-dog@{}", sentinels.hosts()));
-    let error = redlatch.try_acquire("job", options()).await.expect_err("no locks there");
+    let redlatch = new_client([format!("redis://:guard-dog@{}", sentinels.hosts())]);
+    let error = redlatch.try_acquire("job", patient()).await.expect_err("no locks there");
     assert!(error.to_string().contains("is a sentinel"), "{error}");
-    let report = redlatch.check_health(options()).await.expect("a report");
+    let report = redlatch.check_health(patient()).await.expect("a report");
     let is_told = |it: &redlatch::Diagnostic| matches!(it.problem, Problem::Unreachable { .. });
     assert!(report.diagnostics.iter().any(is_told), "{report:?}");
 }
@@ -96,6 +89,6 @@ async fn a_server_that_hangs_up_at_once_may_be_a_proxy() {
     let server = RedisServer::start();
     let proxy = FaultProxy::start(&server);
     proxy.inject(Match::command("INFO"), Fault::DropRequest(Then::Reset));
-    let error = client(&proxy.url()).try_acquire("job", options()).await.expect_err("no INFO");
+    let error = new_client([proxy.url()]).try_acquire("job", patient()).await.expect_err("no INFO");
     assert!(error.to_string().contains("a proxy that lacks INFO"), "{error}");
 }

@@ -10,16 +10,13 @@ use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
 use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
 use tokio::runtime::Handle;
 
-use crate::support::{FOREVER, connected, endless, ends, is_run, load_scripts, runs, take};
+use crate::support::{FOREVER, endless, ends, is_run, load_scripts, ready, runs, take};
 
 const LOCKS: usize = 200;
 
 /// Creates a client on the test's runtime, so that all calls of a `join_all` are ready together.
 async fn client(builder: Builder, url: String) -> Redlatch {
-    let builder = builder.node(url).accept_other_nodes().runtime(Handle::current());
-    let redlatch = builder.build().expect("a client");
-    connected(&redlatch).await;
-    redlatch
+    ready(builder.node(url).accept_other_nodes().runtime(Handle::current())).await
 }
 
 /// Creates a client and waits until it sends batches.

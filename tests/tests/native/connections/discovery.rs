@@ -8,31 +8,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redis::Value;
-use redlatch::{Credentials, Error, Guard, InvalidInput, LockState, Options, Redlatch};
+use redlatch::{Credentials, Error, Guard, InvalidInput, Redlatch};
 use redlatch_tests::{
     Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
     eventually, redis_cluster,
 };
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const PASSWORD: &str = "correct-horse-battery-staple";
-const SENTINEL_PASSWORD: &str = "guard-dog";
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-/// All that is done to a lock, but its release.
-async fn hold(redlatch: &Redlatch, resource: &str) -> Guard {
-    let guard = redlatch.try_acquire(resource, options()).await.expect("a free lock");
-    let error = redlatch.try_acquire(resource, options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    let inspection = redlatch.inspect(resource).await.expect("a name");
-    assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
-    guard.extend().await.expect("an extension");
-    guard
-}
+use crate::support::{
+    FOREVER, HOUR, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, builder, options,
+};
 
 // Protocols.
 
@@ -45,7 +29,7 @@ async fn both_versions_of_the_protocol_carry_everything() {
         guarded.declare_fresh().await;
         for redlatch in [node().build(), node().plain().build(), Ok(guarded)] {
             let redlatch = redlatch.expect("a client");
-            let guard = hold(&redlatch, "job").await;
+            let guard = acquire_and_check(&redlatch, "job").await;
             let clients: String = server.query(&["CLIENT", "LIST"]);
             assert!(clients.contains(version), "{clients}");
             guard.release().await.expect("a release");
@@ -113,8 +97,7 @@ impl Watched {
 async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     let watched = Watched::start().await;
     let others = Cluster::start(2);
-    let builder = others.urls().iter().fold(client_builder(), |builder, url| builder.node(url));
-    let redlatch = builder.node(watched.url()).build().expect("a client");
+    let redlatch = builder(&others).node(watched.url()).build().expect("a client");
     let leads = async |server: usize, resource: &str| {
         let guard = redlatch.try_acquire(resource, options()).await.expect("a majority");
         let has_key = watched.servers[server].owner_of(resource) != Owner::Nobody;
@@ -123,7 +106,7 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     };
     // Connecting through a sentinel may take longer than the other nodes need to grant the lock.
     eventually("the node is the master", async || leads(0, "first").await).await;
-    let held = hold(&redlatch, "job").await;
+    let held = acquire_and_check(&redlatch, "job").await;
     let owner = || watched.servers[0].owner_of("job");
     eventually("the master has a key", async || owner() != Owner::Nobody).await;
 
@@ -141,7 +124,6 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
 /// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter,
 /// which would otherwise try again only after an hour.
 async fn assert_waiter_is_notified(redlatch: &Redlatch, server: &RedisServer, guard: Guard) {
-    const HOUR: Duration = Duration::from_secs(3600);
     let waiting = tokio::spawn({
         let options = options().wait(10 * HOUR).retry_delay(Duration::from_millis(1), HOUR);
         let redlatch = redlatch.clone();
@@ -221,7 +203,7 @@ async fn a_sentinel_that_hangs_or_is_down_is_in_nobodys_way() {
     down[0].kill();
     let hosts = format!("{hung_addr},{},{}", down[0].addr(), watched.sentinels.hosts());
     let redlatch = client_builder().node(sentinel_url(&hosts)).build().expect("a client");
-    hold(&redlatch, "job").await.release().await.expect("a release");
+    acquire_and_check(&redlatch, "job").await.release().await.expect("a release");
     assert_eq!(format!("{redlatch:?}").matches(PASSWORD).count(), 0);
 }
 
@@ -287,10 +269,10 @@ async fn a_redis_cluster_is_one_node() {
     let plain = client_builder().node(cluster_url(&servers)).plain().build().expect("a client");
     // These names cover the slots of all three masters.
     for name in ["a", "b", "c", "d", "e", "f"] {
-        let guard = hold(&redlatch, name).await;
+        let guard = acquire_and_check(&redlatch, name).await;
         assert!(guard.fence().is_some());
         guard.release().await.expect("a release");
-        hold(&plain, name).await.release().await.expect("a release");
+        acquire_and_check(&plain, name).await.release().await.expect("a release");
     }
     let guard = redlatch.try_acquire(["{order:7}:stock", "{order:7}:invoice"], options()).await;
     let guard = guard.expect("free locks");
@@ -333,7 +315,7 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
     let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
-    let guard = hold(&redlatch, "job").await;
+    let guard = acquire_and_check(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
     let (from, to) = (&servers[home], &servers[(home + 1) % 3]);
@@ -363,7 +345,7 @@ async fn a_lock_follows_its_slot_to_another_server() {
 async fn a_lock_is_released_while_its_slot_is_being_moved() {
     let servers = three_masters().await;
     let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
-    let guard = hold(&redlatch, "job").await;
+    let guard = acquire_and_check(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
     let (from, to, slot) = (&servers[home], &servers[(home + 1) % 3], slot.to_string());
@@ -382,7 +364,7 @@ async fn a_server_in_the_address_of_a_redis_cluster_may_hang() {
     let first = format!("://{},", hung.local_addr().expect("its address"));
     let url = cluster_url(&servers).replacen("://", &first, 1);
     let redlatch = client_builder().connect_timeout(FOREVER).node(url).build().expect("a client");
-    hold(&redlatch, "job").await.release().await.expect("a release");
+    acquire_and_check(&redlatch, "job").await.release().await.expect("a release");
 }
 
 /// A Redis Cluster in which the first master, which has the slot of `job`, has a replica.
@@ -429,7 +411,7 @@ impl Replicated {
 async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     let cluster = Replicated::start().await;
     let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
-    let guard = hold(&redlatch, "job").await;
+    let guard = acquire_and_check(&redlatch, "job").await;
     // The master waits until the replica has everything.
     let begun = async || cluster.replica().try_query::<()>(&["CLUSTER", "FAILOVER"]).is_ok();
     eventually("the failover begins", begun).await;
@@ -455,7 +437,7 @@ async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     cluster.replica().pause();
     // Disconnects the replica, so that later writes do not reach its socket buffer.
     cluster.master().command(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
-    let first = hold(&redlatch, "job").await;
+    let first = acquire_and_check(&redlatch, "job").await;
     cluster.master().kill();
     cluster.replica().resume();
     let forced = async || cluster.replica().try_query::<()>(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
@@ -491,7 +473,7 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
     };
     let redlatch =
         client_builder().node(server.url()).credentials(provider).build().expect("a client");
-    let guard = hold(&redlatch, "job").await;
+    let guard = acquire_and_check(&redlatch, "job").await;
     let kill = || server.command(&["CLIENT", "KILL", "USER", "locker"]);
 
     // The password changes only on the server: the login fails, and the error hides the password.
@@ -558,7 +540,7 @@ async fn named(server: &RedisServer) -> (Redlatch, Arc<Mutex<Vec<SocketAddr>>>) 
     let names = Names(addresses.clone());
     let node = client_builder().node("redis://node.example").dns_resolver(names);
     let redlatch = node.build().expect("a client");
-    hold(&redlatch, "job").await.release().await.expect("a release");
+    acquire_and_check(&redlatch, "job").await.release().await.expect("a release");
     (redlatch, addresses)
 }
 
@@ -614,7 +596,7 @@ async fn a_connector_is_called_for_each_connection() {
         connect(url.clone())
     };
     let redlatch = client_builder().connector("mine", connect).build().expect("a client");
-    hold(&redlatch, "job").await.release().await.expect("a release");
+    acquire_and_check(&redlatch, "job").await.release().await.expect("a release");
     assert_eq!(*calls.lock().expect("no panic"), 1);
     server.restart();
     let again = async || redlatch.try_acquire("job", options()).await.is_ok();

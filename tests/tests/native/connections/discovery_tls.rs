@@ -2,44 +2,25 @@
 //! Cluster.
 
 use std::env;
-use std::time::Duration;
 
-use redlatch::{Error, LockState, Options, Redlatch};
+use redlatch::{Error, Redlatch};
 use redlatch_tests::{
-    Certificates, ClientAuth, Cluster, PATIENCE, RedisServer, RedisServerBuilder, Sentinels,
-    client_builder, redis_cluster,
+    Certificates, ClientAuth, Cluster, RedisServer, RedisServerBuilder, Sentinels, client_builder,
+    redis_cluster,
 };
 use tempfile::TempDir;
 
-use crate::support::{CHILD, run_in_child};
-
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const PASSWORD: &str = "correct-horse-battery-staple";
-const SENTINEL_PASSWORD: &str = "guard-dog";
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-/// All that is done to a lock.
-async fn round_trip(redlatch: &Redlatch, resource: &str) {
-    let guard = redlatch.try_acquire(resource, options()).await.expect("a free lock");
-    let error = redlatch.try_acquire(resource, options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    let inspection = redlatch.inspect(resource).await.expect("a name");
-    assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
-    guard.extend().await.expect("an extension");
-    guard.release().await.expect("a release");
-}
+use crate::support::{
+    CHILD, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, block_on, new_runtime, options,
+    run_in_child,
+};
 
 /// In a child process, runs `work` with a client of the node and returns true. These tests need a
 /// child because an environment variable selects the system's certificates.
 fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     let Ok(url) = env::var(CHILD) else { return false };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let redlatch = client_builder().node(url).build().expect("a client");
-    runtime.expect("a runtime").block_on(work(redlatch));
+    block_on(work(redlatch));
     true
 }
 
@@ -80,7 +61,9 @@ async fn a_certificate_that_cannot_be_trusted_is_answered_by_what_to_do() {
 #[test]
 fn sentinels_and_the_master_that_they_name_are_reached_by_tls() {
     const NAME: &str = "sentinels_and_the_master_that_they_name_are_reached_by_tls";
-    if in_child(async |redlatch| round_trip(&redlatch, "job").await) {
+    if in_child(async |redlatch| {
+        acquire_and_check(&redlatch, "job").await.release().await.expect("a release")
+    }) {
         return;
     }
     // The master has no plain TCP port, so the client must have used TLS.
@@ -91,8 +74,7 @@ fn sentinels_and_the_master_that_they_name_are_reached_by_tls() {
     let (hosts, name) = (sentinels.hosts(), Sentinels::MASTER);
     let url = format!("rediss+sentinel://:{PASSWORD}@{hosts}/{name}?{login}");
     run_in_child(module_path!(), NAME, &url, Some(&master.certificates().ca()));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(assert_not_trusted(&url));
+    block_on(assert_not_trusted(&url));
 }
 
 /// Three masters with a third of the slots each, of one authority, that speak nothing but TLS.
@@ -120,7 +102,7 @@ fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     let everywhere = async |redlatch: Redlatch| {
         // These names cover the slots of all three masters.
         for name in ["a", "b", "c", "d", "e", "f"] {
-            round_trip(&redlatch, name).await;
+            acquire_and_check(&redlatch, name).await.release().await.expect("a release");
         }
     };
     if in_child(everywhere) {
@@ -128,8 +110,7 @@ fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     }
     let folder = TempDir::new().expect("a folder");
     let authority = Certificates::generate(folder.path());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let runtime = new_runtime();
     let servers = runtime.block_on(tls_cluster(&authority));
     let hosts: Vec<_> =
         servers.iter().map(|server| format!("127.0.0.1:{}", server.tls_port())).collect();

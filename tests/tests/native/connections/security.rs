@@ -6,27 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use redis::{ClientTlsConfig, TlsCertificates};
-use redlatch::{Builder, Error, InvalidInput, LockState, Options, Redlatch};
+use redlatch::{Builder, Error, InvalidInput, LockState, Redlatch};
 use redlatch_tests::{
     Certificates, ClientAuth, Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually,
+    new_client,
 };
 
-use crate::support::{CHILD, ends, run_in_child};
-
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const PASSWORD: &str = "correct-horse-battery-staple";
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
-}
-
-fn client<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Redlatch {
-    urls.into_iter()
-        .fold(client_builder(), |builder, url| builder.node(url))
-        .build()
-        .expect("a client")
-}
+use crate::support::{
+    CHILD, FOREVER, HOUR, PASSWORD, as_locker, block_on, endless, ends, grant, load_scripts,
+    options, run_in_child,
+};
 
 /// Runs every operation that needs a different ACL right.
 async fn round_trip(redlatch: &Redlatch, resource: &str) -> Result<(), String> {
@@ -52,11 +41,11 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) -> Result<(), String> {
 #[tokio::test]
 async fn a_password_in_the_url_lets_us_in() {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
-    let redlatch = client(cluster.urls());
+    let redlatch = new_client(cluster.urls());
     round_trip(&redlatch, "job").await.expect("a round trip");
     // The password also works with the explicit user name `default`.
     let named = cluster.iter().map(|node| format!("redis://default:{PASSWORD}@{}", node.addr()));
-    round_trip(&client(named), "job").await.expect("a round trip");
+    round_trip(&new_client(named), "job").await.expect("a round trip");
 }
 
 #[tokio::test]
@@ -64,7 +53,7 @@ async fn a_password_may_have_any_characters() {
     let server = RedisServer::start();
     server.command(&["ACL", "SETUSER", "o'neill", "on", ">p@ss:w/rd%?#", "~*", "+@all"]);
     let url = format!("redis://o%27neill:p%40ss%3Aw%2Frd%25%3F%23@{}", server.addr());
-    round_trip(&client([url]), "job").await.expect("a round trip");
+    round_trip(&new_client([url]), "job").await.expect("a round trip");
 }
 
 // Rights.
@@ -107,17 +96,6 @@ const PLAIN: &[&str] = &[
     "+zrange",
 ];
 
-/// Gives the user `locker` these rights and no others.
-fn grant(server: &RedisServer, rights: &[&str]) {
-    let password = format!(">{PASSWORD}");
-    let user = ["ACL", "SETUSER", "locker", "reset", "on", &password];
-    server.command(&[&user, rights].concat());
-}
-
-fn as_locker(server: &RedisServer) -> Builder {
-    client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
-}
-
 /// Checks that a round trip needs each of `rights` and nothing else.
 async fn assert_minimal(rights: &[&str], configure: impl Fn(Builder) -> Builder) {
     let attempt = async |rights: &[&str]| {
@@ -157,7 +135,6 @@ async fn a_restart_guard_needs_these_rights_in_addition() {
 /// R18. Without a notification, the waiter could sleep for an hour.
 #[tokio::test]
 async fn with_these_rights_in_addition_waiters_are_called() {
-    const HOUR: Duration = Duration::from_secs(3600);
     let server = RedisServer::start();
     grant(&server, &[SCRIPTS, CALLS].concat());
     let redlatch = as_locker(&server).build().expect("a client");
@@ -338,7 +315,7 @@ async fn a_certificate_of_somebody_elses_authority_is_not_trusted() {
 #[tokio::test]
 async fn a_url_with_tls_does_not_trust_just_anybody() {
     let cluster = tls_cluster(ClientAuth::Optional);
-    let redlatch = client(cluster.iter().map(RedisServer::tls_url));
+    let redlatch = new_client(cluster.iter().map(RedisServer::tls_url));
     let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
     assert_no_quorum(&error, &cluster);
     assert!(error.to_string().contains("certificate"), "{error}");
@@ -349,9 +326,8 @@ async fn a_url_with_tls_does_not_trust_just_anybody() {
 fn a_url_with_tls_trusts_the_systems_certificates() {
     const NAME: &str = "a_url_with_tls_trusts_the_systems_certificates";
     if let Ok(url) = env::var(CHILD) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let round_trip = async { round_trip(&client([url]), "job").await };
-        return runtime.expect("a runtime").block_on(round_trip).expect("a round trip");
+        let round_trip = async { round_trip(&new_client([url]), "job").await };
+        return block_on(round_trip).expect("a round trip");
     }
     let server = RedisServer::builder().password(PASSWORD).tls(ClientAuth::Optional).start();
     let ca = server.certificates().ca();
@@ -395,7 +371,7 @@ async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
 #[tokio::test]
 async fn nodes_are_reached_by_unix_sockets() {
     let cluster = Cluster::start_with(3, |_, builder| builder.unix_only().password(PASSWORD));
-    let redlatch = client(cluster.iter().map(RedisServer::unix_url));
+    let redlatch = new_client(cluster.iter().map(RedisServer::unix_url));
     round_trip(&redlatch, "job").await.expect("a round trip");
     for node in &cluster {
         node.kill();
@@ -460,14 +436,14 @@ async fn the_scripts_that_a_release_has_loaded_are_enough_and_the_doctor_names_t
         round_trip(&redlatch, "job:1").await.expect("a lock");
 
         let missing = async || {
-            let report = redlatch.check_health(crate::support::endless()).await.expect("a report");
+            let report = redlatch.check_health(endless()).await.expect("a report");
             assert!(report.diagnostics.iter().all(|it| it.problem.kind() != "scripts_forbidden"));
             report.diagnostics.into_iter().find(|it| it.problem.kind() == "missing_scripts")
         };
         let diagnostic = missing().await.expect("a diagnostic");
         assert!(VERSIONS.iter().all(|it| diagnostic.to_string().contains(it.name)), "{diagnostic}");
         assert!(diagnostic.problem.hint().contains("load-scripts"));
-        crate::support::load_scripts(&server);
+        load_scripts(&server);
         assert_eq!(missing().await, None);
     }
 }

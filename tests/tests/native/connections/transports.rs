@@ -11,7 +11,7 @@ use redlatch_tests::{RedisServer, client_builder, eventually, new_client};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::support::{FOREVER, endless, ends};
+use crate::support::{FOREVER, channels, endless, ends};
 
 fn fred(server: &RedisServer) -> Fred {
     server.url().parse().expect("a URL")
@@ -29,10 +29,6 @@ impl Transport for SendOnly {
     async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
         self.0.send(command).await
     }
-}
-
-fn channels(server: &RedisServer) -> Vec<String> {
-    server.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
 
 /// Lets `waiter` wait for a lock, and releases the lock when the queue `is_ready`.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::{RedisResult, Value};
-use redlatch::{Error, Options, Redlatch};
+use redlatch::{Error, Redlatch};
 use redlatch_core::wire::{ACQUIRE, RELEASE, RELEASE_SEVERAL};
 use redlatch_tests::{Certificates, PATIENCE, RedisServer, client_builder, eventually, new_client};
 use rustls::pki_types::pem::PemObject;
@@ -17,11 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use tempfile::TempDir;
 
-use crate::support::{CHILD, run_in_child};
-
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const PASSWORD: &str = "correct-horse-battery-staple";
+use crate::support::{CHILD, FOREVER, PASSWORD, new_runtime, options, patient, run_in_child};
 
 /// The rights that `docs/permissions.md` grants to an application with the key prefix `a:`, whose
 /// scripts an operator loads.
@@ -54,10 +50,6 @@ fn client(server: &RedisServer, user: &str) -> Redlatch {
 async fn load_scripts(server: &RedisServer) {
     let operator = new_client([server.url()]);
     assert!(operator.load_scripts().await.iter().all(|(_, result)| result.is_ok()));
-}
-
-fn options() -> Options {
-    Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
 fn attack(server: &RedisServer, args: &[&str]) -> RedisResult<Value> {
@@ -247,11 +239,10 @@ fn an_endless_answer_ends_the_connection() {
     const NAME: &str = "an_endless_answer_ends_the_connection";
     // An upper bound for the kernel's socket buffers at both ends.
     const BUFFERS: usize = 16 * 1024 * 1024;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let runtime = new_runtime();
     let acquire = async |url: &str| {
         let redlatch = new_client([url]);
-        let options = Options::new(FOREVER).node_timeout(PATIENCE).wait(Duration::ZERO);
+        let options = patient().wait(Duration::ZERO);
         let error = redlatch.acquire("job", options).await.expect_err("no answer");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
         let (text, (_, address)) = (error.to_string(), url.split_once("://").expect("a URL"));

@@ -19,31 +19,13 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use crate::support::{
-    CHILD, FOREVER, Nodes, STRANGER, connected, count, endless, ends, is_run, load_scripts,
-    run_in_child, runs, settled, take,
+    CHILD, FOREVER, IMPATIENT, Nodes, STRANGER, connected, connections, count, endless, ends,
+    impatient, is_run, is_token, load_scripts, ms, new_runtime, run_in_child, runs, settled, take,
 };
-
-/// The node timeout in virtual time, and the first interval after which nodes are asked again.
-const IMPATIENT: Duration = Duration::from_millis(200);
-
-/// Options with a short node timeout, so that the client retries soon.
-fn impatient() -> Options {
-    Options::new(FOREVER).node_timeout(IMPATIENT)
-}
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
 
 /// Returns the keys whose names begin with `resource`, which excludes fence keys.
 fn keys(server: &RedisServer, resource: &str) -> Vec<String> {
     server.query(&["KEYS", &format!("{resource}*")])
-}
-
-/// How many connections of clients a server has, the fixture's aside.
-fn connections(server: &RedisServer) -> usize {
-    let list: String = server.query(&["CLIENT", "LIST"]);
-    list.lines().filter(|line| line.contains("user=default")).count()
 }
 
 /// Polls `future` once to start its operation.
@@ -434,10 +416,6 @@ async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
     assert_eq!(nodes.servers.holds(&waiting, STRANGER), 2);
 }
 
-fn is_token(owner: &Owner) -> bool {
-    matches!(owner, Owner::Token(_))
-}
-
 /// Drops `future` when `moment` has come, which must be before `future` ends.
 async fn drop_when<T>(future: impl Future<Output = T>, moment: impl Future<Output = ()>) {
     ends(async {
@@ -553,17 +531,6 @@ async fn a_node_that_is_slow_at_a_handover_gets_the_lock_all_the_same() {
     ends(adopted.release()).await.expect("two nodes");
 }
 
-#[tokio::test]
-async fn a_dropped_guard_releases() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("guard");
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-    drop(guard);
-    settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
-}
-
 /// R12: an operation that has started finishes even if its future is dropped.
 #[tokio::test]
 async fn a_dropped_release_or_extension_is_finished_by_the_client() {
@@ -622,8 +589,7 @@ async fn work_that_panics_releases() {
 /// The client has a thread of its own, so that locks do not depend on the application's runtime.
 #[test]
 fn an_application_runtime_that_ends_releases_its_locks() {
-    let watching = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let watching = watching.expect("a runtime");
+    let watching = new_runtime();
     for keeps_client in [false, true] {
         let application = tokio::runtime::Runtime::new().expect("a runtime");
         let nodes = Nodes::start(3);
@@ -660,8 +626,7 @@ fn an_application_runtime_that_ends_releases_its_locks() {
 
 #[test]
 fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
-    let watching = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let watching = watching.expect("a runtime");
+    let watching = new_runtime();
     let nodes = Nodes::start(3);
     let resource = unique_resource("outlives");
     let guard = {
@@ -696,7 +661,7 @@ async fn a_lock_is_not_held_while_it_is_released() {
         let release = tokio::spawn(async move {
             match is_dropped {
                 true => drop(guard),
-                false => drop(guard.release().await),
+                false => guard.release().await.expect("a release"),
             }
         });
         for rule in &rules {
@@ -709,6 +674,8 @@ async fn a_lock_is_not_held_while_it_is_released() {
         nodes.heal();
         ends(release).await.expect("no panic");
         assert!(rival.is_valid());
+        drop(rival);
+        nodes.freed(&resource).await;
     }
 }
 
@@ -770,8 +737,15 @@ fn an_unconfirmed_release_is_told_and_finished() {
             proxy.reset_all();
         }
         let error = ends(guard.release()).await.expect_err("one node");
-        assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
+        let Error::Unconfirmed { expires_in, votes, .. } = &error else { panic!("{error:?}") };
+        assert!(*expires_in > Duration::ZERO);
+        assert_eq!(votes.iter().len(), 3);
+        for proxy in nodes.proxies.iter().take(2) {
+            assert!(error.to_string().contains(&proxy.addr().to_string()), "{error}");
+        }
         assert!(!view.is_valid());
+        let is_released = async || nodes.servers[2].owner_of(&resource) == Owner::Nobody;
+        eventually("the reachable node is free", is_released).await;
         nodes.heal();
         nodes.freed(&resource).await;
     });

@@ -4,31 +4,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use redlatch::{Builder, Error, InvalidInput, Problem, Redlatch};
+use redlatch::{Builder, Error, InvalidInput, Problem};
 use redlatch_core::wire::{ACQUIRE, LISTS, VERSIONS, all_scripts};
 use redlatch_tests::{
-    Cluster, Fault, FaultProxy, Owner, PATIENCE, RedisServer, Then, client_builder, eventually,
+    Cluster, Fault, FaultProxy, PATIENCE, RedisServer, Then, client_builder, eventually,
     in_virtual_time,
 };
 
-use crate::support::{Nodes, connected, count, endless, ends, is_run, runs};
+use crate::support::{Nodes, count, endless, ends, eventually_free, is_run, ready, runs};
 
 const KEY: &str = "redlatch:settings";
 
-fn builder(cluster: &Cluster, nodes: &[usize]) -> Builder {
+fn builder_of(cluster: &Cluster, nodes: &[usize]) -> Builder {
     // However busy the machine is, the common node answers in time.
     let builder = client_builder().first_wait(PATIENCE);
     nodes.iter().fold(builder, |builder, node| builder.node(cluster[*node].url()))
 }
 
-async fn client(builder: Builder) -> Redlatch {
-    let redlatch = builder.build().expect("a client");
-    connected(&redlatch).await;
-    redlatch
-}
-
 async fn lock(builder: Builder) -> Result<(), Error> {
-    client(builder).await.using("other", endless(), async |_| {}).await
+    ready(builder).await.using("other", endless(), async |_| {}).await
 }
 
 fn settings(server: &RedisServer) -> String {
@@ -45,16 +39,16 @@ async fn registered(cluster: &Cluster, nodes: &[usize]) {
 #[tokio::test]
 async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
     let cluster = Cluster::start(5);
-    let first = client(builder(&cluster, &[0, 1, 2])).await;
+    let first = ready(builder_of(&cluster, &[0, 1, 2])).await;
     let held = first.acquire("job", endless()).await.expect("a free lock");
     let url =
         |node: usize, database| format!("{}/{database}", cluster[node].url().trim_end_matches('/'));
     let labelled = |urls: [String; 3]| {
         let nodes = ["a", "b", "c"].into_iter().zip(urls);
-        nodes.fold(builder(&cluster, &[]), |builder, (name, url)| builder.named_node(name, url))
+        nodes.fold(builder_of(&cluster, &[]), |builder, (name, url)| builder.named_node(name, url))
     };
     let others = [
-        builder(&cluster, &[2, 3, 4]),
+        builder_of(&cluster, &[2, 3, 4]),
         labelled([url(0, 0), url(3, 0), url(4, 0)]),
         labelled([url(0, 0), url(1, 1), url(2, 1)]),
     ];
@@ -63,7 +57,7 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
         let heard = warnings.clone();
         let other =
             other.on_diagnostic(move |it| heard.lock().expect("a list").push(it.problem.clone()));
-        let other = client(other).await;
+        let other = ready(other).await;
         let error = other.try_acquire("job", endless()).await.expect_err("a second holder");
         assert!(matches!(error, Error::Contended { .. }), "{error}");
         let is_warning =
@@ -73,10 +67,10 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
         other.using("another", endless(), async |_| {}).await.expect("no lock is shared");
     }
     // The canary: `accept_other_nodes` lets a second holder in.
-    let second = client(builder(&cluster, &[2, 3, 4]).accept_other_nodes()).await;
+    let second = ready(builder_of(&cluster, &[2, 3, 4]).accept_other_nodes()).await;
     second.using("job", endless(), async |_| assert!(held.is_valid())).await.expect("two holders");
     held.release().await.expect("a release");
-    let second = client(builder(&cluster, &[2, 3, 4])).await;
+    let second = ready(builder_of(&cluster, &[2, 3, 4])).await;
     second.using("job", endless(), async |_| {}).await.expect("the holder is gone");
 }
 
@@ -85,7 +79,7 @@ fn no_registered_list_refuses_a_lock() {
     in_virtual_time(async {
         let cluster = Cluster::start(5);
         for nodes in [&[0][..], &[0, 1, 2], &[2, 3, 4], &[0, 1, 2, 3, 4]] {
-            let redlatch = client(builder(&cluster, nodes)).await;
+            let redlatch = ready(builder_of(&cluster, nodes)).await;
             assert_eq!(redlatch.using("job", endless(), async |_| {}).await, Ok(()));
             registered(&cluster, nodes).await;
         }
@@ -96,11 +90,11 @@ fn no_registered_list_refuses_a_lock() {
 async fn clients_outlive_servers_that_restart_empty_one_by_one() {
     let cluster = Cluster::start(3);
     let alias = |node: usize| cluster[node].url().replace("127.0.0.1", "localhost");
-    let service = client(builder(&cluster, &[0, 1, 2])).await;
+    let service = ready(builder_of(&cluster, &[0, 1, 2])).await;
     for node in 0..3 {
         cluster[node].restart();
         assert_eq!(service.using("other", endless(), async |_| {}).await, Ok(()));
-        assert_eq!(lock(builder(&cluster, &[0, 1, 2])).await, Ok(()));
+        assert_eq!(lock(builder_of(&cluster, &[0, 1, 2])).await, Ok(()));
         assert_eq!(lock((0..3).map(alias).fold(client_builder(), Builder::node)).await, Ok(()));
     }
 }
@@ -111,7 +105,7 @@ fn the_first_lock_waits_for_nothing_but_its_acquire() {
         let nodes = Nodes::start(3);
         let builder = client_builder();
         let urls = nodes.proxies.iter().map(|proxy| proxy.url());
-        let redlatch = client(urls.fold(builder, Builder::node)).await;
+        let redlatch = ready(urls.fold(builder, Builder::node)).await;
         // A lock that waited for the first round of the comparison would come after the second.
         let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
         for proxy in &nodes.proxies {
@@ -145,7 +139,7 @@ fn one_server_that_is_listed_twice_is_refused() {
             let client = |addresses: &[std::net::SocketAddr]| {
                 let urls =
                     addresses.iter().map(|address| format!("redis://{user}:password@{address}"));
-                urls.fold(builder(&cluster, &[]), Builder::node).build().expect("a client")
+                urls.fold(builder_of(&cluster, &[]), Builder::node).build().expect("a client")
             };
             let twice = client(&[cluster[0].addr(), twin.addr(), cluster[1].addr()]);
             for _ in 0..2 {
@@ -155,8 +149,7 @@ fn one_server_that_is_listed_twice_is_refused() {
                     "{user}: {error}"
                 );
             }
-            let is_free = || cluster.owner_of("job").iter().all(|owner| *owner == Owner::Nobody);
-            eventually("nothing is left", async || is_free()).await;
+            eventually_free(&cluster, "job").await;
             let once = client(&[twin.addr(), cluster[1].addr()]);
             assert_eq!(once.using("job", endless(), async |_| {}).await, Ok(()), "{user}");
         }
@@ -175,14 +168,14 @@ async fn a_repeated_command_is_not_taken_for_a_second_name() {
 fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
     in_virtual_time(async {
         let cluster = Cluster::start(4);
-        let leader = client(builder(&cluster, &[0, 1, 2, 3])).await;
+        let leader = ready(builder_of(&cluster, &[0, 1, 2, 3])).await;
         let _held = leader.acquire("role", endless()).await.expect("a free lock");
-        let standby = client(builder(&cluster, &[0, 1, 2])).await;
+        let standby = ready(builder_of(&cluster, &[0, 1, 2])).await;
         tokio::select! {
             _ = standby.acquire("role", endless().wait(6 * PATIENCE)) => panic!("two leaders"),
             () = registered(&cluster, &[0, 1, 2]) => {}
         }
-        let report = client(builder(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
+        let report = ready(builder_of(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
         assert!(
             report
                 .expect("a report")
@@ -197,7 +190,7 @@ fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
 async fn settings_of_the_first_release_count_for_an_hour() {
     const MONTH: u64 = 30 * 24 * 3_600;
     let cluster = Cluster::start(3);
-    let redlatch = client(builder(&cluster, &[0, 1, 2])).await;
+    let redlatch = ready(builder_of(&cluster, &[0, 1, 2])).await;
     for (age, is_reported) in [(600, true), (7_200, false)] {
         let old = "id=abc nodes=1 ids=abc restart_guard_ms=0";
         cluster[0].command(&["SET", KEY, old, "EX", &(MONTH - age).to_string()]);
@@ -216,7 +209,7 @@ fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
         let steps: [&[usize]; 5] =
             [&[0, 1, 2], &[0, 1, 2, 3], &[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]];
         let is_safe = async |nodes| {
-            let report = client(builder(&cluster, nodes)).await.check_health(endless()).await;
+            let report = ready(builder_of(&cluster, nodes)).await.check_health(endless()).await;
             report
                 .expect("a report")
                 .diagnostics
@@ -225,7 +218,7 @@ fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
         };
         let holders = AtomicUsize::new(0);
         let work = async |nodes| {
-            let redlatch = client(builder(&cluster, nodes)).await;
+            let redlatch = ready(builder_of(&cluster, nodes)).await;
             for _ in 0..5 {
                 let turn = redlatch.using("job", endless().wait(6 * PATIENCE), async |_| {
                     assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");

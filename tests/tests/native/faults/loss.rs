@@ -14,30 +14,16 @@ use redlatch_tests::{
     Connections, Fault, FaultProxy, Owner, RedisServer, Rule, Then, eventually, in_virtual_time,
     unique_resource,
 };
-
 use tokio::time::{Instant, sleep};
 
-use crate::support::{FOREVER, Nodes, STRANGER, count, endless, ends, is_run, runs, settled, take};
-
-/// The node timeout in virtual time.
-const IMPATIENT: Duration = Duration::from_millis(200);
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use crate::support::{
+    FOREVER, Nodes, STRANGER, Stopped, count, endless, ends, holder, impatient, is_run, ms, runs,
+    settled, take,
+};
 
 /// Waits until the log of `proxy` has `n` extensions.
 async fn renewed(proxy: &FaultProxy, n: usize) {
     eventually("it is renewed", async || count(proxy, EXTEND) >= n).await;
-}
-
-/// Notes when work was dropped.
-struct Stopped(Arc<AtomicBool>);
-
-impl Drop for Stopped {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
 }
 
 // Extensions.
@@ -48,19 +34,22 @@ async fn an_extension_holds_for_the_ttl_again() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
     let resource = unique_resource("extend");
-    let options = Options::new(Duration::from_secs(60)).node_timeout(FOREVER);
-    let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
+    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
     nodes.taken(&resource).await;
     for server in &nodes.servers {
         // As if most of the ttl had passed.
-        server.command(&["PEXPIRE", &resource, "5000"]);
+        server.command(&["PEXPIRE", &resource, "60000"]);
     }
-    let before = guard.valid_until();
+    let token = holder(&nodes.servers, &resource).expect("a majority");
+    let (before, fence) = (guard.valid_until(), guard.fence());
     ends(guard.extend()).await.expect("three nodes");
     assert!(guard.valid_until() > before);
-    let extended = || nodes.servers.pttl_ms(&resource).iter().all(|left| *left > Some(5_000));
+    let extended = || nodes.servers.pttl_ms(&resource).iter().all(|left| *left > Some(60_000));
     eventually("every node is extended", async || extended()).await;
+    assert_eq!(nodes.servers.holds(&resource, &token), 3);
+    assert_eq!(guard.fence(), fence);
     ends(guard.release()).await.expect("three nodes");
+    nodes.freed(&resource).await;
 }
 
 /// R10.
@@ -91,7 +80,7 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("at-risk");
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let options = impatient();
         let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
         nodes.taken(&resource).await;
         let Owner::Token(token) = nodes.servers[0].owner_of(&resource) else { panic!("not there") };
@@ -102,8 +91,10 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
         }
         for _ in 0..3 {
             let error = ends(guard.extend()).await.expect_err("one node");
-            let Error::AtRisk { remaining, .. } = error else { panic!("{error}") };
-            assert!(remaining > Duration::ZERO);
+            let Error::AtRisk { remaining, votes, .. } = &error else { panic!("{error}") };
+            assert!(*remaining > Duration::ZERO);
+            assert_eq!(votes.iter().len(), 3);
+            assert!(error.to_string().contains(&nodes.proxies[1].addr().to_string()), "{error}");
             assert!(guard.is_valid() && guard.is_at_risk());
             assert_eq!(nodes.servers.holds(&resource, &token), 3);
         }
@@ -151,7 +142,7 @@ fn an_error_tells_the_votes_of_its_own_round() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("votes");
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let options = impatient();
         let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
         ends(guard.extend()).await.expect("three nodes");
         eventually("all are asked", async || nodes.proxies.iter().all(|p| count(p, EXTEND) > 0))
@@ -374,7 +365,7 @@ fn a_release_that_fails_does_not_mask_what_the_work_says() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
         let resource = unique_resource("mask");
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let options = impatient();
         let result = ends(redlatch.using(&resource, options.clone(), async |_| {
             nodes.servers.iter().for_each(RedisServer::pause);
             Err::<(), _>("the work failed")
@@ -575,7 +566,10 @@ fn lost_pends_for_ever_after_a_release() {
         };
         let released = acquire().await;
         let mut futures = vec![Box::pin(released.lost())];
+        let view = released.view();
         ends(released.release()).await.expect("three nodes");
+        assert!(!view.is_valid());
+        assert!(view.into_lost().now_or_never().is_none());
         let dropped = acquire().await;
         futures.push(Box::pin(dropped.lost()));
         drop(dropped);

@@ -13,20 +13,12 @@ use redlatch_tests::{
     Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
     client_builder, eventually, in_virtual_time, new_client, unique_resource,
 };
-
 use tokio::time::Instant;
 
 use crate::support::{
-    FOREVER, Nodes, STRANGER, connected, count, endless, ends, is_run, load_scripts, runs, settled,
-    take,
+    FOREVER, Nodes, STRANGER, builder, connected, count, endless, ends, impatient, is_run,
+    load_scripts, ms, runs, settled, take,
 };
-
-/// The node timeout in virtual time, or where no node is expected to answer.
-const IMPATIENT: Duration = Duration::from_millis(200);
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
 
 /// Acquires, extends and releases a lock. Each step must succeed.
 async fn live(redlatch: &Redlatch, resource: &str, options: Options) {
@@ -167,11 +159,7 @@ async fn a_connection_that_breaks_while_it_is_made_costs_no_vote() {
 #[tokio::test]
 async fn a_node_that_forgot_does_not_vote() {
     let nodes = Nodes::start(3);
-    let client = || {
-        let urls = nodes.servers.urls();
-        let builder = urls.iter().fold(client_builder(), |builder, url| builder.node(url));
-        builder.restart_guard(FOREVER).build().expect("a client")
-    };
+    let client = || builder(&nodes.servers).restart_guard(FOREVER).build().expect("a client");
     let (holder, rival) = (client(), client());
     assert_eq!(ends(holder.declare_fresh()).await.len(), 3);
     let resource = unique_resource("forgot");
@@ -240,7 +228,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
             nodes.servers[0].pause();
             nodes.servers[1].pause();
             let resource = unique_resource("silence");
-            let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+            let options = impatient();
             let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
             assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
             assert_names_all(&error, nodes.servers.iter());
@@ -265,7 +253,7 @@ fn when_all_nodes_are_black_holes_everything_ends() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let (held, wanted) = (unique_resource("held"), unique_resource("wanted"));
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let options = impatient();
         let guard = ends(redlatch.acquire(&held, &options)).await.expect("three nodes");
         let released = ends(redlatch.acquire(&wanted, &options)).await.expect("three nodes");
         let fresh = new_client(nodes.proxies.iter().map(FaultProxy::url));
@@ -304,7 +292,7 @@ fn a_connection_that_went_silent_is_replaced() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let silent = nodes.inject(|| Match::any().nth(1), Fault::DropRequest(Then::Hang));
-        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let options = impatient();
         let resource = unique_resource("silent");
         let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("silence");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
@@ -347,7 +335,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
     live(&redlatch, &resource, endless()).await;
     // A paused majority means no quorum, and no key is left.
     nodes.servers[1].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
-    let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+    let options = impatient();
     let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
     assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
     nodes.servers[0].command(&["CLIENT", "UNPAUSE"]);

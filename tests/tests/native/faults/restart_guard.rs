@@ -3,28 +3,17 @@
 use std::fs;
 use std::time::Duration;
 
-use redlatch::{Builder, Error, Guard, Options, Redlatch, Vote};
+use redlatch::{Error, Guard, Redlatch, Vote};
 use redlatch_core::wire::{MARKER, QUARANTINE};
-use redlatch_tests::{
-    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, in_virtual_time,
-};
+use redlatch_tests::{Cluster, Owner, RedisServer, in_virtual_time};
+
+use crate::support::{FOREVER, builder, client, eventually_taken, is_taken, options};
 
 /// The longest ttl in use, where a test waits for it in virtual time.
 const MAX_TTL: Duration = Duration::from_secs(2);
-/// The longest ttl in use, where a test must not live to see its end.
-const FOREVER: Duration = Duration::from_secs(600);
-
-fn builder(cluster: &Cluster) -> Builder {
-    let builder = client_builder();
-    cluster.urls().iter().fold(builder, |builder, url| builder.node(url))
-}
 
 fn guarded(cluster: &Cluster, max_ttl: Duration) -> Redlatch {
     builder(cluster).restart_guard(max_ttl).build().expect("a client")
-}
-
-fn options(ttl: Duration) -> Options {
-    Options::new(ttl).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
 /// Creates a guarded client and declares its nodes fresh, so that they vote.
@@ -57,7 +46,7 @@ fn text(key: &[u8]) -> &str {
 async fn a_brand_new_cluster_waits_once() {
     let cluster = Cluster::start(3);
     let redlatch = guarded(&cluster, FOREVER);
-    let error = redlatch.try_acquire("job", options(FOREVER)).await;
+    let error = redlatch.try_acquire("job", options()).await;
     let error = assert_quarantined(error, FOREVER);
     let Error::Quarantined { remaining, votes, .. } = &error else { panic!("{error:?}") };
     assert!(*remaining > Duration::ZERO);
@@ -77,7 +66,7 @@ async fn a_brand_new_cluster_waits_once() {
     for node in &cluster {
         node.command(&["DEL", text(QUARANTINE)]);
     }
-    let guard = redlatch.try_acquire("job", options(FOREVER)).await.expect("the nodes vote");
+    let guard = redlatch.try_acquire("job", options()).await.expect("the nodes vote");
     guard.release().await.expect("a release");
 }
 
@@ -93,7 +82,7 @@ async fn a_cluster_that_is_declared_fresh_votes_at_once() {
     expected.sort();
     assert_eq!(names, expected);
     assert!(redlatch.declare_fresh().await.is_empty(), "they were seen before");
-    let guard = redlatch.try_acquire("job", options(FOREVER)).await.expect("the nodes vote");
+    let guard = redlatch.try_acquire("job", options()).await.expect("the nodes vote");
     guard.release().await.expect("a release");
 }
 
@@ -101,22 +90,22 @@ async fn a_cluster_that_is_declared_fresh_votes_at_once() {
 async fn a_node_that_waits_already_does_not_believe_that_it_is_fresh() {
     let cluster = Cluster::start(1);
     let redlatch = guarded(&cluster, FOREVER);
-    assert_quarantined(redlatch.try_acquire("job", options(FOREVER)).await, FOREVER);
+    assert_quarantined(redlatch.try_acquire("job", options()).await, FOREVER);
     assert!(redlatch.declare_fresh().await.is_empty());
-    assert_quarantined(redlatch.try_acquire("job", options(FOREVER)).await, FOREVER);
+    assert_quarantined(redlatch.try_acquire("job", options()).await, FOREVER);
 }
 
 /// The canary: shows the hazard that the restart guard prevents.
 #[tokio::test]
 async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
     let cluster = Cluster::start(3);
-    let redlatch = builder(&cluster).build().expect("a client");
-    let first = redlatch.acquire("job", options(FOREVER)).await.expect("a free lock");
+    let redlatch = client(&cluster);
+    let first = redlatch.acquire("job", options()).await.expect("a free lock");
     for node in cluster.iter().take(2) {
         node.kill();
         node.restart();
     }
-    let second = redlatch.acquire("job", options(FOREVER)).await.expect("a majority forgot");
+    let second = redlatch.acquire("job", options()).await.expect("a majority forgot");
     assert!(first.is_valid() && second.is_valid());
     // R15: the fences still order the two holders.
     assert!(second.fence() > first.fence());
@@ -128,7 +117,7 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = fresh(&cluster, MAX_TTL).await;
-        let first = redlatch.acquire("job", options(MAX_TTL)).await.expect("a free lock");
+        let first = redlatch.acquire("job", options().ttl(MAX_TTL)).await.expect("a free lock");
         for node in cluster.iter().take(2) {
             node.kill();
             node.restart();
@@ -136,7 +125,7 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
         let restarted: Vec<_> = cluster.iter().take(2).map(clock_of).collect();
         let mut refusals = 0;
         let second = loop {
-            match guarded(&cluster, MAX_TTL).try_acquire("job", options(MAX_TTL)).await {
+            match guarded(&cluster, MAX_TTL).try_acquire("job", options().ttl(MAX_TTL)).await {
                 Ok(second) => break second,
                 Err(_) => refusals += 1,
             }
@@ -159,33 +148,25 @@ fn an_acquire_waits_for_the_end_of_the_quarantine() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = guarded(&cluster, MAX_TTL);
-        let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("the nodes vote again");
+        let guard =
+            redlatch.acquire("job", options().ttl(MAX_TTL)).await.expect("the nodes vote again");
         let waiting =
             cluster.iter().filter(|node| node.owner_of(text(QUARANTINE)) != Owner::Nobody);
         assert!(waiting.count() <= 1);
         guard.release().await.expect("a release");
-        let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("once is enough");
+        let guard =
+            redlatch.try_acquire("job", options().ttl(MAX_TTL)).await.expect("once is enough");
         guard.release().await.expect("a release");
     });
-}
-
-fn is_on_every_node(cluster: &Cluster) -> bool {
-    cluster.owner_of("job").iter().all(|owner| *owner != Owner::Nobody)
-}
-
-/// Waits until the client has reached every node for the lock that it was granted. One that it
-/// still connects to when it is killed may be left alone by the client for a while.
-async fn on_every_node(cluster: &Cluster) {
-    eventually("all nodes have the token", async || is_on_every_node(cluster)).await;
 }
 
 /// Checks that neither the held lock nor another one can be acquired.
 async fn assert_nobody_gets_in(redlatch: &Redlatch) {
     // The third node still has this key, so the error need not be `Quarantined`.
-    let error = redlatch.try_acquire("job", options(FOREVER)).await.expect_err("no vote");
+    let error = redlatch.try_acquire("job", options()).await.expect_err("no vote");
     let mut votes = error.votes().expect("votes").iter();
     assert!(votes.any(|(_, vote)| matches!(vote, Vote::Quarantined { .. })), "{error}");
-    assert_quarantined(redlatch.try_acquire("other", options(FOREVER)).await, FOREVER);
+    assert_quarantined(redlatch.try_acquire("other", options()).await, FOREVER);
     assert!(redlatch.declare_fresh().await.is_empty(), "they wait already");
 }
 
@@ -196,13 +177,14 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
     let always = ["--appendfsync", "always"];
     let cluster = Cluster::start_with(3, |_, builder| builder.append_only().args(&always));
     let redlatch = fresh(&cluster, FOREVER).await;
-    let guard = redlatch.acquire("job", options(FOREVER)).await.expect("a free lock");
-    on_every_node(&cluster).await;
+    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    // The client may back off from a node that is killed while it still connects.
+    eventually_taken(&cluster, "job").await;
     for node in cluster.iter().take(2) {
         node.kill();
         node.restart();
     }
-    assert!(is_on_every_node(&cluster));
+    assert!(is_taken(&cluster, "job"));
     assert_nobody_gets_in(&redlatch).await;
     // The holder's key survived, so it can still extend the lock.
     guard.extend().await.expect("an extension");
@@ -214,7 +196,7 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
 async fn a_node_that_was_flushed_is_quarantined() {
     let cluster = Cluster::start(3);
     let redlatch = fresh(&cluster, FOREVER).await;
-    let guard = redlatch.acquire("job", options(FOREVER)).await.expect("a free lock");
+    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     for node in cluster.iter().take(2) {
         node.command(&["FLUSHALL"]);
     }
@@ -242,8 +224,9 @@ async fn a_node_that_was_restored_from_an_old_snapshot_is_quarantined() {
         assert_ne!(node.owner_of(text(MARKER)), Owner::Nobody, "the snapshot has a marker");
     };
     let redlatch = guarded(&cluster, FOREVER);
-    let first = redlatch.acquire("job", options(FOREVER)).await.expect("the nodes vote");
-    on_every_node(&cluster).await;
+    let first = redlatch.acquire("job", options()).await.expect("the nodes vote");
+    // The client may back off from a node that is killed while it still connects.
+    eventually_taken(&cluster, "job").await;
     cluster.iter().take(2).for_each(restore);
     assert_eq!(cluster[0].owner_of("job"), Owner::Nobody, "the snapshot has no lock");
     assert_nobody_gets_in(&redlatch).await;
@@ -256,12 +239,12 @@ fn a_ttl_above_the_longest_is_refused() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = fresh(&cluster, MAX_TTL).await;
-        let longer = options(MAX_TTL + Duration::from_millis(1));
+        let longer = options().ttl(MAX_TTL + Duration::from_millis(1));
         let error = redlatch.try_acquire("job", longer).await.expect_err("it is too long");
         let message = error.to_string();
         assert!(message.contains("the ttl is longer than the restart guard"), "{message}");
         assert_eq!(cluster.owner_of("job"), vec![Owner::Nobody; 3]);
-        let longest = options(MAX_TTL);
+        let longest = options().ttl(MAX_TTL);
         let guard = redlatch.try_acquire("job", longest).await.expect("as long as the longest");
         guard.release().await.expect("a release");
     });
@@ -273,16 +256,17 @@ fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = fresh(&cluster, MAX_TTL).await;
-        redlatch.using("job", options(MAX_TTL), async |_| {}).await.expect("a free lock");
+        redlatch.using("job", options().ttl(MAX_TTL), async |_| {}).await.expect("a free lock");
         cluster[0].kill();
         cluster[0].restart();
-        let guard = redlatch.try_acquire("job", options(MAX_TTL)).await.expect("two are enough");
+        let guard =
+            redlatch.try_acquire("job", options().ttl(MAX_TTL)).await.expect("two are enough");
         assert_eq!(cluster[0].owner_of("job"), Owner::Nobody);
         guard.release().await.expect("a release");
 
         // With the second node down, a majority needs the first.
         cluster[1].kill();
-        let guard = redlatch.acquire("job", options(MAX_TTL)).await.expect("it votes again");
+        let guard = redlatch.acquire("job", options().ttl(MAX_TTL)).await.expect("it votes again");
         assert_ne!(cluster[0].owner_of("job"), Owner::Nobody);
         guard.release().await.expect("a release");
     });
@@ -295,11 +279,11 @@ async fn nodes_in_quarantine_and_nodes_that_are_down_add_up() {
     let redlatch = fresh(&cluster, FOREVER).await;
     cluster[0].kill();
     cluster[1].restart();
-    let guard = redlatch.acquire("job", options(FOREVER)).await.expect("three are enough");
+    let guard = redlatch.acquire("job", options()).await.expect("three are enough");
     guard.release().await.expect("a release");
     cluster[2].restart();
-    assert_quarantined(redlatch.try_acquire("job", options(FOREVER)).await, FOREVER);
+    assert_quarantined(redlatch.try_acquire("job", options()).await, FOREVER);
     cluster[3].kill();
-    let error = redlatch.try_acquire("job", options(FOREVER)).await.expect_err("one votes");
+    let error = redlatch.try_acquire("job", options()).await.expect_err("one votes");
     assert!(matches!(error, Error::Quarantined { .. } | Error::NoQuorum { .. }), "{error:?}");
 }

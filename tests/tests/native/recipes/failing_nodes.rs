@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use redlatch::{Error, Redlatch};
 use redlatch_harness::live::rehearsal::Rehearsal;
-use redlatch_tests::{client_builder, eventually};
+use redlatch_tests::{eventually, new_client};
 use tokio::sync::oneshot;
 
 use crate::support::{FOREVER, endless, ends};
@@ -20,12 +20,7 @@ async fn while_nodes_fail<T>(work: impl AsyncFn(Vec<Redlatch>) -> T) -> Vec<T> {
     let mut outputs = Vec::new();
     for scenario in ["two-hung", "restart-with-data"] {
         let cluster = Rehearsal::start(5).expect("five servers");
-        let replica = || {
-            let builder = client_builder();
-            let builder = cluster.urls().into_iter().fold(builder, |it, url| it.node(url));
-            builder.build().expect("a client")
-        };
-        let replicas = (0..REPLICAS).map(|_| replica()).collect();
+        let replicas = (0..REPLICAS).map(|_| new_client(cluster.urls())).collect();
         let faults = cluster.play(scenario, 7).expect("a scenario");
         outputs.push(ends(work(replicas)).await);
         faults.over().await.expect("faults that strike");

@@ -12,15 +12,14 @@ use redlatch_tests::{
 };
 use tokio::sync::oneshot;
 
-use crate::support::{FOREVER, endless, ends};
+use crate::support::{FOREVER, builder, endless, ends};
 
-fn client(cluster: &Cluster, name: &str) -> Redlatch {
-    let builder = client_builder().client_name(name);
-    cluster.urls().into_iter().fold(builder, |it, url| it.node(url)).build().expect("a client")
+fn named_client(cluster: &Cluster, name: &str) -> Redlatch {
+    builder(cluster).client_name(name).build().expect("a client")
 }
 
 fn clients(cluster: &Cluster, count: usize) -> Vec<Redlatch> {
-    (0..count).map(|index| client(cluster, &format!("worker-{index}"))).collect()
+    (0..count).map(|index| named_client(cluster, &format!("worker-{index}"))).collect()
 }
 
 async fn inspect(redlatch: &Redlatch, resource: &str) -> Inspection {
@@ -55,7 +54,7 @@ fn one_of_many_replicas_runs_a_job() {
                 outputs.into_iter().filter_map(|it| it.expect("no error")).collect();
             assert_eq!(outputs, [run]);
             // A replica that is late finds that the job was done.
-            let late = client(&cluster, "late");
+            let late = named_client(&cluster, "late");
             let late = late.once(&job, run, endless(), async |_| Ok::<_, Error>(()));
             assert_eq!(late.await.expect("no error"), None);
         }
@@ -91,10 +90,10 @@ fn the_next_candidate_leads_when_the_leader_stops_or_loses_its_lock() {
                 eventually(&what, async || terms.lock().expect("a list").len() == count).await;
             }
         };
-        let (stop_first, first) = candidate(client(&cluster, "first"));
+        let (stop_first, first) = candidate(named_client(&cluster, "first"));
         elections(1).await;
-        let observer = client(&cluster, "observer");
-        let (stop_second, second) = candidate(client(&cluster, "second"));
+        let observer = named_client(&cluster, "observer");
+        let (stop_second, second) = candidate(named_client(&cluster, "second"));
         waiting(&observer, &role, 1).await;
         // Both stay candidates whatever happens to the lock.
         assert!(observer.revoke_now(&*role).await.expect("a majority"));
@@ -119,7 +118,7 @@ fn the_next_candidate_leads_when_the_leader_stops_or_loses_its_lock() {
 #[tokio::test]
 async fn a_leader_that_has_done_its_work_returns_it() {
     let cluster = Cluster::start(1);
-    let redlatch = client(&cluster, "leader");
+    let redlatch = named_client(&cluster, "leader");
     let lead = redlatch.lead("role", endless(), pending(), async |lock| lock.is_valid());
     assert_eq!(ends(lead).await.expect("no error"), Some(true));
     let error = redlatch.lead("", FOREVER, pending(), async |_| ()).await.expect_err("no name");
@@ -162,7 +161,7 @@ fn a_permit_that_is_released_goes_to_the_client_that_waits() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let name = unique_resource("exports");
-        let (holder, waiter) = (client(&cluster, "holder"), client(&cluster, "waiter"));
+        let (holder, waiter) = (named_client(&cluster, "holder"), named_client(&cluster, "waiter"));
         let [held, wanted] = [&holder, &waiter].map(|it| it.semaphore(&*name, 2).expect("permits"));
         let _kept = held.acquire(endless()).await.expect("a permit");
         let released = held.acquire(endless()).await.expect("a permit");
@@ -212,7 +211,8 @@ async fn refusal(redlatch: &Redlatch, resource: &str) -> Error {
 fn whoever_waited_in_vain_learns_who_holds_the_lock() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
-        let (holder, other) = (client(&cluster, "exporter on worker-7"), client(&cluster, "other"));
+        let (holder, other) =
+            (named_client(&cluster, "exporter on worker-7"), named_client(&cluster, "other"));
         let resource = unique_resource("report");
         let guard = holder.acquire(&*resource, endless()).await.expect("a free lock");
         let named = async || {
@@ -252,7 +252,7 @@ async fn an_anonymous_client_tells_nobody_its_name() {
     let settings = || cluster[0].query::<Option<String>>(&["GET", "redlatch:settings"]);
     eventually("the client has introduced itself", async || settings().is_some()).await;
     assert_eq!(cluster[0].query::<Vec<String>>(&["KEYS", "redlatch:client:*"]), [""; 0]);
-    assert_eq!(inspect(&client(&cluster, "other"), "job").await.holder, None);
+    assert_eq!(inspect(&named_client(&cluster, "other"), "job").await.holder, None);
 }
 
 // Revoke.
@@ -260,7 +260,7 @@ async fn an_anonymous_client_tells_nobody_its_name() {
 #[tokio::test]
 async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {
     let cluster = Cluster::start(3);
-    let (holder, operator) = (client(&cluster, "holder"), client(&cluster, "operator"));
+    let (holder, operator) = (named_client(&cluster, "holder"), named_client(&cluster, "operator"));
     let resource = unique_resource("report");
     assert!(!operator.revoke(&*resource).await.expect("a majority"), "there is nothing to revoke");
 
@@ -279,8 +279,8 @@ async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {
 #[tokio::test]
 async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence() {
     let cluster = Cluster::start(3);
-    let (holder, waiter) = (client(&cluster, "holder"), client(&cluster, "waiter"));
-    let operator = client(&cluster, "operator");
+    let (holder, waiter) = (named_client(&cluster, "holder"), named_client(&cluster, "waiter"));
+    let operator = named_client(&cluster, "operator");
     let resource = unique_resource("report");
     let old = holder.acquire(&*resource, endless()).await.expect("a free lock");
     let revoke = async {
@@ -294,7 +294,6 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
 
 #[tokio::test]
 async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
-    use crate::support::{FOREVER, endless, ends};
     let cluster = Cluster::start(3);
     let redlatch = new_client(cluster.urls());
     let ask = async |_| redlatch.is_done("hook", 7).await;

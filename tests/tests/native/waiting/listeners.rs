@@ -13,26 +13,20 @@ use redlatch_tests::{
 };
 use tokio::task::JoinHandle;
 
-/// Longer than any test runs.
-const FOREVER: Duration = Duration::from_secs(600);
-const HOUR: Duration = Duration::from_secs(3600);
-const PASSWORD: &str = "correct-horse-battery-staple";
+use crate::support::{FOREVER, HOUR, PASSWORD, calls_of, channels, client, connections, patient};
+
 /// The nonce of a waiter that a test makes up.
 const NONCE: &str = "00112233445566778899aabbccddeeff";
 
 /// Waits for an hour between two attempts.
 fn hourly() -> Options {
-    let options = Options::new(FOREVER).node_timeout(PATIENCE).wait(10 * HOUR);
+    let options = patient().wait(10 * HOUR);
     options.retry_delay(HOUR, HOUR)
 }
 
 /// Retries within 20 ms.
 fn often() -> Options {
     hourly().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
-}
-
-fn client(cluster: &Cluster) -> Redlatch {
-    new_client(cluster.urls())
 }
 
 type Waiting = JoinHandle<Result<Guard, Error>>;
@@ -49,7 +43,7 @@ async fn hold<'a>(
     nodes: impl IntoIterator<Item = &'a RedisServer>,
     resource: &str,
 ) -> Guard {
-    let options = Options::new(FOREVER).node_timeout(PATIENCE);
+    let options = patient();
     let guard = redlatch.acquire(resource, options).await.expect("a free lock");
     for node in nodes {
         let is_taken = || node.owner_of(resource) != Owner::Nobody;
@@ -67,11 +61,6 @@ async fn granted(waiting: Waiting) -> Guard {
 async fn give_up(waiting: Waiting) {
     waiting.abort();
     assert!(waiting.await.is_err_and(|error| error.is_cancelled()));
-}
-
-/// The channels on which clients are called by `node`, one for each client.
-fn channels(node: &RedisServer) -> Vec<String> {
-    node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
 
 /// Makes `redlatch` subscribe on every node. A client subscribes only when it first waits, and
@@ -118,14 +107,6 @@ async fn queued<'a>(
 async fn queued_by_majority(cluster: &Cluster, resource: &str) {
     let queues = || cluster.iter().filter(|node| !queue(node, resource).is_empty()).count();
     eventually("a majority has somebody in the queue", async || queues() > cluster.len() / 2).await;
-}
-
-/// How often a node has carried out `command`.
-fn calls_of(node: &RedisServer, command: &str) -> u64 {
-    let info: String = node.query(&["INFO", "commandstats"]);
-    let prefix = format!("cmdstat_{command}:calls=");
-    let value = info.lines().find_map(|line| line.strip_prefix(&prefix));
-    value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
 }
 
 // Notifications.
@@ -512,11 +493,6 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
 }
 
 // Cleanup.
-
-fn connections(node: &RedisServer) -> usize {
-    let list: String = node.query(&["CLIENT", "LIST"]);
-    list.lines().filter(|line| line.contains("user=default")).count()
-}
 
 #[tokio::test]
 async fn who_gives_up_leaves_the_queues() {

@@ -6,12 +6,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redlatch::{Builder, Options, Redlatch};
 use redlatch_core::wire::{RELEASE, Script, VERSIONS, all_scripts};
-use redlatch_tests::{
-    Cluster, Owner, RedisServer, client_builder, connect, eventually, in_virtual_time,
-};
+use redlatch_tests::{Cluster, RedisServer, client_builder, connect, eventually, in_virtual_time};
 use tokio::task::JoinHandle;
 
-use crate::support::{FOREVER, connected, endless, ends, load_scripts};
+use crate::support::{FOREVER, builder, endless, ends, eventually_taken, load_scripts, ready};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
@@ -26,7 +24,7 @@ async fn poller(cluster: &Cluster) -> Redlatch {
 }
 
 async fn listener(cluster: &Cluster) -> Redlatch {
-    ready(cluster.urls().iter().fold(client_builder(), Builder::node)).await
+    ready(builder(cluster)).await
 }
 
 fn user(cluster: &Cluster, rights: &str) -> Builder {
@@ -36,12 +34,6 @@ fn user(cluster: &Cluster, rights: &str) -> Builder {
     }
     let urls = cluster.iter().map(|server| format!("redis://user:password@{}", server.addr()));
     urls.fold(client_builder(), Builder::node)
-}
-
-async fn ready(builder: Builder) -> Redlatch {
-    let redlatch = builder.build().expect("a client");
-    connected(&redlatch).await;
-    redlatch
 }
 
 /// The listeners and pollers in the queue of a server.
@@ -144,7 +136,7 @@ fn only_writers_that_still_wait_keep_readers_out() {
         let read = async || other.try_acquire("db", endless().shared()).await;
         let first = read().await.expect("a free lock");
         // One node is free, so a writer that tries once repeats its attempt.
-        eventually("all have it", async || !cluster.owner_of("db").contains(&Owner::Nobody)).await;
+        eventually_taken(&cluster, "db").await;
         cluster[0].command(&["FLUSHALL"]);
         assert!(other.try_acquire("db", endless()).await.expect_err("a reader").is_contended());
         read().await.expect("no writer waits").release().await.expect("a release");
@@ -168,7 +160,7 @@ async fn readers_share_a_fence_between_those_of_writers() {
     let read = async || redlatch.acquire("db", endless().shared()).await.expect("no writer");
     let before = write().await;
     let first = read().await;
-    eventually("all have it", async || !cluster.owner_of("db").contains(&Owner::Nobody)).await;
+    eventually_taken(&cluster, "db").await;
     let second = read().await;
     let fence = first.fence();
     assert!(before < fence && second.fence() == fence);
