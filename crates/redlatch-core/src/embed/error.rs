@@ -101,7 +101,9 @@ impl Failure {
             let rest = word.trim_start_matches(|it: char| it.is_ascii_hexdigit());
             if word.len() - rest.len() < MIN_SECRET_DIGITS { ["", word] } else { ["***", rest] }
         });
-        let text = words.flat_map(str::chars).filter(|it| !it.is_control()).take(MAX_QUOTED_CHARS);
+        // Dropping a control character could join the halves of a secret.
+        let printable = |it: char| if it.is_control() { ' ' } else { it };
+        let text = words.flat_map(str::chars).map(printable).take(MAX_QUOTED_CHARS);
         Self { text: text.collect(), diagnosis: Diagnosis::of(error.as_bytes()) }
     }
 }
