@@ -15,8 +15,8 @@
 //! A part lists the variables and functions of the including file that it reads, and those that it
 //! sets: by assignment, or by defining them for that file. `NAME?` is read only by code that a
 //! script can switch off. `assemble/variables.rs` checks the lists. It runs with the tests, because
-//! evaluating it as a constant would slow down every build of this crate. The lists and the check
-//! leave out variables inside a word in capitals, such as `clock` in `--@ NOW clock()`.
+//! evaluating it as a constant would slow down every build of this crate. The lists leave out the
+//! variables of words in capitals, such as `clock` in `--@ NOW clock()`: the script provides them.
 
 #[cfg(test)]
 mod variables;

@@ -7,7 +7,7 @@ use std::string::String;
 use std::vec::Vec;
 use std::{format, fs, vec};
 
-use super::{PARTS, find, token_len};
+use super::{PARTS, definition, find, token_len};
 
 /// The globals of Lua, and the keywords that have no effect on scopes.
 const OF_LUA: &str = "and break false if in nil not or return true \
@@ -106,6 +106,20 @@ fn check(source: &str) -> Result<(), String> {
     if assigns == sets { Ok(()) } else { Err(format!("it assigns {assigns:?} outside")) }
 }
 
+/// Returns `source` with the parts that it includes, and with the code of the words of `script`.
+fn expand(script: &str, source: &str) -> String {
+    let code = |word| definition(script.as_bytes(), word).unwrap_or(word);
+    let lines = source.lines().map(str::trim).map(|line| match line.strip_prefix("--@include ") {
+        Some(name) => expand(script, part(name)),
+        None if line.starts_with("--") => String::new(),
+        None => {
+            let words: Vec<_> = tokens(line).into_iter().map(str::as_bytes).map(code).collect();
+            String::from_utf8(words.join(&b' ')).expect("UTF-8")
+        }
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 fn part(name: &str) -> &'static str {
     str::from_utf8(find(PARTS, name.as_bytes()).expect("a listed part")).expect("UTF-8")
 }
@@ -156,6 +170,12 @@ fn each_file_lists_the_variables_that_it_shares() {
     for path in paths {
         let source = fs::read_to_string(&path).expect("a source");
         assert_eq!(check(&source), Ok(()), "{}", path.display());
+        if path.parent() == Some(folder.as_ref()) {
+            // A writer's release never reaches this call in standing.lua.
+            let unused = if path.ends_with("release.lua") { "local may_read" } else { "" };
+            let script = format!("{unused}\n{}", expand(&source, &source));
+            assert_eq!(check(&script), Ok(()), "{} as a whole", path.display());
+        }
     }
 }
 
@@ -172,4 +192,6 @@ fn a_wrong_list_is_found() {
     ] {
         assert_eq!(check(source), Err(mistake.into()), "{source}");
     }
+    let script = "--@ LOCK KEYS[i]\n--@include prolong";
+    assert_eq!(check(&expand(script, script)), Err(r#"it reads {"i"} from outside"#.into()));
 }
