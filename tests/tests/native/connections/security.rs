@@ -373,13 +373,14 @@ async fn nodes_are_reached_by_unix_sockets() {
     let cluster = Cluster::start_with(3, |_, builder| builder.unix_only().password(PASSWORD));
     let redlatch = new_client(cluster.iter().map(RedisServer::unix_url));
     round_trip(&redlatch, "job").await.expect("a round trip");
-    for node in &cluster {
-        node.kill();
-    }
-    let error = redlatch.try_acquire("job", options()).await.expect_err("all are down");
+    // Two failures decide the attempt, so the error might not name a third.
+    cluster.iter().take(2).for_each(RedisServer::kill);
+    let error = redlatch.try_acquire("other", options()).await.expect_err("two are down");
     let text = error.to_string();
-    let socket = cluster[0].directory().join("redis.sock");
-    assert!(text.contains(&socket.display().to_string()), "{text}");
+    for node in cluster.iter().take(2) {
+        let socket = node.directory().join("redis.sock");
+        assert!(text.contains(&socket.display().to_string()), "{text}");
+    }
     assert!(!text.contains(PASSWORD), "{text}");
 }
 
