@@ -281,7 +281,7 @@ site:
     @scripts/playground.sh
     node docs/site/build.js
 
-# The driver, the raw floor and other clients side by side, with the goals: eight minutes; see docs/bench.md
+# The driver, the raw floor and other clients side by side, with the goals: a quarter of an hour; see docs/bench.md
 [group('measure')]
 bench *ARGS:
     cargo run --locked --quiet --release -p redlatch-bench -- {{ ARGS }}
