@@ -29,7 +29,7 @@ test-rest: (setup "downloads") fmt-check (npm-test "--prepare") \
 
 [private]
 build-promises:
-    python3 -B tests/promises/prebuild.py
+    cd tests/promises && python3 -B -c 'import test_promises; test_promises.prebuild()'
 
 [private]
 beside RECIPES OTHERS:

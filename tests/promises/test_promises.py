@@ -82,6 +82,14 @@ def build(source, tree):
     return WORK / "target/debug" / name
 
 
+def prebuild():
+    """Builds most programs ahead of their tests, which the gate does while other tests wait."""
+    for tree in [ROOT, *(checkout(release.name) for release in RELEASES)]:
+        build(HERE / "worker.rs", tree)
+    for program in released("*.rs"):
+        build(program, ROOT)
+
+
 def environment(servers):
     nodes = ",".join(server.url for server in servers)
     return os.environ | {"REDLATCH_NODES": nodes, "PATH": f"{REDLATCH.parent}:{os.environ['PATH']}"}

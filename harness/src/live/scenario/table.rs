@@ -1,4 +1,4 @@
-//! The table. A new scenario needs an entry here, and no other code.
+//! All scenarios. A new one needs an entry here, and a planted bug that it finds.
 //!
 //! Each fault strikes node 0, if it strikes any: a client that uses one node only uses that.
 
