@@ -12,7 +12,8 @@ import { deno, packaged } from "./lib/tools.js";
 import { startWorkerd } from "./lib/worker.js";
 
 const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
-const examples = [...readmes.matchAll(/<!-- run: (\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
+// The command's tests run the examples in Python and the shell.
+const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "for (const client of clients) await client.quit();\n";
 examples.push(...recipes.map((code) => ({ kind: "node", code: preamble + code + end })));
