@@ -266,7 +266,7 @@ export const steps = {
         await lock.release();
         const other = await stage.client().acquire(resource, 10_000);
         await other[Symbol.asyncDispose]();
-        await other.settled;
+        await Promise.all([lock.settled, other.settled]);
         assert(await stage.isGone(resource), "nothing is left");
     },
 
@@ -330,7 +330,10 @@ export const steps = {
         assert(error instanceof InvalidRequestError, "it has no fence, and says so");
         const tokens = await stage.redis(stage.all, "GET", `prefix:${resource}`);
         assert(tokens.filter(Boolean).length > stage.all.length / 2, "the prefix is in the keys");
-        await rejects(stage.client().tryAcquire(`prefix:${resource}`, 10_000), ContendedError, "dialects exclude each other");
+        const background = [];
+        const refused = stage.client().tryAcquire(`prefix:${resource}`, 10_000, { waitUntil: (work) => background.push(work) });
+        await rejects(refused, ContendedError, "dialects exclude each other");
+        await Promise.all(background);
         await lock.extend();
         assert((await lock.check()) > 0, "it is held");
         equal((await redlatch.inspect(resource)).state, "held", "and seen to be");
@@ -374,8 +377,9 @@ export const steps = {
         const wrong = { token: "wrong-secret", password: "wrong-secret" };
         const resource = stage.resource();
         const one = stage.client({ others: { 0: stage.node(0, wrong) } });
-        const lock = await one.acquire(resource, 10_000);
+        const lock = await one.acquire(`${resource} with one`, 10_000);
         await lock.release();
+        await until("nothing is left", () => stage.isGone(`${resource} with one`));
         const all = Object.fromEntries(stage.all.map((index) => [index, stage.node(index, wrong)]));
         const error = await rejects(stage.client({ others: all }).tryAcquire(resource, 10_000), NoQuorumError, "no votes");
         const failed = error.votes.filter(({ vote }) => vote === "failed");
