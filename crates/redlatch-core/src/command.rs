@@ -30,6 +30,8 @@ pub struct CommandId {
     pub(crate) round: u32,
     pub(crate) node: NodeId,
     pub(crate) kind: Kind,
+    /// Whether it is a release that puts the waiter into the node's queue.
+    pub(crate) joins: bool,
 }
 
 impl CommandId {

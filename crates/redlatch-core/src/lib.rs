@@ -126,7 +126,7 @@
 //! | R3 | Every attempt has its own token, so that a late command or reply of an earlier attempt can neither remove nor fake a vote of a later one. |
 //! | R4 | An attempt that does not end in a grant sends a release to every node that was sent an acquire, also to those that rejected or never answered. It undoes the attempts before it as well: each was given up before the next began. |
 //! | R5 | Unknown is neither yes nor no: never counted towards a quorum, never counted as released. |
-//! | R6 | When a yes arrives after its attempt was given up, that node gets one more release. No transport is assumed to keep commands in order. |
+//! | R6 | When a yes arrives after its attempt was given up, or confirms a place in the queue after the waiter has left, that node gets one more release. No transport is assumed to keep commands in order. |
 //! | R7 | A reply counts once, for the attempt, round and node that it answers. |
 //! | R8 | The decision is total: for every n, every split and any silence, a round is decided as soon as arithmetic permits, at the latest at its deadline. A tie fails, and the attempt is repeated a few times, even if only one attempt was asked for, because possibly no client has the lock. |
 //! | R9 | Each command has its own deadline, whatever its kind; the attempt's limit bounds them all. |

@@ -384,6 +384,12 @@ impl Lock {
         if !self.config.quorum().nodes().contains(id.node) {
             return;
         }
+        let accepted = matches!(reply, Reply::Accepted { .. });
+        // R6: the release that left the queue may have overtaken this one, which joined it. The
+        // node would then reserve the key for a waiter that is gone.
+        if accepted && id.joins && self.has_ended(id.token) {
+            return self.release_late(id.node, id.token);
+        }
         match &mut self.phase {
             // R3, R7: a yes to an earlier attempt is no vote. That attempt's release may have
             // deleted the key since, and another client may have the node now.
@@ -417,7 +423,6 @@ impl Lock {
             | Phase::Releasing(_) => {
                 // R6: the release may have overtaken this command and found nothing to delete. The
                 // key would then block other clients until it expires.
-                let accepted = matches!(reply, Reply::Accepted { .. });
                 if accepted && id.kind != Kind::Release {
                     self.release_late(id.node, id.token);
                 }
@@ -864,6 +869,12 @@ impl Lock {
         if done && matches!(self.phase, Phase::Releasing(_)) {
             self.phase = Phase::Idle;
         }
+    }
+
+    /// Whether the call that made this token neither waits for the lock nor holds it any more.
+    fn has_ended(&self, token: Token) -> bool {
+        matches!(self.phase, Phase::Idle | Phase::Releasing(_))
+            || token.nonce() != self.request.nonce.0
     }
 
     /// R6: one more release for a node that accepted a command of a dead token.

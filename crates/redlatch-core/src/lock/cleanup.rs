@@ -234,7 +234,7 @@ pub(crate) fn release(
     node_timeout_nanos: u64,
 ) -> Command {
     Command {
-        id: CommandId { token, sent, round, node, kind: Kind::Release },
+        id: CommandId { token, sent, round, node, kind: Kind::Release, joins: position.is_some() },
         op: Op::Release { token, position },
         deadline: sent.plus_nanos(node_timeout_nanos),
     }

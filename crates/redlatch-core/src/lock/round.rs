@@ -44,7 +44,7 @@ impl Round {
     }
 
     pub(crate) const fn id(&self, node: NodeId, token: Token, kind: Kind) -> CommandId {
-        CommandId { token, sent: self.sent, round: self.number, node, kind }
+        CommandId { token, sent: self.sent, round: self.number, node, kind, joins: false }
     }
 
     /// Nodes that may still answer in time.

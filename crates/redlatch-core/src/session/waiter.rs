@@ -136,6 +136,7 @@ impl Waiter {
                     if !self.can_join(lock, budget) {
                         // The session is about to give up, and could not afford to leave again.
                         *position = position.of(Waiting::Leaves);
+                        command.id.joins = false;
                         return;
                     }
                     self.on_join(sent, lock, &wait);
@@ -257,7 +258,7 @@ impl Waiter {
     pub(crate) fn poll_peek(&mut self, now: Instant, lock: &Lock) -> Option<Command> {
         let (node, token) = (self.peek.take()?, lock.queued_wait()?.token);
         Some(Command {
-            id: CommandId { token, sent: now, round: 0, node, kind: Kind::Peek },
+            id: CommandId { token, sent: now, round: 0, node, kind: Kind::Peek, joins: false },
             op: Op::Release { token, position: Some(lock.queue_position()?.of(Waiting::Peeks)) },
             deadline: now.plus_nanos(lock.config().node_timeout_nanos()),
         })

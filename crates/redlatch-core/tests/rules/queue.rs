@@ -410,6 +410,39 @@ fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
     assert!(rig.lock.is_idle());
 }
 
+/// R18, R6: the node may have run the two releases in either order, whichever it answers first.
+#[test]
+fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
+    type Ending = fn(&mut Rig);
+    let endings: [(&str, Ending); 4] = [
+        ("leaving", |rig| rig.release().unwrap()),
+        ("left", |rig| {
+            rig.release().unwrap();
+            rig.answers(0..3, NO);
+        }),
+        ("cancelled in the next attempt", |rig| {
+            notify(rig, 0..2);
+            rig.release().unwrap();
+        }),
+        ("granted and released", |rig| {
+            notify(rig, 0..2);
+            rig.answers(0..2, YES);
+            rig.release().unwrap();
+        }),
+    ];
+    for (name, end) in endings {
+        let mut rig = waiting(3);
+        let join = rig.last_to(2);
+        end(&mut rig);
+        rig.commands();
+        rig.reply(&join, YES);
+        let commands = rig.commands();
+        assert_eq!((told(&commands), targets(&commands)), (vec![("leave", 1)], set([2])), "{name}");
+        rig.reply(&commands[0], YES);
+        assert_eq!(rig.commands(), [], "{name}");
+    }
+}
+
 /// R18, R6: nor does a late yes put it back there, once it has left.
 #[test]
 fn a_late_release_queues_as_its_waiter_does() {

@@ -20,6 +20,7 @@ const fn writers(clients: u64, kind: Kind) -> Group {
         start_ms: 100,
         step_ms: 0,
         wait_ms: 10_000,
+        cancel_ms: None,
         delay_ms: None,
         hold_ms: 20,
         dies: false,
@@ -161,6 +162,22 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
             // Vetoed attempts can use up a budget.
             let max_failed = if fault == OtherList { figures.grants[1] / 100 } else { 0 };
             assert!(figures.overlaps == 0 && figures.failed <= max_failed);
+            assert!(figures.leftovers == 0 || fault == Hang);
+        }
+    }
+}
+
+/// R6: the release that leaves a queue can overtake the one that joins it.
+#[test]
+fn a_waiter_that_gives_up_while_it_joins_leaves_no_place_behind() {
+    for waiter in ALL_KINDS.into_iter().flat_map(|kind| [writers(1, kind), readers(1, kind)]) {
+        for ms in (30..150).step_by(5) {
+            for (wait_ms, cancel_ms) in [(ms, None), (10_000, Some(ms))] {
+                let groups = [holder(1_000), Group { start_ms: 500, wait_ms, cancel_ms, ..waiter }];
+                let scenario = Scenario { fault: Some(Fault::Reorder), ..far(&groups) };
+                let seed = (0..SEEDS).find(|seed| scenario.run(*seed).leftovers > 0);
+                assert_eq!(seed, None, "{:?}, wait {wait_ms}, cancel {cancel_ms:?}", waiter.kind);
+            }
         }
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Group {
     pub(crate) start_ms: u64,
     pub(crate) step_ms: u64,
     pub(crate) wait_ms: u64,
+    /// When the application cancels a call that still waits.
+    pub(crate) cancel_ms: Option<u64>,
     /// Replaces the default delays between attempts.
     pub(crate) delay_ms: Option<u64>,
     pub(crate) hold_ms: u64,
@@ -109,6 +111,12 @@ pub(crate) struct Call {
     queued: Option<u64>,
 }
 
+impl Call {
+    fn is_waiting(&self) -> bool {
+        self.granted.is_none() && self.ended.is_none()
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) calls: Vec<Call>,
@@ -166,6 +174,7 @@ enum Due {
     Notification(NodeId),
     Subscribed,
     Timer,
+    Cancel,
     Done,
 }
 
@@ -216,7 +225,10 @@ impl World<'_> {
                 self.outcome.calls[number].timer = u64::MAX;
                 self.input(number, |session, _, now| session.handle_timeout(now));
             }
-            Due::Timer | Due::Fault => {}
+            Due::Cancel if self.outcome.calls[number].is_waiting() => {
+                self.input(number, |session, _, now| session.release(now).expect("it waits"));
+            }
+            Due::Timer | Due::Fault | Due::Cancel => {}
             Due::Done => {
                 self.released = Some(self.schedule.now());
                 self.input(number, |session, _, now| session.release(now).expect("it is held"));
@@ -279,6 +291,9 @@ impl World<'_> {
             };
             begun.expect("a new session is idle");
         });
+        if let Some(cancel_ms) = self.group(number).cancel_ms {
+            self.schedule.add(began + cancel_ms * MS, (number, Due::Cancel));
+        }
         if matches!(self.group(number).kind, Kind::Listener | Kind::Unreachable) {
             let delay = if is_subscribed { 0 } else { 2_000 * self.scenario.round_trip_us };
             self.schedule.add(began + delay, (number, Due::Subscribed));
