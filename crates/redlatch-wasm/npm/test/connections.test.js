@@ -12,8 +12,9 @@ import { createClient } from "redis";
 import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { startRedis } from "./lib/fleet.js";
-import { port, stop, until } from "./lib/processes.js";
+import { port, start, stop, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
+import { bun } from "./lib/tools.js";
 
 useVirtualTime();
 
@@ -207,6 +208,14 @@ const adapters = {
         const redis = await GlideClient.createClient(configuration);
         t.after(() => redis.close());
         return [glide(redis, configuration), (...args) => redis.customCommand(args)];
+    },
+    async Bun(t, { port }) {
+        const child = start(bun(), ["programs/bun-client.js", `redis://127.0.0.1:${port}`], { stdio: ["ignore", "pipe", "inherit", "ipc"] });
+        t.after(() => stop(child));
+        const [[{ node }], calls] = [await once(child, "message"), []];
+        child.on("message", ({ id, reply, error }) => (error ? calls[id].reject(new Error(error)) : calls[id].resolve(reply)));
+        const call = (sender, args) => new Promise((resolve, reject) => child.send({ id: calls.push({ resolve, reject }) - 1, sender, args }, () => {}));
+        return [{ ...node, send: (args) => call("lock", args) }, (...args) => call("application", args)];
     },
 };
 

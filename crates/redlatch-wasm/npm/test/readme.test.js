@@ -8,7 +8,7 @@ import { after, before, test } from "node:test";
 import { openPage } from "./lib/browser.js";
 import { startFleet } from "./lib/fleet.js";
 import { port, run, start, stop, until } from "./lib/processes.js";
-import { deno, packaged } from "./lib/tools.js";
+import { bun, deno } from "./lib/tools.js";
 import { startWorkerd } from "./lib/worker.js";
 
 const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
@@ -71,7 +71,7 @@ const runs = {
         assert.match(out, /fence \d+/);
     },
     async bun(file) {
-        const { code, out, log } = await run(packaged(`@oven/bun-${process.platform}-${process.arch}`, "bin/bun"), [file]);
+        const { code, out, log } = await run(bun(), [file]);
         assert.equal(code, 0, log);
         assert.match(out, /fence \d+/);
     },

@@ -11,7 +11,7 @@ import NodeRedlock from "redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
-import { packaged } from "./lib/tools.js";
+import { bun } from "./lib/tools.js";
 
 useVirtualTime();
 
@@ -44,7 +44,7 @@ for (const kind of ["ioredis", "ioredis-4", "ioredis-6", "redis", "glide", "bun"
     test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends`, async () => {
         const [{ client: redis, port }] = servers;
         const lock = await client([redis]).acquire(kind, DAY, patience);
-        const runtime = kind === "bun" ? packaged(`@oven/bun-${process.platform}-${process.arch}`, "bin/bun") : process.execPath;
+        const runtime = kind === "bun" ? bun() : process.execPath;
         const waiter = run(runtime, ["programs/waiter.js", kind, `${port}`]);
         const listens = async () => (await redis.pubsub("CHANNELS")).length === 1;
         await until("it is in the queue", isQueued(kind, 1));

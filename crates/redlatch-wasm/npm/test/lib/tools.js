@@ -41,6 +41,10 @@ export function webdis(kind = "webdis") {
     return path;
 }
 
+export function bun() {
+    return packaged(`@oven/bun-${process.platform}-${process.arch}`, "bin/bun");
+}
+
 export function deno() {
     const platform = { linux: "linux", darwin: "darwin" }[process.platform] ?? process.platform;
     const name = `@deno/${platform}-${process.arch}${platform === "linux" ? "-glibc" : ""}`;
