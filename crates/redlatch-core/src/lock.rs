@@ -388,7 +388,7 @@ impl Lock {
         // R6: the release that left the queue may have overtaken this one, which joined it. The
         // node would then reserve the key for a waiter that is gone.
         if accepted && id.joins && self.has_ended(id.token) {
-            return self.release_late(id.node, id.token);
+            return self.leave_again(id.node, id.token);
         }
         match &mut self.phase {
             // R3, R7: a yes to an earlier attempt is no vote. That attempt's release may have
@@ -875,6 +875,19 @@ impl Lock {
     fn has_ended(&self, token: Token) -> bool {
         matches!(self.phase, Phase::Idle | Phase::Releasing(_))
             || token.nonce() != self.request.nonce.0
+    }
+
+    /// R6: takes the waiter with this token out of a node's queue once more.
+    fn leave_again(&mut self, node: NodeId, token: Token) {
+        if let Phase::Releasing(cleanup) = &mut self.phase
+            && cleanup.token().nonce() == token.nonce()
+        {
+            // Any release of the call will do. A copy of the latest one is best, because a driver
+            // whose connection keeps the order can leave it out.
+            cleanup.repeat(self.now, &mut self.rounds, node);
+        } else {
+            self.release_late(node, token);
+        }
     }
 
     /// R6: one more release for a node that accepted a command of a dead token.

@@ -138,8 +138,9 @@ impl<E> Session<E> {
     /// Limits the commands of one lock, for nodes of which each command costs something. No attempt
     /// begins that could exceed the limit, and releases are not repeated beyond it, nor while
     /// another attempt follows that makes up for them. Extensions do not count. The first attempt,
-    /// and the first release to each node, are sent in any case. Beyond the limit, a late yes is
-    /// released (R6), and a fence that has risen while it was being sealed is sealed again.
+    /// and the first release to each node, are sent in any case. Beyond the limit, a key that was
+    /// set late is released (R6), and a fence that has risen while it was being sealed is sealed
+    /// again. A late place in a queue is left to lapse.
     pub const fn set_max_commands(&mut self, max_commands: u32) {
         self.budget.max = max_commands;
     }

@@ -169,6 +169,12 @@ impl Cleanup {
         self.unknown.remove(node);
     }
 
+    /// Sends `node` one more release. Unlike after `reopen`, its earlier answers still count.
+    pub(crate) fn repeat(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
+        self.begin_round(now, rounds);
+        self.unsent.insert(node);
+    }
+
     /// R7: answers to earlier rounds do not count any more.
     pub(crate) const fn start_over(&mut self) {
         self.counts_since = [self.round; MAX_NODES];

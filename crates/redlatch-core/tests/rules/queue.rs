@@ -435,9 +435,10 @@ fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
         let join = rig.last_to(2);
         end(&mut rig);
         rig.commands();
+        let leave = rig.last_to(2).op;
         rig.reply(&join, YES);
         let commands = rig.commands();
-        assert_eq!((told(&commands), targets(&commands)), (vec![("leave", 1)], set([2])), "{name}");
+        assert_eq!((commands[0].op, targets(&commands)), (leave, set([2])), "{name}");
         rig.reply(&commands[0], YES);
         assert_eq!(rig.commands(), [], "{name}");
     }

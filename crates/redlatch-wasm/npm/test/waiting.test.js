@@ -127,6 +127,23 @@ test("no command follows `using`, so that clients can quit", async () => {
     assert.deepEqual([late, await servers[2].client.keys("quit *")], [0, []]);
 });
 
+test("nor does one follow if a slow node confirms a place in its queue only then", async () => {
+    const redis = connect();
+    const redlatch = client(redis);
+    await (await redlatch.using("slow", DAY, patience, (_, lock) => lock)).settled;
+    const holder = await client().acquire("slow", DAY, patience);
+    servers[2].process.kill("SIGSTOP");
+    const waiting = redlatch.using("slow", DAY, patience, (_, lock) => lock);
+    await until("it waits", isQueued("slow", 1));
+    await holder.release();
+    const lock = await waiting;
+    const late = [];
+    redis[2].call = async (...args) => (late.push(args), [1]);
+    servers[2].process.kill("SIGCONT");
+    await lock.settled;
+    assert.deepEqual(late, []);
+});
+
 for (const Library of [NodeRedlock, Redlock]) {
     const name = Library === Redlock ? "the drop-in" : "node-redlock";
     test(`${name} makes retryCount + 1 attempts when the votes are split`, async () => {

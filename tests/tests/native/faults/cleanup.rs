@@ -467,20 +467,22 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         nodes.proxies[1].connections(Connections::Hang);
         // The first node's replies are held until the waiter has asked all nodes to remove it.
         let owed = nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
-        let releases = async |node: usize, times| {
-            let asked = async || count(&nodes.proxies[node], RELEASE) == times;
-            eventually("so many releases", asked).await;
+        let queued_on_third = async |is_queued| {
+            let is_so = async || (places(&nodes.servers[2], &resource) > 0) == is_queued;
+            eventually("the third node has run the release", is_so).await;
         };
         let options = endless().retry_delay(FOREVER, FOREVER).wait(10 * FOREVER);
         let refused = async {
             broken.wait_struck(1).await;
-            releases(2, 1).await;
+            queued_on_third(true).await;
         };
         drop_when(redlatch.acquire(&resource, options), refused).await;
-        releases(2, 2).await;
+        queued_on_third(false).await;
         owed.release();
-        // The first node accepted the acquire late, so it gets another release.
-        releases(0, 3).await;
+        // The first node confirms the key and the place late. It gets another release for each,
+        // or one for both if the answers arrive together.
+        let repeated = async || matches!(count(&nodes.proxies[0], RELEASE), 3 | 4);
+        eventually("the release is repeated", repeated).await;
         nodes.proxies[1].connections(Connections::Pass);
         settled(&redlatch).await;
         assert_eq!(nodes.servers.iter().map(|it| places(it, &resource)).sum::<usize>(), 0);
