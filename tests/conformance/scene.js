@@ -71,11 +71,11 @@ export class Scene {
         this.#pending.push(this.call(call, steps).then(({ outcome, message }) => assert.equal(outcome, "ran", message)));
     }
 
-    /** Waits until a majority has this key, in which `NAME` stands for the name. */
-    untilKey(pattern) {
+    /** Waits until so many nodes have this key, in which `NAME` stands for the name. */
+    untilKey(pattern, nodes = 2) {
         const key = pattern.replace("NAME", this.#name);
         const count = async () => (await Promise.all(this.#servers.map(({ client }) => client.exists(key)))).filter(Boolean).length;
-        return until(`${key} is there`, async () => (await count()) >= 2);
+        return until(`${key} is there`, async () => (await count()) >= nodes);
     }
 
     /** Takes the step when a majority has this key. */

@@ -24,6 +24,8 @@ const permits = (...numbers) => (scene) => Promise.all(numbers.map((number) => s
 const lasts = (ms) => (scene) => scene.checkTtl(ms);
 const fresh = (scene) => scene.declareFresh();
 const allow = (rights) => (scene) => scene.allow(rights);
+/** The work begins with a majority, so the last node may not have the key yet. */
+const onAllNodes = (scene) => scene.untilKey("NAME", 3);
 const fail = () => false;
 /** The client under test does this too, as another client. */
 const meanwhile = (call, outcome) => async (scene) => assert.equal((await scene.call(call)).outcome, outcome);
@@ -125,7 +127,7 @@ export const table = {
     ),
 
     once: {
-        "the first replica runs the job, and others see that": { call: once, work: [meanwhile(once, "running")], outcome: "ran", leaves: all("done") },
+        "the first replica runs the job, and others see that": { call: once, work: [onAllNodes, meanwhile(once, "running")], outcome: "ran", leaves: all("done") },
         "a job that is done is skipped": { given: [meanwhile(once, "ran")], call: once, outcome: "done" },
         "it ends the wait": { given: [key("done")], call: { ...once, wait: HOUR / 2 }, outcome: "done" },
         "a majority is enough evidence": { given: [key("done", MAJORITY), down(2)], call: once, outcome: "done" },
@@ -133,7 +135,7 @@ export const table = {
         "a job that has failed is not done": { call: once, work: [fail], outcome: "failed", leaves: all("free") },
         "a waiter runs it then": { given: [key("lock"), after("inspect", key("free"))], call: { ...once, wait: 20_000 }, outcome: "ran" },
         "a waiter learns that it is done": { given: [key("lock"), after("inspect", key("done"))], call: { ...once, wait: 20_000 }, outcome: "done" },
-        "a job that has lost its lock is not done": { call: once, work: [key("free")], outcome: "lost", leaves: all("free") },
+        "a job that has lost its lock is not done": { call: once, work: [onAllNodes, key("free")], outcome: "lost", leaves: all("free") },
         "nor does it mark the lock of the next replica": { call: once, work: [key("lock")], outcome: "lost", leaves: all("lock") },
         "the mark leaves a record on a minority alone": { given: [key("record", [2])], call: once, outcome: "ran", leaves: ["done", "done", "record"] },
         "the claim of an attempt that failed is no evidence": { given: [key("lock", undefined, 3000)], call: once, outcome: "ran" },
@@ -151,9 +153,9 @@ export const table = {
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
         "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },
-        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, outcome: "ran", leaves: all("done"), lasts: HOUR },
-        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, outcome: "ran", leaves: all("done"), lasts: DAY },
-        "the lock has that time, and the mark has keep": { call: webhook, work: [lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: HOUR },
+        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "the lock has that time, and the mark has keep": { call: webhook, work: [onAllNodes, lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
         "keep may then exceed the restart guard": { given: [fresh], call: { ...webhook, restartGuard: HOUR }, outcome: "ran", lasts: DAY },
         "without it, keep may equal the guard, and the mark lasts no longer": { given: [fresh], call: { ...once, restartGuard: HOUR }, outcome: "ran", lasts: HOUR },
         "a mark that fails is repeated": {

@@ -90,10 +90,12 @@ async fn a_lock_over_http_is_renewed_lost_and_released() {
     let _fetch = Fetch::with(upstash_servers());
     let (one, other) = (client(), client());
     let fence = one.using("report", 10 * SECOND, async |lock| lock.fence()).await.unwrap();
-    let lock = other.acquire("report", Duration::from_millis(300)).await.unwrap();
+    let lock = other.acquire("report", 600 * SECOND).await.unwrap();
     assert!(lock.fence() > fence && lock.check().await.unwrap() > Duration::ZERO);
-    let error = one.try_acquire("report", SECOND).await.unwrap_err();
+    let error = one.try_acquire("report", 600 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("redis-1.example: no, for"), "{error}");
+    lock.release().await.unwrap();
+    let lock = other.acquire("report", Duration::from_millis(300)).await.unwrap();
     assert_eq!(lock.lost().await, Loss::Expired);
     assert!(matches!(lock.extend().await, Err(Error::Lost { .. })));
     one.acquire("report", 10 * SECOND).await.unwrap().release().await.unwrap();
