@@ -22,13 +22,14 @@ use crate::live::judge;
 use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::observe::{Guard, Watch};
-use crate::live::plan::Plan;
+use crate::live::plan::{Fault, Plan};
 use crate::live::proxy::Connections;
 use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
 use crate::live::scale::Scale;
 use crate::live::scenario::{Focus, Scenario};
 use crate::live::traffic::Traffic;
 use crate::live::workload::{Output, Shared, Worker};
+use crate::plan::FaultKind;
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
@@ -193,9 +194,9 @@ impl<'a> Stage<'a> {
         let armed = recorder.now();
         field.cues.arm();
         if self.scenario.focus == Focus::Validity {
-            let last_ms = self.plan.faults.iter().map(|fault| fault.at_ms).max().unwrap_or(0);
+            let last = self.plan.faults.iter().map(affects_grants_after).max().unwrap_or_default();
             // It takes a moment to change the clocks of all nodes.
-            let begun = armed + Duration::from_millis(last_ms.into()) + self.plan.ttl() / 20;
+            let begun = armed + last + self.plan.ttl() / 20;
             field.cues.hold_to_the_end(begun..begun + self.plan.ttl());
         }
         let mut faults = Vec::new();
@@ -324,4 +325,11 @@ fn add_errors(record: &mut Record, outputs: &[Output]) {
             (*kind, *text) = (failure.kind, failure.text.clone());
         }
     }
+}
+
+/// The time after which each new lock has met this fault. An attempt that began just before a link
+/// became slow is granted up to a round trip later. Holding that lock to its end would show nothing.
+fn affects_grants_after(fault: &Fault) -> Duration {
+    let one_way_us = if let FaultKind::Slow { by_us } = fault.kind { by_us } else { 0 };
+    Duration::from_millis(fault.at_ms.into()) + 2 * Duration::from_micros(one_way_us.into())
 }
