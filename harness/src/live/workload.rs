@@ -69,6 +69,8 @@ pub(super) struct Output {
     pub(super) broken: Option<String>,
     /// When it died without being killed.
     pub(super) died: Option<Duration>,
+    /// Whether it has held a lock until that expired.
+    pub(super) has_lapsed: bool,
 }
 
 /// The lock under which a client works.
@@ -262,6 +264,7 @@ impl Worker {
         let extends = self.rng.u16(..1_000) < work.extend_permille && self.shared.can_extend;
         let lapses = self.rng.u16(..1_000) < work.lapse_permille
             || self.shared.cues.is_held_to_the_end(lease.since);
+        self.output.has_lapsed |= lapses;
         let is_careless = self.is_first() && work.first == First::Careless && is_cued;
         let length = match (self.is_first(), work.first) {
             // In the calm it works as the others do.

@@ -46,6 +46,16 @@ fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() 
 }
 
 #[test]
+fn slow_links_on_which_no_lock_is_granted_prove_nothing() {
+    let mut plan = Scenario::named("slow-link").expect("a scenario").plan(1, SIZES);
+    for fault in &mut plan.faults {
+        fault.kind = FaultKind::Slow { by_us: plan.shape.ttl_ms * 1_000 };
+    }
+    let why = run_plan(adapter("native"), plan).unknown.expect("an unknown verdict");
+    assert!(why.contains("no validity was tested"), "{why}");
+}
+
+#[test]
 fn each_scenario_convicts_a_client_with_a_planted_bug() {
     let _alone = alone();
     let backend: Arc<dyn Backend + Send + Sync> = Arc::new(Processes::new());
@@ -155,11 +165,14 @@ fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> Run {
     run_with(adapter, scenario, seed)
 }
 
-/// Makes one run as a campaign does: with longer times if the machine is too slow.
 fn run_with(adapter: AdapterCommand, scenario: &str, seed: u64) -> Run {
+    run_plan(adapter, Scenario::named(scenario).expect("a scenario").plan(seed, SIZES))
+}
+
+/// Makes one run as a campaign does: with longer times if the machine is too slow.
+fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
     let _alone = alone();
     let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "one".to_owned() };
-    let plan = Scenario::named(scenario).expect("a scenario").plan(seed, SIZES);
     let mut ended = None;
     campaign(vec![Job { setup: Arc::new(setup), plan }], 1, None, |_, run| ended = Some(run));
     ended.expect("one job").expect("a run")

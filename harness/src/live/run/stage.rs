@@ -194,10 +194,8 @@ impl<'a> Stage<'a> {
         let armed = recorder.now();
         field.cues.arm();
         if self.scenario.focus == Focus::Validity {
-            let last = self.plan.faults.iter().map(affects_grants_after).max().unwrap_or_default();
-            // It takes a moment to change the clocks of all nodes.
-            let begun = armed + last + self.plan.ttl() / 20;
-            field.cues.hold_to_the_end(begun..begun + self.plan.ttl());
+            let span = grants_under_faults(&self.plan);
+            field.cues.hold_to_the_end(armed + span.start..armed + span.end);
         }
         let mut faults = Vec::new();
         if is_warm {
@@ -327,9 +325,18 @@ fn add_errors(record: &mut Record, outputs: &[Output]) {
     }
 }
 
-/// The time after which each new lock has met this fault. An attempt that began just before a link
-/// became slow is granted up to a round trip later. Holding that lock to its end would show nothing.
-fn affects_grants_after(fault: &Fault) -> Duration {
-    let one_way_us = if let FaultKind::Slow { by_us } = fault.kind { by_us } else { 0 };
-    Duration::from_millis(fault.at_ms.into()) + 2 * Duration::from_micros(one_way_us.into())
+/// Returns when a lock has to be granted so that all faults affect its validity.
+fn grants_under_faults(plan: &Plan) -> Range<Duration> {
+    let ms = |millis: u32| Duration::from_millis(millis.into());
+    // An attempt that began just before a link became slow is granted up to a round trip later.
+    let in_effect = |fault: &Fault| {
+        let one_way_us = if let FaultKind::Slow { by_us } = fault.kind { by_us } else { 0 };
+        ms(fault.at_ms) + 2 * Duration::from_micros(one_way_us.into())
+    };
+    // It takes a moment to change the clocks of all nodes.
+    let start = plan.faults.iter().map(in_effect).max().unwrap_or_default() + plan.ttl() / 20;
+    // A link has to be slow only until the grant, but a clock has to drift during the hold.
+    let slow = plan.faults.iter().filter(|it| matches!(it.kind, FaultKind::Slow { .. }));
+    let first_end = slow.map(|it| ms(it.at_ms) + ms(it.for_ms)).min();
+    start..first_end.unwrap_or(start + plan.ttl())
 }

@@ -282,6 +282,11 @@ fn unknown(
     if is_log_cut {
         return Some("the log was too small for this run".to_owned());
     }
+    // A simulated run has no outputs.
+    let none_lapsed = !outputs.is_empty() && outputs.iter().all(|output| !output.has_lapsed);
+    if scenario.focus == Focus::Validity && none_lapsed {
+        return Some("no lock was granted during the faults, so no validity was tested".to_owned());
+    }
     let grants = judgement.counts.grants;
     (grants < MIN_GRANTS && hung().next().is_none())
         .then(|| format!("only {grants} locks were granted in {}", plan.scenario))

@@ -165,7 +165,12 @@ pub const SCENARIOS: &[Scenario] = &[
             // There and back: below the time that a node is given, and more than the judge
             // overlooks.
             let by_us = stage.shape.node_timeout_ms * rng.u32(230..=280);
-            stage.majority(|node| stage.lasting(rng, node, FaultKind::Slow { by_us }))
+            // A client that asks one node after another has to extend, release and acquire in time.
+            let for_ms = stage.shape.ttl_ms * 4;
+            stage.majority(|node| Fault {
+                for_ms,
+                ..stage.lasting(rng, node, FaultKind::Slow { by_us })
+            })
         },
         ..CALM
     },
