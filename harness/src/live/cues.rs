@@ -84,8 +84,10 @@ impl Cues {
         self.lapsing.get_or_init(|| granted);
     }
 
-    pub(super) fn is_held_to_the_end(&self, granted: Duration) -> bool {
-        self.lapsing.get().is_some_and(|span| span.contains(&granted))
+    /// If a lock is to be held until it has expired, returns for how long at least. Some libraries
+    /// retry the release of an expired lock, which on slow links would look like a hang.
+    pub(super) fn long_hold(&self, granted: Duration) -> Option<Duration> {
+        self.lapsing.get().filter(|span| span.contains(&granted)).map(|span| span.end - granted)
     }
 
     pub(super) fn stop(&self) {

@@ -262,8 +262,8 @@ impl Worker {
         let valid = (lease.until - lease.since).min(self.ttl() * 2);
         let short = self.draw(work.hold_ms);
         let extends = self.rng.u16(..1_000) < work.extend_permille && self.shared.can_extend;
-        let lapses = self.rng.u16(..1_000) < work.lapse_permille
-            || self.shared.cues.is_held_to_the_end(lease.since);
+        let long_hold = self.shared.cues.long_hold(lease.since);
+        let lapses = self.rng.u16(..1_000) < work.lapse_permille || long_hold.is_some();
         self.output.has_lapsed |= lapses;
         let is_careless = self.is_first() && work.first == First::Careless && is_cued;
         let length = match (self.is_first(), work.first) {
@@ -272,6 +272,7 @@ impl Worker {
             _ if is_careless || lapses => valid + self.shared.scale.of(LOSS_LATE + BEYOND),
             _ => short,
         };
+        let length = length.max(long_hold.unwrap_or_default());
         let begin = self.shared.recorder.instant(lease.since);
         let is_extended = extends && !lapses || is_careless && self.shared.can_extend;
         let first_part = if is_extended { length.min(valid) / 2 } else { length };
