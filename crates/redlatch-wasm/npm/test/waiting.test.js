@@ -132,6 +132,8 @@ test("nor does one follow if a slow node confirms a place in its queue only then
     const redlatch = client(redis);
     await (await redlatch.using("slow", DAY, patience, (_, lock) => lock)).settled;
     const holder = await client().acquire("slow", DAY, patience);
+    // The slow node must reject each attempt, also if it runs the holder's release first.
+    await servers[2].client.set("slow", "of another program", "PX", DAY);
     servers[2].process.kill("SIGSTOP");
     const waiting = redlatch.using("slow", DAY, patience, (_, lock) => lock);
     await until("it waits", isQueued("slow", 1));
