@@ -208,11 +208,12 @@ fn a_failure_names_the_fault_and_quotes_the_client() {
 #[test]
 fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
     let cases = [
-        (&["delete-any"][..], "which compares no token, hit the key of"),
-        (&["validity-from-reply", "no-drift-margin"], "relies on the whole ttl"),
+        // Only this scenario releases an expired lock while another client is sure to hold it.
+        ("calm", &["delete-any"][..], "which compares no token, hit the key of"),
+        ("slow-link", &["validity-from-reply", "no-drift-margin"], "relies on the whole ttl"),
     ];
-    for (bugs, words) in cases {
-        let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy("slow-link", seed, bugs).violations);
+    for (scenario, bugs, words) in cases {
+        let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy(scenario, seed, bugs).violations);
         assert!(found.any(|finding| finding.story.contains(words)), "{bugs:?}");
     }
 }
