@@ -13,6 +13,7 @@ use std::ops::{Deref, Range};
 use std::time::Duration;
 
 use self::liveness::is_loss_in_time;
+pub(super) use self::liveness::is_progress_unknown;
 use super::record::{End, Record};
 use super::scale::Scale;
 use crate::check::Invariant;
@@ -30,6 +31,9 @@ pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// How much longer than it has to an operation may take before it is said to hang: clients retry,
 /// and some bound that by a number of tries.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+/// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
+/// stalled.
+pub(super) const MIN_STALL: Duration = Duration::from_millis(12);
 
 /// A problem that the judge found.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::claims::told_until;
-use super::{Finding, LOSS_LATE, PATIENCE, Problem, Scaled, ms, stalled};
+use super::{Finding, LOSS_LATE, MIN_STALL, PATIENCE, Problem, Scaled, ms, shared, stalled};
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
-use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold};
+use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold, Record};
+use crate::live::scale::Scale;
 
 /// An interval is inconclusive if the harness stalled for more than a twentieth of it.
 const MAX_STALLED: u32 = 20;
@@ -17,7 +18,7 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
         findings.extend(judge_loss(record, acquire));
     }
     findings.extend(record.demands.iter().filter_map(judge_demand));
-    findings.extend(judge_progress(record));
+    findings.extend(judge_progress(record).filter(|_| !is_too_busy(record)));
     findings.extend(judge_errors(record));
     findings.extend(judge_outage(record));
 }
@@ -139,13 +140,22 @@ fn judge_demand(demand: &Demand) -> Option<Finding> {
     })
 }
 
+/// Whether no lock was granted, but the machine may be at fault.
+pub(in crate::live) fn is_progress_unknown(record: &Record, scale: Scale) -> bool {
+    let record = &Scaled { record, scale };
+    is_too_busy(record) && judge_progress(record).is_some()
+}
+
+/// On a busy machine each answer can be too late. Longer node timeouts outlast short stalls.
+fn is_too_busy(record: &Scaled<'_>) -> bool {
+    let Some(window) = &record.goes_on else { return false };
+    let long = record.stalls.iter().filter(|it| it.end - it.start > record.scale.of(MIN_STALL));
+    shared(long, window.start, window.end) > (window.end - window.start) / MAX_STALLED
+}
+
 /// I10: as long as a majority of nodes is well, locks are granted.
 fn judge_progress(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.goes_on.as_ref()?;
-    // On a busy machine each answer can be too late.
-    if stalled(record, window.start, window.end) > (window.end - window.start) / MAX_STALLED {
-        return None;
-    }
     let (mut is_asked, mut last) = (false, String::new());
     for acquire in record.acquires.iter().filter(|acquire| acquire.asked < window.end) {
         let at = match &acquire.end {
@@ -258,4 +268,26 @@ fn judge_errors(record: &Scaled<'_>) -> Option<Finding> {
             ms(at)
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::judge_at;
+    use super::*;
+
+    #[test]
+    fn no_lock_during_a_stall_is_unknown_until_the_times_outlast_it() {
+        let ms = Duration::from_millis;
+        let end = End::Rejected { at: ms(400), kind: FailureKind::Timeout, text: String::new() };
+        let mut record = Record {
+            goes_on: Some(ms(100)..ms(700)),
+            stalls: vec![ms(200)..ms(220), ms(300)..ms(320)],
+            acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(110), end }],
+            ..Record::default()
+        };
+        let at = |it| (is_progress_unknown(&record, it), judge_at(&record, it).findings.len());
+        assert_eq!([Scale::ONE, Scale::ONE.doubled()].map(at), [(true, 0), (false, 1)]);
+        record.acquires[0].end = End::Granted(Hold { at: ms(400), ..Hold::default() });
+        assert!(!is_progress_unknown(&record, Scale::ONE));
+    }
 }

@@ -7,11 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::LOOK_EVERY;
+use crate::live::judge::MIN_STALL;
 use crate::live::record::Recorder;
-
-/// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
-/// stalled.
-const MIN_STALL: Duration = Duration::from_millis(12);
 
 /// Its thread ends when it is dropped.
 pub(super) struct Pulse {

@@ -6,7 +6,7 @@ use super::Run;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::{Ability, Hello};
-use crate::live::judge::{Finding, Judgement, PIPE, Problem, judge_at};
+use crate::live::judge::{Finding, Judgement, PIPE, Problem, is_progress_unknown, judge_at};
 use crate::live::plan::{Cue, Plan};
 use crate::live::record::{Acquire, Content, End, Kept, Record, nanos};
 use crate::live::scale::Scale;
@@ -71,6 +71,10 @@ pub(super) fn of(
         None if has_strange_keys => Some(
             "the harness cannot tell whose the keys are: they have no token of 8 bytes or more that \
              a command has sent"
+                .to_owned(),
+        ),
+        None if is_progress_unknown(record, scale) => Some(
+            "no lock was granted during the faults, but the machine was too busy to blame the client"
                 .to_owned(),
         ),
         None => unknown(scenario, plan, record, &judgement, &outputs, is_log_cut),
