@@ -272,6 +272,21 @@ fn what_has_ended_cannot_be_extended() {
 }
 
 #[test]
+fn an_extension_is_not_late_because_its_report_is() {
+    let reported_late = |knew: Option<u64>, stalls| {
+        let (until, knew) = (Some(ms(980)), knew.map(ms));
+        let extension = Extension { asked: ms(300), at: ms(600), until, knew };
+        let acquire = with(granted(0, 100, 480, 650), |hold| hold.extensions = vec![extension]);
+        found(&Record { acquires: vec![acquire], stalls, ..calm() })
+    };
+    let late = [(Invariant::Api, Problem::Violated)];
+    assert_eq!(reported_late(Some(305), vec![]), NOTHING, "a majority had answered in time");
+    assert_eq!(reported_late(None, vec![span(310, 600)]), NOTHING, "the harness stood still");
+    assert_eq!(reported_late(Some(590), vec![span(310, 580)]), late);
+    assert_eq!(reported_late(None, vec![span(310, 350)]), late);
+}
+
+#[test]
 fn an_operation_that_does_not_end_hangs() {
     let mut record = calm();
     record.acquires = vec![Acquire {

@@ -81,12 +81,15 @@ fn claims<'a>(record: &'a Scaled<'_>) -> Vec<Claim<'a>> {
         for extension in &hold.extensions {
             let Some(until) = extension.until else { continue };
             let surely = surely(until, extension.asked, extension.at, extension.knew);
+            // The client may have decided long before its line was read.
+            let held_up = standstill(record, acquire.client, extension.asked, extension.at);
+            let decided = extension.knew.unwrap_or(extension.at.saturating_sub(held_up));
             match spans.last_mut() {
                 Some((last, _)) if extension.at <= last.end + record.pipe() => {
                     last.end = last.end.max(surely)
                 }
                 // The lease may have been valid until then.
-                _ if extension.at <= latest + record.pipe() => {
+                _ if decided <= latest + record.pipe() => {
                     spans.push((extension.at..surely, Origin::Extension))
                 }
                 _ => spans.push((extension.at..surely, Origin::LateExtension)),
