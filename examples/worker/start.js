@@ -16,12 +16,15 @@ import { storeOf } from "./store.js";
 
 const require = createRequire(import.meta.url);
 
+/** An open connection keeps the port from other sockets, and still lets a server listen there. */
 async function freePort() {
     const server = net.createServer().listen(0, "127.0.0.1");
     await once(server, "listening");
     const { port } = server.address();
+    net.connect(port, "127.0.0.1").unref();
+    const [accepted] = await once(server, "connection");
+    accepted.unref();
     server.close();
-    await once(server, "close");
     return port;
 }
 

@@ -1,7 +1,9 @@
 """Redis servers that can hang and restart."""
 
+import atexit
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -16,19 +18,24 @@ def until(what: str, condition: Callable[[], object], seconds: float = 60) -> No
         time.sleep(0.02)
 
 
-def free_ports(count: int) -> list[str]:
-    with ExitStack() as stack:
-        sockets = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [str(it.getsockname()[1]) for it in sockets]
+def reserve_port() -> str:
+    """Keeps a port also while its server is down. See harness/src/port.rs for how that works."""
+    keeper = socket.socket()
+    keeper.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    keeper.bind(("127.0.0.1", 0))
+    port = str(keeper.getsockname()[1])
+    if sys.platform == "linux":
+        atexit.register(keeper.close)
+    else:
+        keeper.close()
+    return port
 
 
 class Server:
     """A server that keeps its data when it is killed."""
 
     def __init__(self, folder: str, *options: str, port: str = "") -> None:
-        self.port, self.options = port or free_ports(1)[0], options
+        self.port, self.options = port or reserve_port(), options
         self.folder, self.url = folder, f"redis://127.0.0.1:{self.port}"
         self.start()
 

@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from servers import Server, free_ports, until
+from servers import Server, reserve_port, until
 from test_promises import PRERELEASE, REDLATCH, RELEASES, checkout, run
 
 # For each server that has to get the lock: addresses, and their databases. An address without a
@@ -93,7 +93,7 @@ class Addresses(unittest.TestCase):
     def start(cls, name, *flags, settings=""):
         folder = cls.folder / name
         folder.mkdir()
-        port, tls_port, bus_port = free_ports(3)
+        port, tls_port, bus_port = (reserve_port() for _ in range(3))
         (folder / "redis.conf").write_text(f"""
             unixsocket {folder}/socket
             tls-port {tls_port}

@@ -152,7 +152,7 @@ impl RedisServerBuilder {
 
     /// Starts the server in cluster mode, with a port for the cluster bus.
     #[must_use]
-    pub(crate) fn cluster(mut self) -> Self {
+    pub fn cluster(mut self) -> Self {
         self.cluster = ClusterMode::On;
         self
     }

@@ -5,7 +5,7 @@ use super::*;
 /// The fence key is in its name's slot, also by the server's reckoning.
 #[test]
 fn a_lock_works_within_one_slot_of_a_redis_cluster() {
-    let server = RedisServer::builder().args(&["--cluster-enabled", "yes"]).start();
+    let server = RedisServer::builder().cluster().start();
     let names = ["job", "{order:7}:stock", "a{b}c{d}", "{}x", "{{y}", "a:b", "ключ"];
     for name in names {
         let op = acquire(token(1, 1), MINUTE);

@@ -9,8 +9,8 @@ import Mock from "ioredis-mock";
 import { RESP_TYPES, createClient, createCluster } from "redis";
 import { ContendedError, Redlatch, Semaphore, glide, ioredis, nodeRedis, once, revoke } from "redlatch";
 import Redlock, { ExecutionError } from "redlatch/redlock";
-import { startRedis } from "./lib/fleet.js";
-import { port, stop, until } from "./lib/processes.js";
+import { startCluster, startRedis } from "./lib/fleet.js";
+import { port, stop } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
@@ -18,20 +18,12 @@ useVirtualTime();
 const HOUR = 3_600_000;
 const patience = { nodeTimeout: 20_000 };
 const host = "127.0.0.1";
-const shards = [];
+let shards;
 let server;
 
 before(async () => {
     server = await startRedis(await port());
-    for (const [first, last] of [[0, 8191], [8192, 16_383]]) {
-        const bus = await port();
-        const shard = await startRedis(await port(), ["--cluster-enabled", "yes", "--cluster-port", `${bus}`]);
-        await shard.client.cluster("ADDSLOTSRANGE", first, last);
-        await shards[0]?.client.cluster("MEET", host, shard.port, bus);
-        shards.push(shard);
-    }
-    for (const { client } of shards)
-        await until("the cluster is up", async () => (await client.cluster("INFO")).includes("cluster_state:ok"));
+    shards = await startCluster(2);
 });
 
 after(async () => {

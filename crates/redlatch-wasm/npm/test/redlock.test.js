@@ -10,7 +10,7 @@ import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis 
 import { createCluster } from "redis";
 import Redlock, { ExecutionError, Lock, ResourceLockedError } from "redlatch/redlock";
 import NodeRedlock, { ExecutionError as NodeExecutionError } from "redlock";
-import { startRedis } from "./lib/fleet.js";
+import { startCluster, startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
@@ -426,24 +426,12 @@ test("a lock can be put together in another process", async () => {
 });
 
 test("a cluster is one client", async (t) => {
-    const nodes = [];
-    for (let index = 0; index < 3; index += 1) {
-        nodes.push(await startRedis(await port(), ["--cluster-enabled", "yes"]));
-    }
+    const nodes = await startCluster(3);
     t.after(async () => {
         for (const { client, process } of nodes) {
             client.disconnect();
             await stop(process);
         }
-    });
-    const bounds = [0, 5461, 10_923, 16_384];
-    for (const [index, { client }] of nodes.entries()) {
-        await client.cluster("ADDSLOTSRANGE", bounds[index], bounds[index + 1] - 1);
-        for (const other of nodes) await client.cluster("MEET", "127.0.0.1", other.port);
-    }
-    await until("the cluster is up", async () => {
-        const infos = await Promise.all(nodes.map(({ client }) => client.cluster("INFO")));
-        return infos.every((info) => info.includes("cluster_state:ok") && info.includes("cluster_known_nodes:3"));
     });
     const clusters = versions.map(({ Cluster }) => new Cluster([{ host: "127.0.0.1", port: nodes[0].port }]));
     t.after(() => clusters.map((cluster) => cluster.disconnect()));

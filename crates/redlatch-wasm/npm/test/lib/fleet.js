@@ -22,6 +22,21 @@ export async function startRedis(redisPort, args = []) {
     return { process, client, port: redisPort };
 }
 
+/** Starts a cluster of so many primaries, and waits until they know each other. */
+export async function startCluster(count) {
+    const [shards, firstSlot] = [[], (index) => Math.round((16_384 * index) / count)];
+    for (let index = 0; index < count; index += 1) {
+        // The default, the server's port plus 10,000, may be taken.
+        const bus = await port();
+        const shard = await startRedis(await port(), ["--cluster-enabled", "yes", "--cluster-port", `${bus}`]);
+        await shard.client.cluster("ADDSLOTSRANGE", firstSlot(index), firstSlot(index + 1) - 1);
+        for (const { client } of shards) await client.cluster("MEET", "127.0.0.1", shard.port, bus);
+        shards.push(shard);
+    }
+    for (const { client } of shards) await until("the cluster is up", async () => (await client.cluster("INFO")).includes("cluster_state:ok"));
+    return shards;
+}
+
 /**
  * One node: a Redis, and before it a proxy of this kind: `webdis`, `webdis-old`, `peer` or `stub`.
  */

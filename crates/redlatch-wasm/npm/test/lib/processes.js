@@ -48,6 +48,8 @@ export async function run(command, args, options = {}) {
     const child = start(command, args, options);
     let out = "";
     child.stdout.on("data", (bytes) => (out += bytes));
+    // Its last output can arrive after its exit.
+    await new Promise((resolve) => child.once("close", resolve));
     const { code } = await child.ended;
     return { code, out, log: child.log };
 }
@@ -58,20 +60,19 @@ export function folder() {
     return path;
 }
 
-/** A port that was free a moment ago, never given twice. */
-const given = new Set();
+/**
+ * Reserves a port until this process ends, also while its server is down. A connection to it stays
+ * open, so the kernel picks it for no other socket, but lets a server listen there.
+ */
 export async function port() {
-    for (;;) {
-        const server = net.createServer();
-        server.listen(0, "127.0.0.1");
-        await once(server, "listening");
-        const { port } = server.address();
-        await new Promise((resolve) => server.close(resolve));
-        if (!given.has(port)) {
-            given.add(port);
-            return port;
-        }
-    }
+    const server = net.createServer().listen(0, "127.0.0.1");
+    await once(server, "listening");
+    const { port } = server.address();
+    net.connect(port, "127.0.0.1").unref();
+    const [accepted] = await once(server, "connection");
+    accepted.unref();
+    server.close();
+    return port;
 }
 
 /** Tries until it works. The limit is there to tell what did not, not to measure. */

@@ -1,12 +1,12 @@
 //! The rules, each with the attempt that shows whether it is kept.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::super::protocol::{Ability, FailureKind, Grant, Handle, Hello, Init, Options};
 use super::super::{Adapter, AdapterCommand, AdapterError};
 use super::CheckError;
 use super::nodes::{Key, Nodes};
+use crate::port::Port;
 
 /// The ttl of locks that must not end by themselves during an attempt.
 const LONG: Duration = Duration::from_secs(120);
@@ -499,9 +499,11 @@ impl Trial<'_> {
     }
 
     async fn bears_silence(&mut self) -> Attempt {
-        let nowhere = closed_ports(self.servers.len()).map_err(|error| {
+        let ports: Result<Vec<_>, _> = self.servers.iter().map(|_| Port::reserve()).collect();
+        let ports = ports.map_err(|error| {
             wrong(format!("no free port on this machine: {error}"), "free some")
         })?;
+        let nowhere: Vec<_> = ports.iter().map(|it| format!("redis://{}", it.addr())).collect();
         let started = self.client_of(&nowhere).await;
         let mut client = match started {
             Ok(client) => client,
@@ -650,14 +652,6 @@ impl Client {
 fn fresh() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("check:{}:{}", std::process::id(), now.as_nanos())
-}
-
-/// Addresses at which nobody listens.
-fn closed_ports(count: usize) -> std::io::Result<Vec<String>> {
-    let listeners: Vec<_> = (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-        .collect::<std::io::Result<_>>()?;
-    listeners.iter().map(|it| Ok(format!("redis://{}", it.local_addr()?))).collect()
 }
 
 fn ms(duration: Duration) -> f64 {
