@@ -1,7 +1,7 @@
 //! A lock that is broken on purpose: each argument plants a [bug](traits::Bug). The harness has to
 //! find them all. Without bugs it is correct, in any [style](traits::Style), and must pass.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redlatch_adapters::{Client, Events, Failure, Granted, Options, serve};
 
@@ -11,14 +11,15 @@ mod traits;
 
 use lock::{Lock, Redlock};
 use timers::Timer;
-use traits::Traits;
+use traits::{Bug, Traits};
 
 /// How long one node may take, unless the harness says it.
-const NODE_TIMEOUT_MS: u64 = 50;
+const NODE_TIMEOUT_MS: u64 = 5_000;
 
 pub(crate) struct Held {
     lock: Lock,
     timer: Option<Timer>,
+    until: Instant,
 }
 
 impl Client for Redlock {
@@ -58,7 +59,7 @@ impl Client for Redlock {
             true => Some(self.renew(&lock, ttl, events)),
             false => self.delete_at_end(&lock, valid),
         };
-        Ok(Granted { lock: Held { lock, timer }, valid, fence })
+        Ok(Granted { lock: Held { lock, timer, until: Instant::now() + valid }, valid, fence })
     }
 
     async fn extend(&mut self, held: &mut Held, ttl: Duration) -> Result<Duration, Failure> {
@@ -66,6 +67,10 @@ impl Client for Redlock {
         // It must not delete what has just been extended.
         held.timer = None;
         let valid = Self::extend(self, &held.lock, ttl).ok_or_else(lost)?;
+        if Instant::now() >= held.until && !Traits::of_arguments().has(Bug::BlindExtension) {
+            return Err(Failure::new("lost", "the lock had expired before it was extended"));
+        }
+        held.until = Instant::now() + valid;
         held.timer = self.delete_at_end(&held.lock, valid);
         Ok(valid)
     }

@@ -200,7 +200,7 @@ fn an_adapter_that_ends_is_caught_and_its_stderr_shown() {
 
 #[test]
 fn a_misspelt_field_is_caught() {
-    assert_caught("free", "unknown field `valid`", &[("\"valid_ms\": max", "\"valid\": max")]);
+    assert_caught("free", "unknown field `valid`", &[("\"valid_ms\":", "\"valid\":")]);
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn no_reply_is_caught() {
 
 #[test]
 fn a_validity_above_the_ttl_is_caught() {
-    assert_caught("free", "valid_ms 2", &[("max(0, ttl_ms -", "max(0, 2 * ttl_ms -")]);
+    assert_caught("free", "valid_ms 2", &[("= ttl_ms -", "= 2 * ttl_ms -")]);
 }
 
 #[test]
