@@ -12,6 +12,8 @@ use crate::port::Port;
 const LONG: Duration = Duration::from_secs(120);
 /// The ttl of locks that are to end by themselves.
 const SHORT_MS: u32 = 500;
+/// How often a client may try to get such a lock.
+const SHORT_ATTEMPTS: usize = 5;
 /// How long a client waits for a lock that is not released.
 const BRIEF: Duration = Duration::from_millis(300);
 /// The polling interval.
@@ -365,7 +367,7 @@ impl Trial<'_> {
         self.require(Ability::Extend, "extend")?;
         let mut client = self.client().await?;
         let resource = fresh();
-        let grant = client.take(&resource, self.short).await?;
+        let grant = client.take_short(&resource, self.short).await?;
         let key = client.hello.key_of(&resource);
         self.wait_for_expiry(&key).await?;
         let answer = client.adapter.extend(&grant.handle, self.short, self.patience).await?;
@@ -399,7 +401,7 @@ impl Trial<'_> {
             }
         }
         client.give_back(&grant.handle).await?;
-        let grant = client.take(&fresh(), self.short).await?;
+        let grant = client.take_short(&fresh(), self.short).await?;
         tokio::time::sleep(self.short + BRIEF).await;
         let answer = client.adapter.check(&grant.handle, self.patience).await?;
         match answer.outcome {
@@ -438,7 +440,7 @@ impl Trial<'_> {
         let (mut holder, mut other) = (self.client().await?, self.client().await?);
         let resource = fresh();
         let key = holder.hello.key_of(&resource);
-        holder.take(&resource, self.short).await?;
+        holder.take_short(&resource, self.short).await?;
         self.wait_for_expiry(&key).await?;
         let grant = other.take(&resource, LONG).await?;
         other.give_back(&grant.handle).await?;
@@ -450,7 +452,7 @@ impl Trial<'_> {
         let (mut old, mut new) = (self.client().await?, self.client().await?);
         let resource = fresh();
         let key = old.hello.key_of(&resource);
-        let expired = old.take(&resource, self.short).await?.handle;
+        let expired = old.take_short(&resource, self.short).await?.handle;
         self.wait_for_expiry(&key).await?;
         let grant = new.take(&resource, LONG).await?;
         let is_intact = |key: &Key| matches!(key, Key::For(left) if *left > self.short);
@@ -477,7 +479,7 @@ impl Trial<'_> {
     async fn tells_loss(&mut self) -> Attempt {
         self.require(Ability::LostEvent, "lost_event")?;
         let mut client = self.client().await?;
-        let grant = client.take(&fresh(), self.short).await?;
+        let grant = client.take_short(&fresh(), self.short).await?;
         let taken = Instant::now();
         let advice =
             "write the event as soon as the library tells, or leave \"lost_event\" out of `caps`";
@@ -630,6 +632,19 @@ impl Client {
             let seen = format!("a free lock was not granted: {failure}");
             wrong(seen, "acquire it with one attempt if wait_ms is 0")
         })
+    }
+
+    /// A short ttl means a short timeout for many clients, which a busy machine can exceed.
+    async fn take_short(&mut self, resource: &str, ttl: Duration) -> Result<Grant, Trouble> {
+        for _ in 1..SHORT_ATTEMPTS {
+            let answer = self.adapter.acquire(resource, ttl, Duration::ZERO, self.patience).await?;
+            if let Ok(grant) = answer.outcome {
+                return Ok(grant);
+            }
+            // The attempt may have left keys.
+            tokio::time::sleep(ttl + BRIEF).await;
+        }
+        self.take(resource, ttl).await
     }
 
     async fn give_back(&mut self, handle: &Handle) -> Result<(), Trouble> {
