@@ -155,6 +155,8 @@ impl Covered {
                 })
                 .collect();
             fastrand::shuffle(&mut jobs);
+            // Only this scenario checks the commands themselves, so a short soak must not miss it.
+            jobs.sort_by_key(|job| job.plan.scenario != "calm");
             campaign(jobs, 2, Some(end), |job, came| {
                 let adapter = &job.setup.adapter.name;
                 let run = match came {
