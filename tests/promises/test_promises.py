@@ -1,5 +1,6 @@
 """Programs that were written against a release keep working, and so does what they stored."""
 
+import fcntl
 import functools
 import json
 import os
@@ -28,6 +29,10 @@ PRERELEASE = HERE / "released/c9ff9eb"
 TOKIO_FEATURES = ["io-util", "macros", "net", "rt-multi-thread", "signal", "sync", "time"]
 # The checks find their files by these patterns.
 FIXTURES = "surface.txt types *.rs *.mjs *.sh adapter.py plan.json history.json lease.*"
+
+# `prebuild` runs beside the tests and writes the same files, so each process waits for the other.
+WORK.mkdir(parents=True, exist_ok=True)
+fcntl.flock(os.open(WORK, os.O_RDONLY), fcntl.LOCK_EX)
 
 
 def released(pattern):
