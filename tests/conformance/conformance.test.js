@@ -5,7 +5,7 @@ import { readFileSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { after, describe, test } from "node:test";
 import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
-import { port, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { port, run, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 import { useVirtualTime } from "../../crates/redlatch-wasm/npm/test/lib/time.js";
 import { clients } from "./clients.js";
 import { Scene } from "./scene.js";
@@ -16,6 +16,11 @@ useVirtualTime({ servers: false });
 
 const startNodes = async () => Promise.all([0, 1, 2].map(async () => startRedis(await port())));
 const fleets = { current: await startNodes(), released: await startNodes() };
+
+// A program that has ended cannot send a script that the slowest node lacks.
+const nodes = fleets.current.map((server) => `--node=redis://127.0.0.1:${server.port}`);
+const loaded = await run(join(import.meta.dirname, "../../target/debug/redlatch"), ["load-scripts", "--config=/dev/null", "--node-timeout=20s", ...nodes]);
+assert.equal(loaded.code, 0, loaded.log);
 
 const released = join(import.meta.dirname, "../../crates/redlatch-core/src/wire/lua/released");
 for (const file of readdirSync(released, { recursive: true }).filter((name) => name.endsWith(".lua"))) {
