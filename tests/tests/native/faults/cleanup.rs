@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use redlatch::{Builder, Error, Options, Redlatch};
-use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE};
+use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, Script};
 use redlatch_tests::{
     Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
     eventually, in_virtual_time, new_client, timers_started, unique_resource,
@@ -443,6 +443,12 @@ async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     eventually("it left", async || servers.iter().all(|it| places(it, resource) == 0)).await;
 }
 
+/// Matches the next run of `script` for `resource`. Commands of an earlier wait may still arrive.
+fn next_run(script: Script, resource: &str) -> Match {
+    let resource = resource.to_owned();
+    Match::any().when(move |it| is_run(it, script) && it.arg(3) == resource).nth(1)
+}
+
 /// R18: releases that waited for a connection may arrive in any order.
 #[test]
 fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
@@ -459,14 +465,14 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
         nodes.servers.iter().for_each(|server| take(server, &warm));
         wait_in_vain(&redlatch, &nodes.servers, &warm).await;
-        nodes.proxies.iter().for_each(FaultProxy::clear_log);
         take(&nodes.servers[1], &resource);
         take(&nodes.servers[2], &resource);
         // The first release to the second node breaks its connection, and reconnecting hangs.
-        let broken = nodes.proxies[1].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Reset));
+        let broken =
+            nodes.proxies[1].inject(next_run(RELEASE, &resource), Fault::DropRequest(Then::Reset));
         nodes.proxies[1].connections(Connections::Hang);
         // The first node's replies are held until the waiter has asked all nodes to remove it.
-        let owed = nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
+        let owed = nodes.proxies[0].inject(next_run(ACQUIRE, &resource), Fault::HoldReply);
         let queued_on_third = async |is_queued| {
             let is_so = async || (places(&nodes.servers[2], &resource) > 0) == is_queued;
             eventually("the third node has run the release", is_so).await;
@@ -481,7 +487,11 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         owed.release();
         // The first node confirms the key and the place late. It gets another release for each,
         // or one for both if the answers arrive together.
-        let repeated = async || matches!(count(&nodes.proxies[0], RELEASE), 3 | 4);
+        let repeated = async || {
+            let log = nodes.proxies[0].log();
+            let releases = log.iter().filter(|it| is_run(it, RELEASE) && it.arg(3) == resource);
+            matches!(releases.count(), 3 | 4)
+        };
         eventually("the release is repeated", repeated).await;
         nodes.proxies[1].connections(Connections::Pass);
         settled(&redlatch).await;
@@ -500,8 +510,8 @@ async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
     wait_in_vain(&redlatch, &nodes.servers, &warm).await;
     take(server, &resource);
     server.command(&["SCRIPT", "FLUSH"]);
-    let missing = proxy.inject(runs(RELEASE).nth(1), Fault::HoldReply);
-    let last = proxy.inject(runs(RELEASE).nth(1), Fault::HoldReply);
+    let missing = proxy.inject(next_run(RELEASE, &resource), Fault::HoldReply);
+    let last = proxy.inject(next_run(RELEASE, &resource), Fault::HoldReply);
     let options = endless().retry_delay(FOREVER, FOREVER).wait(10 * FOREVER);
     let refused = async {
         missing.wait_answered(1).await;
