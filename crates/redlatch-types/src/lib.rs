@@ -23,7 +23,7 @@ pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};
 pub use keys::{client_key, settings_key};
 pub use options::Options;
-pub use recipes::{Outcome, semaphore_key};
+pub use recipes::Outcome;
 pub use redact::redact;
 pub use resources::Resources;
 pub use semaphore::{Permits, find_permit};

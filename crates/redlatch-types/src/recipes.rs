@@ -1,8 +1,8 @@
-//! The outcome of a job that runs once, and the names of the locks of recipes.
+//! The outcome of a job that runs once, and the name of its lock.
 
 use std::fmt;
 
-use redlatch_core::names::{PERMIT_SEPARATOR, RUN_SEPARATOR};
+use redlatch_core::names::RUN_SEPARATOR;
 
 use crate::resources::Resources;
 
@@ -33,10 +33,4 @@ impl Resources {
     pub fn of_run(job: &str, run: impl fmt::Display) -> Self {
         format!("{job}{RUN_SEPARATOR}{run}").into()
     }
-}
-
-/// The name of a permit, or of another key of a semaphore.
-#[doc(hidden)]
-pub fn semaphore_key(semaphore: &str, which: impl fmt::Display) -> String {
-    format!("{semaphore}{PERMIT_SEPARATOR}{which}")
 }

@@ -1,71 +1,97 @@
-//! Carries out the [`Search`] for a permit, for both drivers and the simulator.
+//! The part of a semaphore that both drivers and the simulator share.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use redlatch_core::recipes::semaphore::{Search, Step};
-use redlatch_core::{Cause, NodeId, NodeSet};
+use redlatch_core::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
+use redlatch_core::recipes::semaphore::{self, Search, Step};
+use redlatch_core::{Cause, NodeId};
 
-use crate::{Error, Options, Vote, Votes};
+use crate::{Error, Options, Resources, Vote, Votes};
 
-/// The permits of a semaphore, as one call of a driver reaches them.
+/// The locks of a semaphore.
 #[doc(hidden)]
-pub trait Permits {
-    /// Dropping it releases the permit.
-    type Guard;
-
-    /// How much of the wait has passed.
-    fn elapsed(&self) -> Duration;
-
-    /// Acquires the permit with this number, with at most `max_requests` if it is a single attempt
-    /// over HTTP. Dropping the future cancels that.
-    fn acquire(
-        &self,
-        permit: usize,
-        options: Options,
-        max_requests: u32,
-    ) -> impl Future<Output = Result<Self::Guard, Error>>;
-
-    /// Reads the values of all permits on one node, `after` this time. A free one is empty.
-    fn read(&self, node: NodeId, after: Duration) -> impl Future<Output = Option<Vec<Vec<u8>>>>;
+#[derive(Clone, Debug)]
+pub struct Permits {
+    pub name: Arc<str>,
+    pub count: usize,
+    is_compared: Arc<AtomicBool>,
 }
 
-/// Acquires a permit. The `options` have the wait of the `search`.
+impl Permits {
+    pub fn new(name: Arc<str>, count: usize) -> Result<Self, Error> {
+        match count {
+            1..=semaphore::MAX_PERMITS => Ok(Self { name, count, is_compared: Arc::default() }),
+            _ => Err(Error::refused(semaphore::PERMITS_OUT_OF_RANGE)),
+        }
+    }
+
+    /// The lock of the permit with this number.
+    pub fn lock(&self, permit: usize) -> Resources {
+        format!("{}{PERMIT_SEPARATOR}{permit}", self.name).into()
+    }
+
+    /// The command that reads all permits.
+    pub fn read_command(&self, key_prefix: &[u8]) -> Vec<Vec<u8>> {
+        let keys = (1..=self.count).map(|permit| self.key(key_prefix, permit));
+        [b"MGET".to_vec()].into_iter().chain(keys).collect()
+    }
+
+    /// The command that stores the number of permits, and returns that of the client before. Only
+    /// the first call gets it.
+    pub fn comparison(&self, key_prefix: &[u8]) -> Option<[Vec<u8>; 6]> {
+        let (key, seconds) = (self.key(key_prefix, PERMIT_COUNT), semaphore::COUNT_RETENTION);
+        let [count, seconds] = [self.count as u64, seconds.as_secs()].map(|it| it.to_string());
+        let command = ["SET".into(), key, count.into(), "EX".into(), seconds.into(), "GET".into()];
+        (!self.is_compared.swap(true, Ordering::Relaxed)).then_some(command)
+    }
+
+    fn key(&self, key_prefix: &[u8], which: impl std::fmt::Display) -> Vec<u8> {
+        [key_prefix, format!("{}{PERMIT_SEPARATOR}{which}", self.name).as_bytes()].concat()
+    }
+}
+
+/// Carries out a `search`, whose wait the `options` have. Returns the permit, and how many HTTP
+/// requests its lock may make in all.
+///
+/// `acquire` takes the permit with a number, with at most so many HTTP requests; dropping its
+/// future cancels that. `read` gets the values of all permits from a node, after a pause.
 #[doc(hidden)]
-pub async fn find_permit<P: Permits>(
-    permits: &P,
-    search: &mut Search,
+pub async fn find_permit<G, A, R>(
+    mut search: Search,
     options: &Options,
-) -> Result<P::Guard, Error> {
-    let mut waits = [(0, None), (0, None)];
-    let mut refusal: Option<Error> = None;
+    elapsed: impl Fn() -> Duration,
+    acquire: impl Fn(usize, Options, u32) -> A,
+    read: impl Fn(NodeId, Duration) -> R,
+) -> Result<(G, u32), Error>
+where
+    A: Future<Output = Result<G, Error>>,
+    R: Future<Output = Option<Vec<Vec<u8>>>>,
+{
+    let (mut waits, mut refusal) = ([(0, None), (0, None)], None::<Error>);
     loop {
-        let (elapsed, max_requests) = (permits.elapsed(), search.max_requests(false));
+        let (elapsed, max_requests) = (elapsed(), search.max_requests(false));
         let step = search.next(elapsed);
-        for ((queue, wait), permit) in waits.iter_mut().zip(search.queues()) {
+        for ((queue, wait), permit) in waits.iter_mut().zip(search.queues) {
             if *queue != permit || wait.is_none() {
-                let join = || permits.acquire(permit, options.for_search(elapsed), max_requests);
-                (*queue, *wait) = (permit, (permit > 0).then(|| Box::pin(join())));
+                let join = || Box::pin(acquire(permit, options.for_search(elapsed), max_requests));
+                (*queue, *wait) = (permit, (permit > 0).then(join));
             }
         }
+        let (mut attempt, mut reads) = (pin!(None), Vec::new());
         match step {
             Step::Try(permit) => {
                 // The application sees the first attempt, and whichever is granted.
-                let own = refusal.map_or(options.clone(), |_| options.for_search(Duration::ZERO));
-                let attempt = permits.acquire(permit, own.for_try(), max_requests);
-                let error = match beside(&mut waits, attempt).await {
-                    Ok(Err(error)) => error,
-                    Ok(result) | Err(result) => return result,
-                };
-                search.handle_failure(error.failure(), voters(&error));
-                refusal = Some(error);
+                let own = refusal.as_ref().map(|_| options.for_search(Duration::ZERO));
+                let own = own.unwrap_or(options.clone()).for_try();
+                attempt.set(Some(acquire(permit, own, max_requests)));
             }
             Step::Read { after, nodes } => {
-                if let Err(result) = beside(&mut waits, read(permits, search, after, nodes)).await {
-                    return result;
-                }
+                reads.extend(nodes.iter().map(|node| (node, Box::pin(read(node, after)))));
             }
             Step::Full if !matches!(refusal, Some(Error::Contended { .. })) => {
                 let cause = Cause::Contended { retry_after: None };
@@ -73,46 +99,39 @@ pub async fn find_permit<P: Permits>(
             }
             Step::Full | Step::Fail => return Err(refusal.unwrap_or(Error::Closed)),
         }
+        // Ready at the end of the step, and with a result if that also ends the call.
+        let end = poll_fn(|context| {
+            for (_, wait) in &mut waits {
+                match wait.as_mut().map_or(Poll::Pending, |wait| wait.as_mut().poll(context)) {
+                    Poll::Ready(Err(error)) if error.failure().is_worth_waiting() => *wait = None,
+                    Poll::Ready(result) => return Poll::Ready(Some(result)),
+                    Poll::Pending => {}
+                }
+            }
+            if let Some(attempt) = attempt.as_mut().as_pin_mut() {
+                return attempt.poll(context).map(|result| {
+                    let Err(error) = result else { return Some(result) };
+                    search.handle_failure(error.failure(), voters(&error).collect());
+                    refusal = Some(error);
+                    None
+                });
+            }
+            let mut is_enough = false;
+            reads.retain_mut(|(node, read)| {
+                let Poll::Ready(values) = read.as_mut().poll(context) else { return true };
+                is_enough |= values.is_some_and(|values| search.handle_keys(*node, &values));
+                false
+            });
+            if is_enough || reads.is_empty() { Poll::Ready(None) } else { Poll::Pending }
+        });
+        if let Some(result) = end.await {
+            return Ok((result?, search.max_requests(true)));
+        }
     }
 }
 
-/// Runs a `step`, unless one of the `waits` in a queue ends the call before, with this result.
-async fn beside<T, G>(
-    waits: &mut [(usize, Option<Pin<Box<impl Future<Output = Result<G, Error>>>>>)],
-    step: impl Future<Output = T>,
-) -> Result<T, Result<G, Error>> {
-    let mut step = pin!(step);
-    poll_fn(|context| {
-        for (_, wait) in &mut *waits {
-            match wait.as_mut().map_or(Poll::Pending, |wait| wait.as_mut().poll(context)) {
-                Poll::Ready(Err(error)) if error.failure().is_worth_waiting() => *wait = None,
-                Poll::Ready(result) => return Poll::Ready(Err(result)),
-                Poll::Pending => {}
-            }
-        }
-        step.as_mut().poll(context).map(Ok)
-    })
-    .await
-}
-
-async fn read(permits: &impl Permits, search: &mut Search, after: Duration, nodes: NodeSet) {
-    let mut reads: Vec<_> =
-        nodes.iter().map(|it| (it, Box::pin(permits.read(it, after)))).collect();
-    poll_fn(|context| {
-        let mut is_enough = false;
-        reads.retain_mut(|(node, read)| {
-            let Poll::Ready(values) = read.as_mut().poll(context) else { return true };
-            is_enough |= values.is_some_and(|values| search.handle_keys(*node, &values));
-            false
-        });
-        if is_enough || reads.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-}
-
-fn voters(error: &Error) -> NodeSet {
+fn voters(error: &Error) -> impl Iterator<Item = NodeId> {
     let votes = error.votes().into_iter().flat_map(Votes::iter).enumerate();
-    let cast =
-        votes.filter(|(_, (_, vote))| matches!(vote, Vote::Accepted | Vote::Rejected { .. }));
-    cast.filter_map(|(index, _)| NodeId::new(index)).collect()
+    let has_voted = |vote: &Vote| matches!(vote, Vote::Accepted | Vote::Rejected { .. });
+    votes.filter_map(move |(index, (_, vote))| NodeId::new(index).filter(|_| has_voted(vote)))
 }

@@ -24,12 +24,6 @@ pub const SEARCHES_PER_PERMIT: usize = 4;
 pub const EXTRA_SEARCHES: usize = 16;
 
 const MILLI: u64 = 1_000_000;
-/// Over HTTP, a wait beyond this gets the requests of one attempt for each further 5 s.
-const MAX_SHORT_WAIT: Duration = Duration::from_secs(30);
-
-pub const fn check_permits(permits: usize) -> Result<(), Refusal> {
-    if matches!(permits, 1..=MAX_PERMITS) { Ok(()) } else { Err(PERMITS_OUT_OF_RANGE) }
-}
 
 /// The next thing for the driver of a [`Search`] to do. Meanwhile it waits in the
 /// [queues](Search::queues). The first grant ends the search, and a second one is released.
@@ -49,38 +43,35 @@ pub enum Step {
 /// One call's search for a permit.
 #[derive(Clone, Debug)]
 pub struct Search {
+    /// The numbers of the permits in whose queues the call waits. 0 stands for none.
+    pub queues: [usize; 2],
+    /// After how many reads the call may leave each queue.
+    stays_until: [u32; 2],
     quorum: Quorum,
+    round: u32,
     is_http: bool,
     wait_nanos: u64,
     random: u32,
     count: usize,
-    permits: [Permit; MAX_PERMITS],
-    queues: [usize; 2],
-    /// After how many reads the call may leave each queue.
-    stays_until: [u32; 2],
+    /// The state of each permit, and a digest of the token in its key.
+    permits: [(State, u8); MAX_PERMITS],
     /// `None` before the first attempt has failed.
     failure: Option<Failure>,
     /// The requests that are neither spent nor set aside for the last read and attempt.
     spare_requests: u32,
-    /// The nodes that have answered lately. Over HTTP, reads go to one of them at a time.
+    /// The nodes that have answered lately. Over HTTP, reads go to them in turn, so that a stale
+    /// key on one of them hides no permit for long.
     answering: NodeSet,
-    /// The nodes of the latest read, and those of them that have answered it.
+    /// The nodes of the read that is under way, and those that have answered the latest one.
     asked: NodeSet,
     heard: NodeSet,
     reads: u32,
-    /// Whether a read has ended since the latest attempt.
-    is_fresh: bool,
+    first_turn: usize,
     is_last: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Permit {
-    state: State,
-    /// A digest of the token in its key.
-    holder: u8,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The state of a permit, from the most promising to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Free,
     /// Some nodes have a key. It may be a stale one, or the holder may have a bare majority.
@@ -96,51 +87,42 @@ impl Search {
     #[must_use]
     pub fn new(quorum: Quorum, link: Link, count: usize, wait: Duration, seed: u32) -> Self {
         let round = quorum.nodes().len() as u32;
-        // The first attempt takes two rounds, the last read one, and a winner three. Without
-        // pipelines, the comparison of the number of permits takes one more.
-        let set_aside = round * if link == Link::Pipelines { 6 } else { 7 };
-        let extra = nanos(wait).saturating_sub(nanos(MAX_SHORT_WAIT)) / nanos(MAX_POLL_DELAY);
-        let spare = MAX_REQUESTS.saturating_sub(set_aside).max(3 * round);
+        // The first attempt takes two rounds, the last read one request, and a winner three rounds.
+        // Without pipelines, the comparison of the number of permits takes one more.
+        let set_aside = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
+        // A wait of more than 30 s gets one more attempt for each further 5 s.
+        let extra = nanos(wait).saturating_sub(30_000 * MILLI) / nanos(MAX_POLL_DELAY);
+        let spare = MAX_REQUESTS.saturating_sub(set_aside).max(3 * round)
+            + 2 * round * extra.min(1 << 20) as u32;
         let is_http = link != Link::Sockets && !wait.is_zero();
         Self {
+            queues: [0; 2],
+            // The second queue is for jobs that are all long.
+            stays_until: [2, 8],
             quorum,
+            round,
             is_http,
             wait_nanos: nanos(wait),
             random: seed,
-            count: count.clamp(1, MAX_PERMITS),
-            permits: [Permit { state: State::Free, holder: 0 }; MAX_PERMITS],
-            queues: [0; 2],
-            // The second queue is for jobs that are all long.
-            stays_until: [2, 6],
+            count,
+            permits: [(State::Free, 0); MAX_PERMITS],
             failure: None,
-            spare_requests: match is_http {
-                true => spare + 2 * round * extra.min(1 << 20) as u32,
-                false => u32::MAX,
-            },
+            spare_requests: if is_http { spare } else { u32::MAX },
             answering: NodeSet::EMPTY,
             asked: NodeSet::EMPTY,
             heard: NodeSet::EMPTY,
             reads: 0,
-            is_fresh: false,
+            first_turn: (seed >> 24) as usize,
             is_last: false,
         }
-    }
-
-    /// The numbers of the permits in whose queues the call waits. 0 stands for none.
-    #[must_use]
-    pub const fn queues(&self) -> [usize; 2] {
-        self.queues
     }
 
     /// The most HTTP requests of an attempt: it asks each node, and releases once. If it
     /// `is_granted`, it gets all that are left, to repeat its release.
     #[must_use]
     pub fn max_requests(&self, is_granted: bool) -> u32 {
-        match (self.is_http, is_granted) {
-            (false, _) => MAX_REQUESTS,
-            (true, false) => 2 * self.round(),
-            (true, true) => (3 * self.round() + self.spare_requests).min(MAX_REQUESTS),
-        }
+        let left = self.spare_requests.saturating_add(3 * self.round).min(MAX_REQUESTS);
+        if self.is_http && !is_granted { 2 * self.round } else { left }
     }
 
     /// Notes that a [`Step::Try`] has failed, and which nodes have voted on it.
@@ -151,17 +133,15 @@ impl Search {
     /// Takes a node's answer to a read: the value of each permit, which is empty if it is free.
     /// Returns `true` if the answers of the others are not needed.
     pub fn handle_keys(&mut self, node: NodeId, values: &[impl AsRef<[u8]>]) -> bool {
-        for (permit, value) in self.permits.iter_mut().zip(values) {
-            let value = value.as_ref();
-            if !self.heard.is_empty() {
-                if value.is_empty() != (permit.state == State::Free) {
-                    permit.state = State::Unclear;
-                }
-                continue;
+        for ((state, holder), value) in self.permits.iter_mut().zip(values) {
+            let is_free = value.as_ref().is_empty();
+            if self.heard.is_empty() {
+                let digest = value.as_ref().iter().fold(0, |sum: u8, it| sum.rotate_left(3) ^ it);
+                let taken = if digest == *holder { State::Stuck } else { State::Moving };
+                (*state, *holder) = (if is_free { State::Free } else { taken }, digest);
+            } else if is_free != (*state == State::Free) {
+                *state = State::Unclear;
             }
-            let holder = value.iter().fold(0, |sum: u8, byte| sum.rotate_left(3) ^ byte);
-            let state = if holder == permit.holder { State::Stuck } else { State::Moving };
-            *permit = Permit { state: if value.is_empty() { State::Free } else { state }, holder };
         }
         self.heard.insert(node);
         self.heard.len() >= self.quorum.majority()
@@ -175,12 +155,12 @@ impl Search {
         let (all, asked) = (self.quorum.nodes(), mem::take(&mut self.asked));
         if !asked.is_empty() {
             self.answering = self.answering.minus(asked).union(self.heard);
-            (self.reads, self.is_fresh) = (self.reads.saturating_add(1), true);
+            self.reads = self.reads.saturating_add(1);
             if !self.heard.is_empty() {
                 self.failure = Some(Failure::Contended);
             } else if asked == all {
                 // The user may not send `MGET`, a cluster has refused it, or the nodes are out.
-                self.permits.fill(Permit { state: State::Free, holder: 0 });
+                self.permits.fill((State::Free, 0));
             } else {
                 return self.read(0, all);
             }
@@ -190,49 +170,31 @@ impl Search {
         if !is_contended && (left == 0 || self.failure != Some(Failure::Outage)) {
             return Step::Fail;
         }
-        if self.is_last {
-            self.queues = [0; 2];
-        }
-        if let Some(permit) = self.permit_to_try(is_contended) {
+        self.queues = if self.is_last { [0; 2] } else { self.queues };
+        // A read is good for one attempt, because all waiters see the same permits free. But all
+        // are tried before the call gives up, and if no node can be read.
+        let is_blind = is_contended && self.reads > 0 && self.heard.is_empty();
+        let is_due = !asked.is_empty() || is_contended && self.is_last;
+        if (is_blind || is_due && self.spare_requests >= 2 * self.round)
+            && let Some(permit) = self.take(State::Unclear)
+        {
+            self.spare_requests = self.spare_requests.saturating_sub(2 * self.round);
             return Step::Try(permit);
         }
-        match (self.is_last, is_contended) {
-            (true, true) => Step::Full,
-            (true, false) => Step::Fail,
-            (false, _) => self.next_read(nanos(elapsed), left),
+        if self.is_last {
+            return if is_contended { Step::Full } else { Step::Fail };
         }
-    }
-
-    /// A read is good for one attempt, because all waiters see the same permits free. But all are
-    /// tried before the call gives up, and if no node can be read.
-    fn permit_to_try(&mut self, is_contended: bool) -> Option<usize> {
-        let is_blind = self.reads > 0 && self.heard.is_empty();
-        let is_due = mem::take(&mut self.is_fresh) || is_contended && (is_blind || self.is_last);
-        let cost = 2 * self.round();
-        let is_affordable = self.spare_requests >= cost || is_blind && is_contended;
-        if !is_due || !is_affordable {
-            return None;
-        }
-        let permit = self.take(State::Free).or_else(|| self.take(State::Unclear))?;
-        self.spare_requests = self.spare_requests.saturating_sub(cost);
-        Some(permit)
-    }
-
-    fn next_read(&mut self, elapsed: u64, left: u64) -> Step {
-        let pause = if self.reads > 0 { self.pause_nanos(elapsed, left) } else { 0 };
+        let pause = if self.reads > 0 { self.pause_nanos(nanos(elapsed), left) } else { 0 };
         if self.reads > 0 && !self.is_http && left > 0 {
             self.change_queues();
         }
         self.is_last = pause >= left;
         if self.is_last {
-            self.spare_requests = self.spare_requests.saturating_add(3 * self.round());
+            self.spare_requests = self.spare_requests.saturating_add(1 + 2 * self.round);
         }
-        let turn = self.draw() as usize % self.answering.len().max(1);
-        let node = self.answering.iter().nth(turn).filter(|_| self.is_http && !self.is_last);
-        self.read(
-            pause.min(left),
-            node.map_or(self.quorum.nodes(), |it| [it].into_iter().collect()),
-        )
+        let turn = (self.reads as usize + self.first_turn) % self.answering.len().max(1);
+        let node = self.answering.iter().nth(turn).filter(|_| self.is_http);
+        self.read(pause.min(left), node.map_or(all, |it| NodeSet::from_iter([it])))
     }
 
     fn read(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
@@ -248,52 +210,43 @@ impl Search {
         }
         // A read is useless without the requests for an attempt. Half of the others are left for
         // attempts that lose a race.
-        let reads = self.spare_requests.saturating_sub(2 * self.round()).div_ceil(2);
-        if reads == 0 {
-            return left;
-        }
+        let reads = self.spare_requests.saturating_sub(2 * self.round).div_ceil(2);
         // Pauses that double from here on reach the end of the wait.
-        let pause = (left / ((1 << reads.min(32)) - 1)).max(elapsed / 2).max(50 * MILLI);
+        let Some(least) = left.checked_div((1 << reads.min(32)) - 1) else { return left };
+        let pause = least.max(elapsed / 2).max(50 * MILLI);
         (pause / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
     }
 
     /// Joins two queues, or leaves that of a permit that is stuck for one that moves.
     fn change_queues(&mut self) {
         for index in 0..self.queues.len() {
-            let Some(own) = self.permits.get(self.queues[index].wrapping_sub(1)) else {
-                let states = [State::Free, State::Unclear, State::Moving, State::Stuck];
-                self.queues[index] = states.into_iter().find_map(|it| self.take(it)).unwrap_or(0);
+            let Some((state, _)) = self.permits.get(self.queues[index].wrapping_sub(1)) else {
+                self.queues[index] = self.take(State::Stuck).unwrap_or(0);
                 continue;
             };
-            if own.state == State::Stuck
-                && self.reads >= self.stays_until[index]
-                && let Some(permit) = self.take(State::Moving)
-            {
+            let may_leave = *state == State::Stuck && self.reads >= self.stays_until[index];
+            if may_leave && let Some(permit) = self.take(State::Moving) {
+                self.queues[index] = permit;
                 // Each stay is longer. Else it could leave every queue just before its turn.
-                (self.queues[index], self.stays_until[index]) =
-                    (permit, self.reads.saturating_mul(2));
+                self.stays_until[index] = self.reads.saturating_mul(2);
             }
         }
     }
 
-    /// Returns the number of a random permit in this state, for which the call does not queue.
-    fn take(&mut self, state: State) -> Option<usize> {
-        let random = self.draw() as usize;
-        let fits =
-            |at: &usize| self.permits[*at].state == state && !self.queues.contains(&(at + 1));
-        let mut candidates = (0..self.count).filter(fits);
-        let index = candidates.nth(random % candidates.clone().count().max(1))?;
+    /// Returns the number of a permit for which the call does not queue: a random one of those in
+    /// the best state, unless that is beyond `worst`.
+    fn take(&mut self, worst: State) -> Option<usize> {
+        let (count, queues) = (self.count.min(MAX_PERMITS), self.queues);
+        let others = (0..count).filter(|at| !queues.contains(&(at + 1)));
+        let best = others.map(|at| (self.permits[at].0, self.draw(), at)).min();
+        let (_, _, at) = best.filter(|(state, ..)| *state <= worst)?;
         // If the call does not get it, another one has.
-        self.permits[index].state = State::Moving;
-        Some(index + 1)
+        self.permits[at].0 = State::Moving;
+        Some(at + 1)
     }
 
     const fn draw(&mut self) -> u32 {
         self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         self.random >> 16
-    }
-
-    fn round(&self) -> u32 {
-        self.quorum.nodes().len() as u32
     }
 }

@@ -3,6 +3,7 @@
 //! A key is passed as its value and the time for which it lives: negative if there is no key, and
 //! infinite if it never expires.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use redlatch_core::inspection::Sighting;
@@ -25,11 +26,6 @@ extern "C" {
     pub type MarkListener;
     #[wasm_bindgen(method)]
     fn round(this: &MarkListener, after: f64, ttl: f64);
-
-    /// Receives the next step of a search, and the permits for which it queues.
-    pub type SearchListener;
-    #[wasm_bindgen(method)]
-    fn step(this: &SearchListener, kind: u32, after: f64, target: u32, one: usize, other: usize);
 }
 
 #[wasm_bindgen]
@@ -118,10 +114,11 @@ impl Core {
         search.handle_keys(node, &texts(values))
     }
 
-    /// Reports [`Search::next`], with the number of a permit or the nodes of a read as bits.
-    pub fn search_step(&self, this: &SearchListener, elapsed: f64) {
-        let Some(search) = &mut *self.0.search.borrow_mut() else { return };
-        let (kind, after, detail) = match search.next(duration(elapsed)) {
+    /// Returns [`Search::next`] as a [`StepKind`], a pause, and the number of a permit or the nodes
+    /// of a read as bits. The queues follow.
+    pub fn search_step(&self, elapsed: f64) -> Vec<f64> {
+        let Some(search) = &mut *self.0.search.borrow_mut() else { return Vec::new() };
+        let (kind, after, target) = match search.next(duration(elapsed)) {
             semaphore::Step::Try(permit) => (StepKind::Attempt, 0.0, permit as u32),
             semaphore::Step::Read { after, nodes } => {
                 (StepKind::Inspect, millis(after), nodes.iter().map(bit).sum())
@@ -129,8 +126,8 @@ impl Core {
             semaphore::Step::Full => (StepKind::Blocked, 0.0, 0),
             semaphore::Step::Fail => (StepKind::Fail, 0.0, 0),
         };
-        let [one, other] = search.queues();
-        this.step(kind as u32, after, detail, one, other);
+        let [one, other] = search.queues.map(|it| it as f64);
+        [f64::from(kind as u32), after, target.into(), one, other].into()
     }
 
     /// Begins the one [`Contest`] of this object, for a call that has taken `elapsed` so far. A

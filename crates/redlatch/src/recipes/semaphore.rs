@@ -1,14 +1,13 @@
 //! Lets a limited number of clients do something at the same time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use redlatch_core::NodeId;
 use redlatch_core::load::Link;
-use redlatch_core::names::PERMIT_COUNT;
 use redlatch_core::recipes::semaphore::{self, EXTRA_SEARCHES, SEARCHES_PER_PERMIT, Search};
-use redlatch_core::{Instant, NodeId};
-use redlatch_types::{Error, Options, Permits, find_permit, semaphore_key};
+use redlatch_types::{Error, Options, Permits, find_permit};
+use tokio::sync::Semaphore as Line;
 
 use crate::client::Redlatch;
 use crate::diagnostic::Problem;
@@ -24,11 +23,9 @@ use crate::{clock, inspect};
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     redlatch: Redlatch,
-    name: Arc<str>,
-    permits: usize,
-    is_compared: Arc<AtomicBool>,
+    permits: Permits,
     /// Limits how many waiting calls ask the nodes.
-    line: Arc<tokio::sync::Semaphore>,
+    line: Arc<Line>,
 }
 
 impl Redlatch {
@@ -49,15 +46,9 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] for another number of permits.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
-        semaphore::check_permits(permits).map_err(Error::refused)?;
-        Ok(Semaphore {
-            redlatch: self.clone(),
-            name: name.into(),
-            permits,
-            is_compared: Arc::default(),
-            line: tokio::sync::Semaphore::new(SEARCHES_PER_PERMIT * permits + EXTRA_SEARCHES)
-                .into(),
-        })
+        let permits = Permits::new(name.into(), permits)?;
+        let line = Arc::new(Line::new(SEARCHES_PER_PERMIT * permits.count + EXTRA_SEARCHES));
+        Ok(Semaphore { redlatch: self.clone(), permits, line })
     }
 }
 
@@ -71,26 +62,27 @@ impl Semaphore {
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
     pub async fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        let (redlatch, since) = (&self.redlatch, clock::now());
+        let (Self { redlatch, permits, line }, since) = (self, clock::now());
         let options = redlatch.options(options);
-        let can_wait = |it| redlatch.adjusted(&self.lock(it).into(), options.clone()).can_wait();
-        let options = if (1..=self.permits).any(can_wait) { options } else { options.once() };
+        let can_wait = |it| redlatch.adjusted(&permits.lock(it), options.clone()).can_wait();
+        let options = if (1..=permits.count).any(can_wait) { options } else { options.once() };
         let options = options.for_permit(false)?;
-        let wait = options.max_wait();
+        let (wait, seed) = (options.max_wait(), u128::from_be_bytes(redlatch.nonce()?) as u32);
         self.compare_permits();
         // A call whose wait ends in the line still looks for a free permit once.
-        let mut place = self.line.clone().try_acquire_owned().ok();
-        if place.is_none() && !wait.is_zero() {
-            let entry = self.line.clone().acquire_owned();
+        let mut _place = line.clone().try_acquire_owned().ok();
+        if _place.is_none() && !wait.is_zero() {
+            let entry = line.clone().acquire_owned();
             let entry = redlatch.spawn(async move { clock::timeout(wait, entry).await });
-            place = entry.await?.ok().and_then(Result::ok);
+            _place = entry.await?.ok().and_then(Result::ok);
         }
-        let seed = u128::from_be_bytes(redlatch.nonce()?) as u32;
-        let mut search =
-            Search::new(redlatch.inner.quorum, Link::Sockets, self.permits, wait, seed);
-        let result = find_permit(&Call { semaphore: self, since }, &mut search, &options).await;
-        drop(place);
-        result.inspect(|guard| guard.record(since)).map_err(|it| it.of_semaphore(&self.name))
+        let search = Search::new(redlatch.inner.quorum, Link::Sockets, permits.count, wait, seed);
+        let elapsed = || clock::now().saturating_duration_since(since);
+        let lock = |it, options, _| async move { redlatch.start(permits.lock(it), options)?.await };
+        let found = find_permit(search, &options, elapsed, lock, |it, at| self.read(it, at));
+        let (guard, _) = found.await.map_err(|error| error.of_semaphore(&permits.name))?;
+        guard.record(since);
+        Ok(guard)
     }
 
     /// Acquires a permit if there is one.
@@ -114,64 +106,30 @@ impl Semaphore {
         guard.run_and_release(work).await
     }
 
-    fn lock(&self, which: impl std::fmt::Display) -> String {
-        semaphore_key(&self.name, which)
-    }
-
     /// Compares the number of permits with that of other clients, once and in the background.
     fn compare_permits(&self) {
-        if self.is_compared.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let (name, ours) = (self.name.clone(), self.permits);
-        let key = [&*self.redlatch.inner.key_prefix, self.lock(PERMIT_COUNT).as_bytes()].concat();
-        let mut command = redis::cmd("SET");
-        command.arg(key).arg(ours).arg("EX").arg(semaphore::COUNT_RETENTION.as_secs()).arg("GET");
+        let Some(args) = self.permits.comparison(&self.redlatch.inner.key_prefix) else { return };
+        let (semaphore, ours) = (self.permits.name.clone(), self.permits.count);
         self.redlatch.in_background(move |nodes| async move {
-            let previous = lookup::ask_all(&nodes, &command).await;
-            let theirs = previous.iter().map(|theirs| theirs.as_ref()?.parse::<usize>().ok());
-            let other =
-                nodes.iter().zip(theirs).find(|(_, theirs)| theirs.is_some_and(|it| it != ours));
-            if let Some((node, Some(theirs))) = other {
-                node.report(Problem::OtherPermits { semaphore: name, ours, theirs });
+            let previous = lookup::ask_all(&nodes, redis::Cmd::new().arg(&args)).await;
+            let other = |text: Option<String>| text?.parse().ok().filter(|it| *it != ours);
+            let mut others = nodes.iter().zip(previous);
+            if let Some((node, theirs)) = others.find_map(|(node, it)| Some((node, other(it)?))) {
+                node.report(Problem::OtherPermits { semaphore, ours, theirs });
             }
         });
     }
-}
-
-/// One call for a permit.
-struct Call<'a> {
-    semaphore: &'a Semaphore,
-    since: Instant,
-}
-
-impl Permits for Call<'_> {
-    type Guard = Guard;
-
-    fn elapsed(&self) -> Duration {
-        clock::now().saturating_duration_since(self.since)
-    }
-
-    async fn acquire(&self, permit: usize, options: Options, _: u32) -> Result<Guard, Error> {
-        self.semaphore.redlatch.start(self.semaphore.lock(permit).into(), options)?.await
-    }
 
     async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
-        let Semaphore { redlatch, permits, .. } = self.semaphore;
-        redlatch.pause(after).await.ok()?;
-        let mut command = redis::cmd("MGET");
-        for permit in 1..=*permits {
-            command.arg(
-                [&*redlatch.inner.key_prefix, self.semaphore.lock(permit).as_bytes()].concat(),
-            );
-        }
-        let node = redlatch.inner.nodes[node.index()].clone();
-        let answer = redlatch.spawn(async move {
+        let (inner, mut command) = (&self.redlatch.inner, redis::Cmd::new());
+        self.redlatch.pause(after).await.ok()?;
+        command.arg(self.permits.read_command(&inner.key_prefix));
+        let node = inner.nodes[node.index()].clone();
+        let answer = self.redlatch.spawn(async move {
             let (node, command) = (&node, &command);
             inspect::ask(node, |it| async move { Ok(node.send(&it, command.clone()).await?) }).await
         });
-        let values: Vec<Option<Vec<u8>>> =
-            redis::from_redis_value(answer.await.ok()?.ok()?).ok()?;
-        Some(values.into_iter().map(Option::unwrap_or_default).collect())
+        // A free permit becomes an empty value.
+        redis::from_redis_value(answer.await.ok()?.ok()?).ok()
     }
 }

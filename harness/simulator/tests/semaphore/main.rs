@@ -48,9 +48,7 @@ fn violations(scenario: Scenario, seed: u64) -> Vec<&'static str> {
     let figures = format!("{count} failed, {requests} requests, passed by {} ms", passed_by / MS);
     println!("{scenario:?}: waits of {median} and {p99} ms, {figures}");
     let max_free = if scenario.is_http { 2_000 * MS } else { 1_000 * MS };
-    // With its last requests, a call may lose the race for one permit while another is free.
-    let has_raced = |call: &Call| scenario.is_http && call.tried >= call.began + WAIT;
-    let is_idle = |(call, (_, free_for))| free_for >= max_free && !has_raced(call);
+    let is_idle = |(_, (_, free_for))| free_for >= max_free;
     let rules = [
         ("too many holders", served().any(|(_, at)| holders(at).count() > scenario.permits)),
         ("a call gives up early", failed().any(|(call, (at, _))| at < call.began + WAIT)),

@@ -13,7 +13,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Cell, Notified, Readers};
 use redlatch_simulator::sim::{Schedule, dice::Dice};
-use redlatch_types::{Error, Options, Permits, Votes, find_permit};
+use redlatch_types::{Error, Options, Votes, find_permit};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const WAIT: u64 = 10_000 * MS;
@@ -65,8 +65,6 @@ pub(crate) struct Call {
     pub(crate) released: u64,
     /// When it gave up, and for how long a permit had been free then.
     pub(crate) failed: Option<(u64, u64)>,
-    /// When it began its latest acquire.
-    pub(crate) tried: u64,
     pub(crate) requests: u64,
     is_dead: bool,
     /// When the latest message to and from each node arrives: connections keep their order.
@@ -133,7 +131,7 @@ struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     async fn run(self, job: u64) {
-        let (mut search, work) = {
+        let (search, work) = {
             let World { scenario, quorum, dice, schedule, calls, .. } =
                 &mut *self.world.borrow_mut();
             // The comparison of the number of permits takes a round.
@@ -146,10 +144,13 @@ impl<'a> Caller<'a> {
             (Search::new(*quorum, link, scenario.permits, wait, seed), work)
         };
         let options = Options::new(Duration::from_secs(3_600));
-        let Ok(guard) = find_permit(&self, &mut search, &options).await else {
+        let acquire = |permit, options, max| self.acquire(permit, options, max);
+        let read = |node, after| self.read(node, after);
+        let found = find_permit(search, &options, || self.elapsed(), acquire, read);
+        let Ok((guard, max_requests)) = found.await else {
             return self.world.borrow_mut().give_up(self.call);
         };
-        self.world.borrow_mut().keep(guard.lock, search.max_requests(true));
+        self.world.borrow_mut().keep(guard.lock, max_requests);
         self.sleep(work).await;
         let World { calls, schedule, .. } = &mut *self.world.borrow_mut();
         calls[self.call].released = schedule.now();
@@ -161,24 +162,20 @@ impl<'a> Caller<'a> {
         self.world.borrow_mut().schedule.add(at, (self.call, Due::Wake));
         poll_fn(|_| if now() < at { Poll::Pending } else { Poll::Ready(()) }).await;
     }
-}
 
-impl<'a> Permits for Caller<'a> {
-    type Guard = Guard<'a>;
-
-    fn elapsed(&self) -> Duration {
+    fn elapsed(self) -> Duration {
         let world = self.world.borrow();
         Duration::from_nanos(world.schedule.now() - world.calls[self.call].began)
     }
 
-    async fn acquire(&self, permit: usize, options: Options, max: u32) -> Result<Guard<'a>, Error> {
+    async fn acquire(self, permit: usize, options: Options, max: u32) -> Result<Guard<'a>, Error> {
         let lock = self.world.borrow_mut().acquire(self.call, permit - 1, options, max);
         let guard = Guard { world: self.world, lock };
         let result = || self.world.borrow_mut().locks[lock].result.take();
         poll_fn(|_| result().map_or(Poll::Pending, Poll::Ready)).await.map(|()| guard)
     }
 
-    async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
+    async fn read(self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
         self.sleep(after.as_nanos() as u64).await;
         self.world.borrow_mut().calls[self.call].requests += 1;
         if self.world.borrow().hangs(node) {
@@ -283,7 +280,6 @@ impl World {
             session.set_max_commands(max);
         }
         let (lock, quorum) = (self.locks.len(), self.quorum);
-        self.calls[call].tried = self.schedule.now();
         self.locks.push(Lock { call, permit, session, timer: u64::MAX, result: None });
         // On sockets, clients remember a node that hangs.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
