@@ -1,5 +1,5 @@
-//! The node model follows the rules of the protocol. `tests/tests/node` shows that real servers do
-//! the same.
+//! The node model follows the rules of the protocol. `tests/integration/node` shows that real
+//! servers do the same.
 
 use std::time::Duration;
 

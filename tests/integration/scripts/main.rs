@@ -1,5 +1,5 @@
 //! The scripts on a real server: how they fail, and what a model of a node has no idea of. That
-//! they do what the protocol says is shown by `tests/node`, which compares the two.
+//! they do what the protocol says is shown by the test `node`, which compares the two.
 
 mod acquire;
 mod cluster;

@@ -60,7 +60,7 @@ struct Lua {
 impl Lua {
     fn start(store: Server, change: fn(&str) -> String) -> Self {
         let mut command = Command::new("lua5.4");
-        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/bridge.lua"));
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/integration/node/bridge.lua"));
         let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let process = process.expect("lua5.4, which `just setup` installs");
         Self { process, parser: redis::Parser::new(), store, change }
