@@ -525,27 +525,25 @@ fn a_job_that_cannot_begin_while_its_run_is_remembered_is_refused() {
 
 #[test]
 fn workers_that_take_permits_again_and_again_do_not_overtake_a_waiter_on_sockets() {
-    let (world, jobs, is_served) = (World::of(3), Cell::new(0), Cell::new(false));
+    let (world, overtaken, is_served) = (World::of(3), Cell::new(0), Cell::new(false));
     let semaphore = || world.client().semaphore("exports", 2).unwrap();
+    let arrival = SECOND / 2;
     let worker = async |millis| {
-        let work = async |_| {
-            jobs.set(jobs.get() + 1);
-            world.sleep(Duration::from_millis(millis)).await;
-        };
         while !is_served.get() {
+            let came_later = world.now() > arrival;
+            let work = async |_| {
+                overtaken.set(overtaken.get() + u32::from(came_later && !is_served.get()));
+                world.sleep(Duration::from_millis(millis)).await;
+            };
             semaphore().using(30 * SECOND, work).await.unwrap();
         }
     };
     let waiter = async {
-        world.sleep(SECOND / 2).await;
-        let before = jobs.get();
-        let after = semaphore().using(30 * SECOND, async |_| jobs.get()).await.unwrap();
-        is_served.set(true);
-        after - before
+        world.sleep(arrival).await;
+        semaphore().using(30 * SECOND, async |_| is_served.set(true)).await.unwrap();
     };
-    let ((), (), overtaken) =
-        world.run(async { futures_util::join!(worker(190), worker(210), waiter) });
-    assert_eq!(overtaken, 0);
+    world.run(async { futures_util::join!(worker(190), worker(210), waiter) });
+    assert_eq!(overtaken.get(), 0);
 }
 
 #[test]
