@@ -200,7 +200,7 @@ impl Rehearse<'_> {
             None if keys.is_empty() => unknown("took no lock. Name their keys with --lock"),
             None if rounds == 0 && !plan.faults.is_empty() => unknown(why_missed(&plan)),
             None if rehearsed.is_misspent => {
-                unknown("never released the key that the fault met. Name your locks with --lock")
+                unknown("the key that the fault met may be no lock. Name your locks with --lock")
             }
             None => CaseResult::Valid,
         };

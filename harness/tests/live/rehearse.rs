@@ -95,6 +95,15 @@ fn two_holders_reach_all_reports_and_fail_the_run_unless_the_tests_removed_the_l
 }
 
 #[test]
+fn a_failover_that_was_spent_on_a_cache_proves_nothing() {
+    let script = r#"on 1 set page text nx; until [ "$(on 1 exists page)" = 0 ]; do :; done
+        on 1 del page; on 1 set job mine nx; on 1 eval 'return "del"' 1 job mine"#;
+    let flags = ["--nodes=1", "--scenario=failover", "--timeout=1m"];
+    let text = rehearse(&TempDir::new().expect("a folder"), &flags, script, 2);
+    assert!(text.contains("may be no lock"), "{text}");
+}
+
+#[test]
 fn a_command_that_hangs_is_stopped_with_its_children() {
     let folder = TempDir::new().expect("a folder");
     // The children have our pipe, so this call would not return while one of them lives.

@@ -58,7 +58,7 @@ pub struct Rehearsed {
     pub keys: Vec<String>,
     /// All keys that it took for locks.
     pub locks: Vec<String>,
-    /// Whether faults met only keys that were never released, although other keys were.
+    /// Whether faults met only keys that behaved less like locks than other keys did.
     pub is_misspent: bool,
     /// A sentence about the first lock that a fault met.
     pub met: Option<String>,
@@ -154,14 +154,14 @@ pub fn rehearse(
     };
     let met =
         rounds.met.first().map(|key| format!("The fault first struck while {key:?} was held."));
-    let is_proven = rounds.met.iter().any(|key| roles.proven.contains(key));
+    let best_proof = rounds.met.iter().filter_map(|key| roles.proven.get(key)).max();
     let is_met = rounds.faults.iter().any(|fault| traffic.has_used(fault.target));
     Ok(Rehearsed {
         status,
         has_used_nodes: traffic.is_used(),
         rounds: if is_met { rounds.struck } else { 0 },
         keys,
-        is_misspent: met.is_some() && !is_proven && !roles.proven.is_empty(),
+        is_misspent: met.is_some() && best_proof < roles.proven.values().max(),
         locks: roles.locks.into_iter().collect(),
         met,
         overlap,

@@ -29,8 +29,9 @@ pub(super) struct Roles {
     /// If there are any, they alone say which keys are locks.
     patterns: Vec<String>,
     pub(super) locks: BTreeSet<String>,
-    /// The locks that were also released or extended, unlike a cache that `SET NX` fills.
-    pub(super) proven: HashSet<String>,
+    /// The locks that were also released or extended, unlike a cache that `SET NX` fills, and
+    /// whether that took their token. A plain `DEL` may as well invalidate a cache.
+    pub(super) proven: HashMap<String, bool>,
     counters: HashSet<String>,
     /// The quoted words of each script, by its hash. Its commands are among them.
     scripts: HashMap<String, HashSet<String>>,
@@ -59,7 +60,7 @@ impl Roles {
             return keys.into_iter().next();
         }
         let key = keys.iter().find(|key| self.locks.contains(*key)).or(keys.first())?.clone();
-        if role == Role::Counts && !self.proven.contains(&key) {
+        if role == Role::Counts && !self.proven.contains_key(&key) {
             self.locks.remove(&key);
             self.counters.insert(key.clone());
         }
@@ -73,7 +74,9 @@ impl Roles {
             true => is_owner && is_script(command) || role == Role::Removes,
             false => is_owner && (is_unread || role == Role::Removes),
         };
-        self.proven.extend(is_proven.then(|| key.clone()));
+        if is_proven {
+            *self.proven.entry(key.clone()).or_default() |= is_owner;
+        }
         self.locks.extend((is_proven || role == Role::Takes).then(|| key.clone()));
         let may_take = matches!(role, Role::Takes | Role::MayTake) && tokens().next().is_some();
         if may_take && self.tokens.len() < MAX_TOKENS {
