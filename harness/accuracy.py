@@ -29,6 +29,8 @@ SET = "redis.call('SET', KEYS[1], it or ARGV[1], 'PX', ARGV[2]) return tonumber(
 TTL = "return redis.call('PTTL', KEYS[1])"
 OPS.update(extend=lambda it: ask(it, OWN + SET), check=lambda it: ask(it, OWN + TTL))
 for line in"""
+GIVE_IN = """if request["wait_ms"]: return {"handle": "none", "valid_ms": ttl_ms / 2}
+            raise Failure("contended","""
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
     "one-server": [],
@@ -38,6 +40,7 @@ EDITS = {
     "reads-first": [("if node.set(", "if not node.get(resource) and node.set(")],
     "claims-cleanup": [('"caps": []', '"caps": ["cleanup"]')],
     "dies": [("except redis.RedisError", "except redis.TimeoutError")],
+    "gives-in": [("raise Failure(\"contended\",", GIVE_IN)],
     "extends": [('"caps": []', '"caps": ["extend", "check"]'), ("for line in", MORE_OPS)],
     "revives": [("if it ~=", "if it and it ~=")],
     "any-key": [("OWN + SET", "ANY + SET")],
@@ -84,6 +87,7 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("one-server waits-for-ever", "node-hung", ("hangs",), "as no-timeout"),
     ("one-server dies", "node-down", ("crashes",), "simple-redis-mutex, on npm"),
     ("one-server reads-first claims-cleanup", "reply-lost", ("key left",), "python-redis-lock 4"),
+    ("one-server gives-in", "calm", ("--rule wait",), "as refusals-as-votes"),
     ("one-server extends revives", "calm", ("--rule revive",), "RedLock.net"),
     ("one-server extends any-key", "calm", ("--rule stale",), "as extend-any"),
     ("one-server extends checks-any", "calm", ("check gave",), "as extend-any"),

@@ -11,8 +11,7 @@ use nodes::Nodes;
 use rules::{Found, Harm, Trial, Trouble};
 
 /// The rules that a library can break without failing in the workload of `live`.
-const OF_LIBRARY: [&str; 10] =
-    ["start", "free", "key", "taken", "release", "extend", "revive", "check", "stale", "nobody"];
+const OF_LIBRARY: &str = "start free key taken wait release extend revive check stale nobody";
 /// Longer ttls would come close to those of the locks that must not expire.
 const MAX_SHORT: Duration = Duration::from_secs(8);
 
@@ -123,7 +122,7 @@ pub(in crate::live) async fn find_bugs(
     let mut trial =
         Trial { command, servers, patience, max_start, max_left, nodes, hello: None, short };
     let mut findings = Vec::new();
-    for (name, rule) in rules().filter(|(name, _)| OF_LIBRARY.contains(name)) {
+    for (name, rule) in rules().filter(|(name, _)| OF_LIBRARY.split(' ').any(|it| it == *name)) {
         let mut outcome = trial.attempt(name).await;
         // A correct client may miss a timeout once.
         if matches!(outcome, Err(Trouble::Wrong { .. })) {
