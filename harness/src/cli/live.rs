@@ -370,13 +370,19 @@ pub(crate) fn name(run: &Run) -> String {
 /// Describes the findings, one line for each problem and invariant, because a broken lock repeats
 /// the same violation many times.
 fn lines(run: &Run) -> Vec<String> {
+    // A mistake in the commands or a broken rule names the bug, so nothing may hide it. Only a
+    // crash would repeat its output for each rule.
+    let is_cause = |it: &Finding| {
+        it.invariant == Invariant::LeaseSound
+            || it.invariant != Invariant::Termination && it.story.starts_with("`adapter check")
+    };
     let line = |findings: &[Finding], aside: &str| {
         let mut lines: Vec<(&Finding, usize)> = Vec::new();
         for finding in findings {
             let same = |(other, _): &&mut (&Finding, usize)| {
                 other.problem == finding.problem && other.invariant == finding.invariant
             };
-            match lines.iter_mut().find(same) {
+            match lines.iter_mut().find(same).filter(|_| !is_cause(finding)) {
                 Some((_, more)) => *more += 1,
                 None => lines.push((finding, 0)),
             }

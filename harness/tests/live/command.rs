@@ -63,6 +63,7 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
     assert!(junit.contains("<failure message=\"I"), "{junit}");
     assert!(junit.contains("<testcase name=\"calm\""), "{junit}");
     assert!(text.contains("'s stderr at ") && text.contains(" ms: \"lie "), "{text}");
+    assert!(text.contains("--rule taken") && text.contains("--rule wait"), "{text}");
 
     let artefacts = "target/redlatch-harness/live-calm-liar-1-0x11";
     for file in ["timeline.html", "history.jsonl", "plan.json", "replay.txt"] {

@@ -486,7 +486,7 @@ impl Trial<'_> {
                 || self.nodes.look(&key).map(|it| it.into_iter().filter(is_intact).count());
             let before = intact()?;
             let found = |harm, what| {
-                let seen = format!("{what} the key of another client: compare its token first");
+                let seen = format!("{what} the key of another client: compare the token first");
                 Ok(Found::Unsafe(harm, seen))
             };
             if old.hello.can(Ability::Extend) {
