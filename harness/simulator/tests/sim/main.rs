@@ -4,7 +4,6 @@ mod bugs;
 mod contention;
 mod determinism;
 mod embed;
-mod endpoint;
 mod model;
 mod planted;
 mod shipped;

@@ -1,0 +1,8 @@
+//! Many clients of the shipped protocol in virtual time. Each module has a world for one feature,
+//! with its own faults and planted bugs. Run with `--nocapture` to see the figures.
+
+mod endpoint;
+mod lists;
+mod once;
+mod queues;
+mod semaphore;
