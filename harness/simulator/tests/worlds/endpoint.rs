@@ -6,10 +6,9 @@ use std::time::Duration;
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId, RequestId};
 use redlatch_core::{Config, Event, Instant, Lease, Renewal, Retry, Ttl};
 use redlatch_node::{Node, Value, no_listener, resp};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
 
-const MS: u64 = 1_000_000;
-const EPOCH: u64 = 1_790_000_000_000 * MS;
+use crate::kernel::{Due, EPOCH_MS, Kernel, MS};
+
 /// The first node has its fault during this time.
 const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
 const STEADY: Load =
@@ -84,13 +83,13 @@ enum Route {
     Request(RequestId),
 }
 
-enum Due {
+/// Each event has the number of its endpoint.
+enum Own {
     Call(u64),
     Release(LockId, Lease),
     Command(Route, usize, Vec<Vec<u8>>),
     /// `None` if the node is down.
     Answer(Route, Option<Value>),
-    Timer,
 }
 
 #[derive(Default)]
@@ -106,11 +105,9 @@ struct Run {
 
 struct World {
     load: Load,
-    dice: Dice,
-    /// Each event with the number of its endpoint.
-    schedule: Schedule<(usize, Due)>,
-    /// Each endpoint with its timer, and each node with the time until which it is busy.
-    endpoints: [(Endpoint, u64); 2],
+    kernel: Kernel<Own>,
+    endpoints: [Endpoint; 2],
+    /// Each node with the time until which it is busy.
     nodes: Vec<(Node, u64)>,
     /// Whether each open connection is dead.
     connections: BTreeMap<ConnectionId, bool>,
@@ -124,88 +121,84 @@ impl World {
         let urls: Vec<_> = (0..load.nodes).map(|it| format!("n{it}:1")).collect();
         let mut world = Self {
             load,
-            dice: Dice::new(load.trip),
-            schedule: Schedule::default(),
-            endpoints: [(); 2].map(|()| (Endpoint::new(&urls).expect("nodes"), u64::MAX)),
+            kernel: Kernel::new(load.trip),
+            endpoints: [(); 2].map(|()| Endpoint::new(&urls).expect("nodes")),
             nodes: urls.iter().map(|_| (Node::new(1), 0)).collect(),
             connections: BTreeMap::new(),
             locks: BTreeMap::new(),
             run: Run::default(),
         };
         for call in (0..load.calls).rev() {
-            world.schedule.add(call * load.gap, (call as usize % 2, Due::Call(call)));
+            world.kernel.at(call * load.gap, call as usize % 2, Own::Call(call));
         }
-        while let Some((side, due)) = world.schedule.advance() {
+        while let Some((side, due)) = world.kernel.advance() {
             world.handle(side, due);
             world.drain(side);
         }
-        assert!(world.connections.is_empty() && world.endpoints.iter().all(|it| it.0.is_over()));
+        assert!(world.connections.is_empty() && world.endpoints.iter().all(Endpoint::is_over));
         world.run
     }
 
-    fn handle(&mut self, side: usize, due: Due) {
-        let (at, (endpoint, timer)) = (self.schedule.now(), &mut self.endpoints[side]);
+    fn handle(&mut self, side: usize, due: Due<Own>) {
+        let (at, endpoint) = (self.kernel.now(), &mut self.endpoints[side]);
         let (now, Load { calls, names, .. }) = (Instant::from_nanos(at), self.load);
-        match due {
-            Due::Call(call) => {
+        // Only timers are not events of this world.
+        let Due::Own(event) = due else { return endpoint.handle_timeout(now) };
+        match event {
+            Own::Call(call) => {
                 let (name, wait) =
-                    if names < calls { (self.dice.next() % names, 60) } else { (call, 0) };
+                    if names < calls { (self.kernel.dice.next() % names, 60) } else { (call, 0) };
                 let config = Config::new(endpoint.quorum(), Ttl::from_millis(10_000).expect("ttl"));
                 let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
                 let config = config.with_retry(Retry::within(Duration::from_secs(wait)));
-                let (name, time) = (name.to_string(), Duration::from_nanos(EPOCH + at));
-                let random = [(); 16].map(|()| self.dice.next() as u8);
+                let (name, time) = (name.to_string(), Duration::from_nanos(EPOCH_MS * MS + at));
+                let random = [(); 16].map(|()| self.kernel.dice.next() as u8);
                 let lock = endpoint.acquire(now, &name, config, random, time).expect("a name");
                 self.locks.insert(lock, (name, at));
             }
-            Due::Release(lock, lease) => {
+            Own::Release(lock, lease) => {
                 let name = self.locks[&lock].0.as_bytes();
-                let keys = self.nodes.iter().filter_map(|it| it.0.key((EPOCH + at) / MS, name));
+                let keys = self.nodes.iter().filter_map(|it| it.0.key(self.kernel.wall(), name));
                 let votes = keys.filter(|key| key.token == lease.token).count();
                 let is_held = !endpoint.remaining(now, lock).is_zero();
                 self.run.unbacked += usize::from(is_held && votes < endpoint.quorum().majority());
                 endpoint.release(now, lock);
             }
-            Due::Command(route, node, args) => {
+            Own::Command(route, node, args) => {
                 let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
-                let value = self.nodes[node].0.execute((EPOCH + at) / MS, &args, &mut no_listener);
+                let value = self.nodes[node].0.execute(self.kernel.wall(), &args, &mut no_listener);
                 let is_ordered = side == 0 && self.load.fault != Some(Fault::WrongLock);
                 let trip = self.load.trip;
-                let delay = if is_ordered { trip / 2 } else { self.dice.between(0, trip) };
-                self.schedule.add(at + delay, (side, Due::Answer(route, Some(value))));
+                let delay = if is_ordered { trip / 2 } else { self.kernel.dice.between(0, trip) };
+                self.kernel.at(at + delay, side, Own::Answer(route, Some(value)));
             }
-            Due::Answer(Route::Stream(id), None) => endpoint.handle_closed(now, id, "refused"),
-            Due::Answer(Route::Stream(id), Some(it)) => {
+            Own::Answer(Route::Stream(id), None) => endpoint.handle_closed(now, id, "refused"),
+            Own::Answer(Route::Stream(id), Some(it)) => {
                 endpoint.handle_bytes(now, id, &it.encode())
             }
-            Due::Answer(Route::Request(id), Some(Value::Array(items))) => {
+            Own::Answer(Route::Request(id), Some(Value::Array(items))) => {
                 let integer = |item| if let Value::Int(it) = item { it } else { panic!() };
                 endpoint.handle_reply(now, id, &items.into_iter().map(integer).collect::<Vec<_>>());
             }
-            Due::Answer(Route::Request(id), _) => endpoint.handle_error(now, id, "refused"),
-            Due::Timer if *timer == at => {
-                *timer = u64::MAX;
-                endpoint.handle_timeout(now);
-            }
-            Due::Timer => {}
+            Own::Answer(Route::Request(id), _) => endpoint.handle_error(now, id, "refused"),
         }
     }
 
     fn drain(&mut self, side: usize) {
-        let at = self.schedule.now();
-        while let Some((lock, event)) = self.endpoints[side].0.poll_event() {
+        let at = self.kernel.now();
+        while let Some((lock, event)) = self.endpoints[side].poll_event() {
             if let Event::Granted(lease) = event {
-                self.schedule.add(at + self.load.hold, (side, Due::Release(lock, lease)));
+                self.kernel.at(at + self.load.hold, side, Own::Release(lock, lease));
             } else if let Event::Failed { .. } | Event::Lost { .. } = event {
                 self.run.failed.push(at);
-                self.endpoints[side].0.release(Instant::from_nanos(at), lock);
+                self.endpoints[side].release(Instant::from_nanos(at), lock);
             }
             self.run.slowest = self.run.slowest.max(at - self.locks[&lock].1);
         }
-        while let Some(request) = self.endpoints[1].0.poll_request() {
+        while let Some(request) = self.endpoints[1].poll_request() {
             self.send(1, Route::Request(request.id), request.node, request.args);
         }
-        while let Some(action) = self.endpoints[0].0.poll_action() {
+        while let Some(action) = self.endpoints[0].poll_action() {
             match action {
                 Action::Connect(id, _) => assert_eq!(self.connections.insert(id, false), None),
                 Action::Close(id) => assert_ne!(self.connections.remove(&id), None),
@@ -216,15 +209,11 @@ impl World {
             }
         }
         self.run.most_connections = self.run.most_connections.max(self.connections.len());
-        let (endpoint, timer) = &mut self.endpoints[side];
-        if let Some(due) = endpoint.poll_timeout().map(Instant::as_nanos).filter(|it| it < timer) {
-            *timer = due.max(at);
-            self.schedule.add(due, (side, Due::Timer));
-        }
+        self.kernel.set_timer(side, self.endpoints[side].poll_timeout());
     }
 
     fn send(&mut self, side: usize, route: Route, node: usize, args: Vec<Vec<u8>>) {
-        let at = self.schedule.now() + self.load.trip / 2;
+        let at = self.kernel.now() + self.load.trip / 2;
         let fault = self.load.fault.filter(|_| node == 0 && FAULT.contains(&at));
         let mut is_lost = fault == Some(Fault::Partition);
         if let Route::Stream(id) = route {
@@ -232,12 +221,12 @@ impl World {
             self.connections.insert(id, is_lost);
         }
         if fault == Some(Fault::Down) {
-            self.schedule.add(at + self.load.trip / 2, (side, Due::Answer(route, None)));
+            self.kernel.at(at + self.load.trip / 2, side, Own::Answer(route, None));
         } else if !is_lost {
             // A node runs 15,000 commands a second.
             let (busy, hangs) = (&mut self.nodes[node].1, fault == Some(Fault::Hang));
             *busy = if hangs { FAULT.end } else { at }.max(*busy) + MS / 15;
-            self.schedule.add(*busy, (side, Due::Command(route, node, args)));
+            self.kernel.at(*busy, side, Own::Command(route, node, args));
         }
     }
 }

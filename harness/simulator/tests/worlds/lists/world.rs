@@ -7,10 +7,10 @@ use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet, Op,
     QueuePosition, Quorum, Reply, Retry, Session, Ttl, lists::same_server,
 };
-use redlatch_node::{Cell, Nonce, Notified, Readers};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
+use redlatch_node::no_listener;
 
-const MS: u64 = 1_000_000;
+use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_answer};
+
 /// Five servers, and database 1 of the first two.
 const NODES: &str = "ABCDEab";
 
@@ -110,8 +110,7 @@ impl Scenario {
             scenario: self,
             figures,
             bug,
-            dice: Dice::new(seed),
-            schedule: Schedule::default(),
+            kernel: Kernel::new(seed),
             nodes: Default::default(),
             clients: Vec::new(),
             calls: Vec::new(),
@@ -124,10 +123,11 @@ impl Scenario {
         }
         let every = self.faults_every_ms * MS;
         for period in (0..self.seconds * 1_000 * MS / every).filter(|_| !self.faults.is_empty()) {
-            let at = period * every + world.dice.between(0, every);
-            world.schedule.add(at, (0, Due::Fault(world.dice.pick(self.faults))));
+            let at = period * every + world.kernel.dice.between(0, every);
+            let fault = world.kernel.dice.pick(self.faults);
+            world.kernel.at(at, 0, Own::Fault(fault));
         }
-        while let Some((number, due)) = world.schedule.advance() {
+        while let Some((number, due)) = world.kernel.advance() {
             world.handle(number, due);
         }
         assert!(world.open.is_empty(), "seed {seed}: acquires never ended");
@@ -138,23 +138,19 @@ impl Scenario {
     }
 }
 
-enum Due {
+enum Own {
     /// A client, whose number comes in place of a call's, acquires.
     Begin,
     Fault(Fault),
-    Command(Command),
-    Answer(CommandId, Reply, Hints),
     /// The node has missed a deadline.
     Silence(NodeId),
-    Notification(NodeId),
-    Timer,
     Done,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Node {
-    cell: Cell<16>,
-    backup: Cell<16>,
+struct Server {
+    data: Node,
+    backup: Node,
     down_until: u64,
     hangs_until: u64,
     repeats: bool,
@@ -168,17 +164,13 @@ struct Client {
     silent: NodeSet,
     /// Nodes that have shown another digest. Only a planted bug looks at them.
     suspects: NodeSet,
-    /// When the latest message to and from each node arrives: connections keep their order.
-    arrivals: [[u64; 2]; 4],
 }
 
 /// One acquire, the work under the lock, and the release.
 struct Call {
     client: usize,
-    nonce: Nonce,
     session: Session,
     began: u64,
-    timer: u64,
     is_contended: bool,
     was_granted: bool,
     /// Its process has died before it could release on this node.
@@ -189,10 +181,8 @@ struct World<'a> {
     scenario: &'a Scenario,
     figures: &'a mut Figures,
     bug: Option<Bug>,
-    dice: Dice,
-    /// Each event with the number of its call.
-    schedule: Schedule<(usize, Due)>,
-    nodes: [Node; NODES.len()],
+    kernel: Kernel<Own>,
+    nodes: [Server; NODES.len()],
     clients: Vec<Client>,
     calls: Vec<Call>,
     /// The calls that acquire or hold.
@@ -213,23 +203,17 @@ impl World<'_> {
         (all, all - count(&|it| it.was_granted), count(&|it| is_cron || it.is_contended))
     }
 
-    fn handle(&mut self, number: usize, due: Due) {
+    fn handle(&mut self, number: usize, due: Due<Own>) {
         match due {
-            Due::Begin => self.acquire(number),
-            Due::Fault(fault) => self.inject(fault),
             Due::Command(command) => self.run_command(number, command),
-            Due::Answer(id, reply, hints) => self.answer(number, id, reply, hints),
-            Due::Silence(node) => self.clients[self.calls[number].client].silent.insert(node),
-            Due::Notification(node) => {
-                self.input(number, |session, _, now| session.handle_notification(now, node));
+            Due::Input(Input::Answer(id, reply, hints)) => self.answer(number, id, reply, hints),
+            Due::Input(it) => self.input(number, |session, list, now| it.apply(session, list, now)),
+            Due::Own(Own::Begin) => self.acquire(number),
+            Due::Own(Own::Fault(fault)) => self.inject(fault),
+            Due::Own(Own::Silence(node)) => {
+                self.clients[self.calls[number].client].silent.insert(node)
             }
-            Due::Timer if self.calls[number].timer == self.schedule.now() => {
-                self.calls[number].timer = u64::MAX;
-                self.input(number, |session, _, now| session.handle_timeout(now));
-            }
-            // An earlier timer has replaced it.
-            Due::Timer => {}
-            Due::Done => self.finish(number),
+            Due::Own(Own::Done) => self.finish(number),
         }
     }
 
@@ -260,27 +244,27 @@ impl World<'_> {
             (_, Kind::Process) => list.with_first_wait(Duration::from_millis(200)),
             (_, Kind::Service) => list,
         };
-        let mut id = self.dice.next().to_be_bytes();
+        let mut id = self.kernel.dice.next().to_be_bytes();
         list.mark(&mut id);
         let (silent, suspects) = (NodeSet::EMPTY, NodeSet::EMPTY);
-        self.clients.push(Client { group, list, id, silent, suspects, arrivals: [[0; 2]; 4] });
+        self.clients.push(Client { group, list, id, silent, suspects });
         self.clients.len() - 1
     }
 
     fn pause(&mut self, client: usize) {
-        let (now, pause) = (self.schedule.now(), self.scenario.pause_ms * MS);
+        let (now, pause) = (self.kernel.now(), self.scenario.pause_ms * MS);
         let at = match self.scenario.is_cron {
-            true => (now + 1).next_multiple_of(pause) + self.dice.between(0, 20 * MS),
-            false => now + self.dice.between(0, 2 * pause),
+            true => (now + 1).next_multiple_of(pause) + self.kernel.dice.between(0, 20 * MS),
+            false => now + self.kernel.dice.between(0, 2 * pause),
         };
         if at < self.scenario.seconds * 1_000 * MS {
-            self.schedule.add(at, (client, Due::Begin));
+            self.kernel.at(at, client, Own::Begin);
         }
     }
 
     fn acquire(&mut self, client: usize) {
         let Scenario { groups, ttl_ms, wait_ms, .. } = *self.scenario;
-        let (began, group) = (self.schedule.now(), self.clients[client].group);
+        let (began, group) = (self.kernel.now(), self.clients[client].group);
         let kind = self.kind(group);
         let client = if kind == Kind::Service { client } else { self.add_client(group) };
         let quorum = Quorum::of(groups[group].nodes.len()).expect("1 to 4 nodes");
@@ -290,15 +274,13 @@ impl World<'_> {
         let mut session = Session::new(config.expect("a long ttl").with_retry(retry));
         let listens = kind != Kind::Request && !wait.is_zero();
         session.set_queue_position(listens.then(|| QueuePosition::since_millis(began / MS + 1)));
-        let mut nonce = u128::from(self.dice.next()).to_be_bytes();
+        let mut nonce = u128::from(self.kernel.dice.next()).to_be_bytes();
         nonce[..8].copy_from_slice(&self.clients[client].id);
         let number = self.calls.len();
         self.calls.push(Call {
             client,
-            nonce,
             session,
             began,
-            timer: u64::MAX,
             is_contended: false,
             was_granted: false,
             died_before: None,
@@ -339,21 +321,15 @@ impl World<'_> {
         let ignores_suspects = self.bug == Some(Bug::SuspectsNotAwaited);
         let ignored = if ignores_suspects { client.suspects } else { NodeSet::EMPTY };
         call.session.set_silent(client.silent.union(ignored));
-        input(&mut call.session, &mut client.list, Instant::from_nanos(self.schedule.now()));
+        input(&mut call.session, &mut client.list, self.kernel.instant());
         self.figures.warnings += u64::from(client.list.poll_warning().is_some());
-        while let Some(command) = self.calls[number].session.poll_command() {
-            if self.calls[number].died_before != Some(command.id.node().index()) {
-                self.send(number, command.id.node(), Due::Command(command));
+        while let Some(output) = self.kernel.poll(number, &mut self.calls[number].session) {
+            match output {
+                Output::Command(it)
+                    if self.calls[number].died_before == Some(it.id.node().index()) => {}
+                Output::Command(it) => self.send(number, it.id.node(), Due::Command(it)),
+                Output::Event(event) => self.report(number, event),
             }
-        }
-        while let Some(event) = self.calls[number].session.poll_event() {
-            self.report(number, event);
-        }
-        let call = &mut self.calls[number];
-        let timeout = call.session.poll_timeout().map(Instant::as_nanos);
-        if let Some(at) = timeout.filter(|at| *at < call.timer) {
-            call.timer = at.max(self.schedule.now());
-            self.schedule.add(at, (number, Due::Timer));
         }
     }
 
@@ -369,8 +345,8 @@ impl World<'_> {
                 }
                 self.calls[number].was_granted = true;
                 let hold = self.scenario.hold_ms * MS;
-                let end = self.schedule.now() + self.dice.between(hold / 2, hold * 3 / 2);
-                self.schedule.add(end, (number, Due::Done));
+                let work = self.kernel.dice.between(hold / 2, hold * 3 / 2);
+                self.kernel.after(work, number, Own::Done);
             }
             Event::Retrying { cause, tally, .. } | Event::Failed { cause, tally } => {
                 let majority = self.calls[number].session.config().quorum().majority();
@@ -407,7 +383,7 @@ impl World<'_> {
         let Some(place) = self.open.iter().position(|it| *it == number) else { return };
         self.open.swap_remove(place);
         if self.calls[number].was_granted && std::mem::take(&mut self.next_holder_dies) {
-            self.calls[number].died_before = Some(self.dice.between(0, 2) as usize);
+            self.calls[number].died_before = Some(self.kernel.dice.between(0, 2) as usize);
         }
         // There is nothing to release after a failure or a loss.
         self.input(number, |session, _, now| session.release(now).unwrap_or(()));
@@ -430,65 +406,50 @@ impl World<'_> {
     // The network and the nodes.
 
     /// Sends a message, which takes half a round trip, give or take 40 %. A few are late.
-    fn send(&mut self, number: usize, node: NodeId, due: Due) {
-        let client = &mut self.clients[self.calls[number].client];
-        let round_trip = self.scenario.groups[client.group].round_trips_ms[node.index()] * MS;
-        let delay = self.dice.between(round_trip * 3 / 10, round_trip * 7 / 10);
-        let delay = delay + if self.dice.chance(1) { 50 * MS } else { 0 };
-        let at = &mut client.arrivals[node.index()][usize::from(matches!(due, Due::Command(_)))];
-        *at = (*at).max(self.schedule.now() + delay);
-        self.schedule.add(*at, (number, due));
+    fn send(&mut self, number: usize, node: NodeId, due: Due<Own>) {
+        let round_trip = self.scenario.groups[self.group(number)].round_trips_ms[node.index()] * MS;
+        let delay = self.kernel.dice.between(round_trip * 3 / 10, round_trip * 7 / 10);
+        let delay = delay + if self.kernel.dice.chance(1) { 50 * MS } else { 0 };
+        self.kernel.send(Some((self.calls[number].client, node)), delay, number, due);
     }
 
     fn run_command(&mut self, number: usize, command: Command) {
-        let (now, Command { id, op, deadline }) = (self.schedule.now(), command);
+        let (now, Command { id, op, deadline }) = (self.kernel.now(), command);
         let letter = self.scenario.groups[self.group(number)].nodes.as_bytes()[id.node().index()];
         let node = &mut self.nodes[NODES.find(char::from(letter)).expect("a node")];
         if now < node.hangs_until {
             if deadline.as_nanos() < node.hangs_until {
-                self.schedule.add(deadline.as_nanos(), (number, Due::Silence(id.node())));
+                self.kernel.at(deadline.as_nanos(), number, Own::Silence(id.node()));
             }
-            return self.schedule.add(node.hangs_until, (number, Due::Command(command)));
+            return self.kernel.send(None, node.hangs_until - now, number, Due::Command(command));
         }
-        let mut hints = Hints::default();
         if now < node.down_until {
-            return self.send(number, id.node(), Due::Answer(id, Reply::Unknown, hints));
+            return self.send(number, id.node(), no_answer(id));
         }
-        let (wall, is_acquire) = (now / MS + 1, matches!(op, Op::Acquire { .. }));
-        if is_acquire && std::mem::take(&mut node.repeats) {
-            node.cell.apply(wall, &op, &mut redlatch_node::no_listener);
+        let wall = now / MS + 1;
+        if matches!(op, Op::Acquire { .. }) && std::mem::take(&mut node.repeats) {
+            node.data.cell.apply(wall, &op, &mut no_listener);
         }
-        let (owner, mut waiter) = (node.cell.owner(wall), None);
-        let reply = node.cell.apply(wall, &op, &mut |nonce| {
-            waiter = self.calls.iter().rposition(|call| call.nonce == *nonce);
-            Notified::Delivered
-        });
-        hints.standing = Readers::<0>::default().standing(&node.cell, wall, &op);
-        if let Some(owner) = owner.filter(|_| is_acquire) {
-            hints.node_millis = Some(wall);
-            let head = owner.nonce().first_chunk().copied().map(u32::from_be_bytes);
-            hints.holder = head.filter(|_| matches!(reply, Reply::Rejected { .. }));
-            hints.may_have_had_token = owner == op.token();
-        }
-        if let Some(waiter) = waiter {
+        let (answer, notified) = self.kernel.execute(&mut node.data, wall, id, &op);
+        for waiter in notified {
             // The waiter may have the node at another place of its list.
             let place = self.scenario.groups[self.group(waiter)].nodes.find(char::from(letter));
             let node = place.and_then(NodeId::new).expect("it has joined this node's queue");
-            self.send(waiter, node, Due::Notification(node));
+            self.send(waiter, node, Due::Input(Input::Notification(node)));
         }
-        self.send(number, id.node(), Due::Answer(id, reply, hints));
+        self.send(number, id.node(), answer);
     }
 
     fn inject(&mut self, fault: Fault) {
-        let until = self.schedule.now() + self.dice.between(0, 1_000 * MS);
-        let node = &mut self.nodes[self.dice.between(0, 2) as usize];
+        let until = self.kernel.now() + self.kernel.dice.between(0, 1_000 * MS);
+        let node = &mut self.nodes[self.kernel.dice.between(0, 2) as usize];
         match fault {
-            Fault::Restart => (node.cell, node.down_until) = (Cell::default(), until),
-            Fault::Restore => (node.cell, node.down_until) = (node.backup, until),
+            Fault::Restart => (node.data, node.down_until) = (Node::default(), until),
+            Fault::Restore => (node.data, node.down_until) = (node.backup, until),
             Fault::Hang => node.hangs_until = node.hangs_until.max(until),
             Fault::StaleKey => self.next_holder_dies = true,
             Fault::Repeat => node.repeats = true,
         }
-        self.nodes.iter_mut().for_each(|node| node.backup = node.cell);
+        self.nodes.iter_mut().for_each(|node| node.backup = node.data);
     }
 }

@@ -1,6 +1,5 @@
 //! A job that runs once, in virtual time. Two invariants hold in every run: no replica skips the
-//! job unless another has won it, and the job is finished at most once. Run with `--nocapture` to
-//! see the figures.
+//! job unless another has won it, and the job is finished at most once.
 //!
 //! Left out: fences, the restart guard, and nodes that lose their data.
 

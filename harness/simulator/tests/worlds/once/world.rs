@@ -9,17 +9,15 @@ use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, MARK, Wire};
 use redlatch_core::{
-    Cause, Command, Config, Event, Instant, NodeId, Quorum, Renewal, Reply, Session, Token, Ttl,
+    Cause, Command, CommandId, Config, Event, Instant, NodeId, Quorum, Renewal, Reply, Session,
+    Token, Ttl,
 };
 use redlatch_node::{Key, Node, Value, no_listener};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
 
-pub(crate) const MS: u64 = 1_000_000;
-const EPOCH_MS: u64 = 1_790_000_000_000;
+use crate::kernel::{Due, EPOCH_MS, Kernel, MS, Output};
+
 pub(crate) const KEEP: Duration = Duration::from_secs(3_600);
 const NAME: &[u8] = b"job@1";
-/// A run that needs more events spins.
-const MAX_EVENTS: usize = 1_000_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
@@ -120,8 +118,7 @@ impl Scenario {
         let mut world = World {
             scenario: self,
             quorum: Quorum::of(self.nodes).expect("1 to 16 nodes"),
-            dice: Dice::new(seed),
-            schedule: Schedule::default(),
+            kernel: Kernel::new(seed),
             nodes: (1..=self.nodes as u64).map(Node::new).collect(),
             replicas: Vec::new(),
             sessions: Vec::new(),
@@ -146,7 +143,7 @@ impl Scenario {
             let at = if replica == 0 {
                 0
             } else {
-                self.late_ms * MS + world.dice.between(0, self.spread_ms * MS)
+                self.late_ms * MS + world.kernel.dice.between(0, self.spread_ms * MS)
             };
             let (now, wait) = (Instant::from_nanos(at), wait.map(Duration::from_millis));
             let contest = Contest::new(now, world.quorum, self.keep, wait, true);
@@ -158,13 +155,17 @@ impl Scenario {
                 won: None,
                 mark: None,
             });
-            world.schedule.add(at, (replica, Due::Step(0)));
+            world.kernel.at(at, replica, Own::Step(0));
         }
-        for _ in 0..MAX_EVENTS {
-            let Some((replica, due)) = world.schedule.advance() else { return world.end() };
-            world.handle(replica, due);
+        while let Some((number, due)) = world.kernel.advance() {
+            match due {
+                Due::Command(command) => world.run_command(number, command),
+                // Only timers: this world has no notifications, and its replies have no hints.
+                Due::Input(_) => world.input(number, Session::handle_timeout),
+                Due::Own(event) => world.handle(number, event),
+            }
         }
-        panic!("seed {seed}: a replica spins");
+        world.end()
     }
 }
 
@@ -187,9 +188,9 @@ impl Replica {
 
 /// One lock of a replica.
 struct Hold {
+    replica: usize,
     session: Session,
     stage: Stage,
-    timer: u64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -200,16 +201,15 @@ enum Stage {
     Over,
 }
 
-enum Due {
+/// These events have the number of a replica.
+enum Own {
     /// The look with this number is over.
     Step(u64),
     Attempt,
     Look(NodeId, u64),
     Sighting(NodeId, u64, Value),
     /// For the session with this number.
-    Command(usize, Command),
-    Answer(usize, Command, Option<Value>),
-    Timer(usize),
+    Reply(usize, CommandId, Reply),
     Extend(usize),
     Worked(usize),
     /// The latest round of the mark has had its time.
@@ -225,9 +225,7 @@ enum Due {
 struct World {
     scenario: Scenario,
     quorum: Quorum,
-    dice: Dice,
-    /// Each event with the number of its replica.
-    schedule: Schedule<(usize, Due)>,
+    kernel: Kernel<Own>,
     nodes: Vec<Node>,
     replicas: Vec<Replica>,
     sessions: Vec<Hold>,
@@ -237,19 +235,18 @@ struct World {
 }
 
 impl World {
-    fn handle(&mut self, replica: usize, due: Due) {
-        let now = Instant::from_nanos(self.schedule.now());
-        match due {
-            Due::Step(look) if look == self.replicas[replica].look => self.step(replica),
-            Due::Attempt => self.attempt(replica),
-            Due::Look(node, look) => {
+    fn handle(&mut self, replica: usize, event: Own) {
+        match event {
+            Own::Step(look) if look == self.replicas[replica].look => self.step(replica),
+            Own::Attempt => self.attempt(replica),
+            Own::Look(node, look) => {
                 let mut buffer = [0; 256];
                 let args = wire().encode_look(false, &mut buffer).expect("a command");
                 if let Some(value) = self.execute(replica, node, args.as_slice()) {
-                    self.send(replica, node, Due::Sighting(node, look, value));
+                    self.send(replica, node, Own::Sighting(node, look, value));
                 }
             }
-            Due::Sighting(node, look, value) if look == self.replicas[replica].look => {
+            Own::Sighting(node, look, value) if look == self.replicas[replica].look => {
                 let sighting = lend(&value, Sighting::of).expect("an answer to a look");
                 let contest = &mut self.replicas[replica].contest;
                 let is_credulous = self.scenario.bug == Some(Bug::OneNodeIsEvidence);
@@ -259,63 +256,43 @@ impl World {
                     self.step(replica);
                 }
             }
-            Due::Command(hold, command) => {
-                let mut buffer = [0; 512];
-                let args = wire().encode(&command.op, Form::Sha1, &mut buffer).expect("a command");
-                let value = self.execute(replica, command.id.node(), args.as_slice());
-                self.send(replica, command.id.node(), Due::Answer(hold, command, value));
+            Own::Reply(hold, id, reply) => {
+                self.input(hold, |it, now| it.handle_reply(now, id, reply))
             }
-            Due::Answer(hold, Command { id, op, .. }, value) => {
-                let answer = value.map(|value| lend(&value, |value| wire().decode(&op, value)));
-                let reply = if let Some(Answer::Reply(it)) = answer { it } else { Reply::Unknown };
-                self.sessions[hold].session.handle_reply(now, id, reply);
-                self.drive(replica, hold);
-            }
-            Due::Timer(hold) if self.sessions[hold].timer == now.as_nanos() => {
-                self.sessions[hold].timer = u64::MAX;
-                self.sessions[hold].session.handle_timeout(now);
-                self.drive(replica, hold);
-            }
-            Due::Extend(hold) => {
-                // A loss is reported as an event.
-                let _not_held = self.sessions[hold].session.extend(now);
-                self.drive(replica, hold);
-            }
-            Due::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
+            // A loss is reported as an event.
+            Own::Extend(hold) => self.input(hold, |session, now| _ = session.extend(now)),
+            Own::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
                 self.finish(replica, hold)
             }
-            Due::MarkRound => {
+            Own::MarkRound => {
                 self.fill(replica, self.scenario.bug != Some(Bug::FillsAfterMajority));
-                self.schedule.add(now.as_nanos() + 200 * MS, (replica, Due::NextMark));
+                self.kernel.after(200 * MS, replica, Own::NextMark);
             }
-            Due::NextMark => self.mark(replica),
-            Due::Fill(node, ttl_ms) => {
+            Own::NextMark => self.mark(replica),
+            Own::Fill(node, ttl_ms) => {
                 let (mark, ttl) = (self.replicas[replica].mark().1.done(), ttl_ms.to_string());
                 let args = [b"SET", NAME, &mark.to_hex(), b"NX", b"PX", ttl.as_bytes()];
                 if self.execute(replica, node, &args) == Some(Value::Status("OK")) {
-                    self.send(replica, node, Due::Marked(node, true));
+                    self.send(replica, node, Own::Marked(node, true));
                 }
             }
-            Due::SendMark(node, ttl_ms) => self.send(replica, node, Due::Mark(node, ttl_ms)),
-            Due::Mark(node, ttl_ms) => {
+            Own::SendMark(node, ttl_ms) => self.send(replica, node, Own::Mark(node, ttl_ms)),
+            Own::Mark(node, ttl_ms) => {
                 let (token, ttl) = (self.replicas[replica].mark().1.to_hex(), ttl_ms.to_string());
                 let args = [b"EVALSHA", MARK.sha1.as_bytes(), b"1", NAME, &token, ttl.as_bytes()];
                 if self.scenario.bug == Some(Bug::FillsInScript) {
-                    self.handle(replica, Due::Fill(node, ttl_ms));
+                    self.handle(replica, Own::Fill(node, ttl_ms));
                 }
                 if let Some(value) = self.execute(replica, node, &args) {
-                    self.send(
-                        replica,
-                        node,
-                        Due::Marked(node, lend(&value, Replacement::is_accepted)),
-                    );
+                    let is_stored = lend(&value, Replacement::is_accepted);
+                    self.send(replica, node, Own::Marked(node, is_stored));
                 }
             }
-            Due::Marked(node, is_stored) => {
+            Own::Marked(node, is_stored) => {
                 self.replicas[replica].mark().0.handle_answer(node, is_stored);
                 self.fill(replica, false);
             }
-            Due::Step(_) | Due::Sighting(..) | Due::Timer(_) | Due::Worked(_) => {}
+            Own::Step(_) | Own::Sighting(..) | Own::Worked(_) => {}
         }
     }
 
@@ -332,20 +309,18 @@ impl World {
     // The loop of a driver.
 
     fn step(&mut self, replica: usize) {
-        let (now, random) = (self.schedule.now(), self.dice.next() as u8);
+        let (now, random) = (self.kernel.now(), self.kernel.dice.next() as u8);
         let Replica { contest, look, .. } = &mut self.replicas[replica];
         *look += 1;
         let look = *look;
         match contest.next(Instant::from_nanos(now), random) {
-            Step::Attempt { after } => {
-                self.schedule.add(now + nanos(after), (replica, Due::Attempt))
-            }
+            Step::Attempt { after } => self.kernel.at(now + nanos(after), replica, Own::Attempt),
             Step::Look { after, nodes } => {
                 let mut end = now + nanos(after);
                 for node in nodes {
                     let at = self.arrival(now + nanos(after));
                     self.count(replica);
-                    self.schedule.add(at, (replica, Due::Look(node, look)));
+                    self.kernel.at(at, replica, Own::Look(node, look));
                     // A driver goes on when all have answered, or after a second.
                     let may_hang = matches!(
                         self.scenario.fault,
@@ -354,7 +329,7 @@ impl World {
                     end = end
                         .max(at + if may_hang { 1_000 } else { self.scenario.round_trip_ms } * MS);
                 }
-                self.schedule.add(end, (replica, Due::Step(look)));
+                self.kernel.at(end, replica, Own::Step(look));
             }
             Step::Done => self.skip(replica, End::Done),
             Step::Running => self.skip(replica, End::Running),
@@ -366,38 +341,41 @@ impl World {
         let config = self.config();
         let has_claim = self.scenario.bug != Some(Bug::NoClaim);
         let mut session = Session::new(if has_claim { once::claim(config) } else { config });
-        let (now, nonce) = (Instant::from_nanos(self.schedule.now()), u128::from(self.dice.next()));
+        let (now, nonce) = (self.kernel.instant(), u128::from(self.kernel.dice.next()));
         session.set_max_commands(MAX_REQUESTS - self.replicas[replica].contest.spent_requests());
         session.acquire(now, nonce.to_be_bytes(), None).expect("a new session is idle");
         self.begin(replica, session, Stage::Claiming);
     }
 
     fn begin(&mut self, replica: usize, session: Session, stage: Stage) {
-        self.sessions.push(Hold { session, stage, timer: u64::MAX });
-        self.drive(replica, self.sessions.len() - 1);
+        self.sessions.push(Hold { replica, session, stage });
+        self.drive(self.sessions.len() - 1);
     }
 
-    fn drive(&mut self, replica: usize, hold: usize) {
-        loop {
-            while let Some(command) = self.sessions[hold].session.poll_command() {
-                self.count(replica);
-                self.send(replica, command.id.node(), Due::Command(hold, command));
-            }
-            if self.is_frozen(replica) {
-                return;
-            }
-            let Some(event) = self.sessions[hold].session.poll_event() else { break };
-            self.report(replica, hold, event);
+    /// A frozen replica gets no inputs.
+    fn input(&mut self, hold: usize, input: impl FnOnce(&mut Session, Instant)) {
+        let Hold { replica, session, .. } = &mut self.sessions[hold];
+        if *replica > 0 || self.scenario.fault != Some(Fault::Frozen) {
+            input(session, self.kernel.instant());
+            self.drive(hold);
         }
-        let Hold { session, timer, .. } = &mut self.sessions[hold];
-        if let Some(at) = session.poll_timeout().map(Instant::as_nanos).filter(|at| at < timer) {
-            *timer = at.max(self.schedule.now());
-            self.schedule.add(*timer, (replica, Due::Timer(hold)));
+    }
+
+    fn drive(&mut self, hold: usize) {
+        let replica = self.sessions[hold].replica;
+        while let Some(output) = self.kernel.poll(hold, &mut self.sessions[hold].session) {
+            match output {
+                Output::Command(command) => {
+                    self.count(replica);
+                    self.transmit(hold, command.id.node(), Due::Command(command));
+                }
+                Output::Event(event) => self.report(replica, hold, event),
+            }
         }
     }
 
     fn report(&mut self, replica: usize, hold: usize, event: Event) {
-        let (now, config) = (Instant::from_nanos(self.schedule.now()), self.config());
+        let (now, config) = (self.kernel.instant(), self.config());
         let Hold { session, stage, .. } = &mut self.sessions[hold];
         match (*stage, event) {
             (Stage::Claiming, Event::Granted(_)) => {
@@ -424,14 +402,13 @@ impl World {
             }
             (Stage::Prolonging, Event::Extended(_)) => {
                 *stage = Stage::Working;
-                let work = self.dice.between(0, 2_000 * MS);
-                self.schedule.add(now.as_nanos() + work, (replica, Due::Worked(hold)));
+                let work = self.kernel.dice.between(0, 2_000 * MS);
+                self.kernel.after(work, replica, Own::Worked(hold));
             }
             (Stage::Prolonging, Event::AtRisk { lease, .. })
                 if lease.valid_until > now.saturating_add(once::LAST_EXTENSION) =>
             {
-                self.schedule
-                    .add(now.as_nanos() + nanos(once::PAUSE), (replica, Due::Extend(hold)));
+                self.kernel.after(nanos(once::PAUSE), replica, Own::Extend(hold));
             }
             (Stage::Prolonging, Event::AtRisk { .. })
             | (Stage::Prolonging | Stage::Working, Event::Lost { .. }) => {
@@ -448,7 +425,7 @@ impl World {
         } else if self.scenario.bug == Some(Bug::ForgetsRun) {
             self.release(replica, hold, End::Ran);
         } else {
-            let now = Instant::from_nanos(self.schedule.now());
+            let now = self.kernel.instant();
             let lease = self.sessions[hold].session.hand_over(now).expect("it was not lost");
             let validity = lease.valid_until.saturating_duration_since(now);
             self.replicas[replica].mark =
@@ -460,25 +437,25 @@ impl World {
             self.outcome.ends.push(End::Ran);
             self.mark(replica);
         }
-        self.drive(replica, hold);
+        self.drive(hold);
     }
 
     fn mark(&mut self, replica: usize) {
-        let now = self.schedule.now();
+        let now = self.kernel.now();
         let elapsed = Duration::from_nanos(now - self.finished_at.unwrap_or(now));
         let Ok(round) = self.replicas[replica].mark().0.next(elapsed, false) else { return };
         let at = now + nanos(round.after);
         for node in round.nodes {
             self.count(replica);
-            self.schedule.add(at, (replica, Due::SendMark(node, round.ttl_ms)));
+            self.kernel.at(at, replica, Own::SendMark(node, round.ttl_ms));
         }
         if self.scenario.bug != Some(Bug::MarksOnce) {
-            self.schedule.add(at + 1_000 * MS, (replica, Due::MarkRound));
+            self.kernel.at(at + 1_000 * MS, replica, Own::MarkRound);
         }
     }
 
     fn fill(&mut self, replica: usize, is_round_over: bool) {
-        let elapsed = Duration::from_nanos(self.schedule.now() - self.finished_at.unwrap_or(0));
+        let elapsed = Duration::from_nanos(self.kernel.now() - self.finished_at.unwrap_or(0));
         let (marking, _) = self.replicas[replica].mark();
         let MarkRound { mut nodes, ttl_ms, .. } = marking.take_fills(elapsed, is_round_over);
         if self.scenario.bug == Some(Bug::FillsAtOnce) {
@@ -486,12 +463,12 @@ impl World {
         }
         for node in nodes {
             self.count(replica);
-            self.send(replica, node, Due::Fill(node, ttl_ms));
+            self.send(replica, node, Own::Fill(node, ttl_ms));
         }
     }
 
     fn release(&mut self, replica: usize, hold: usize, end: End) {
-        let now = self.schedule.now();
+        let now = self.kernel.now();
         self.sessions[hold].stage = Stage::Over;
         let _lost = self.sessions[hold].session.release(Instant::from_nanos(now));
         if let Some((_, until)) = &mut self.replicas[replica].won {
@@ -524,48 +501,56 @@ impl World {
 
     // The network and the nodes.
 
-    fn is_frozen(&self, replica: usize) -> bool {
-        replica == 0 && self.scenario.fault == Some(Fault::Frozen)
-    }
-
     fn count(&mut self, replica: usize) {
         self.replicas[replica].requests += 1;
         self.outcome.max_requests = self.outcome.max_requests.max(self.replicas[replica].requests);
     }
 
     fn arrival(&mut self, sent: u64) -> u64 {
-        let round_trip = self.scenario.round_trip_ms * MS;
-        let at = sent + self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100);
+        let at = sent + self.kernel.delay(self.scenario.round_trip_ms * MS);
         if self.scenario.fault == Some(Fault::Stall) { at.max(2_000 * MS) } else { at }
     }
 
-    fn send(&mut self, replica: usize, node: NodeId, due: Due) {
+    fn send(&mut self, replica: usize, node: NodeId, message: Own) {
+        self.transmit(replica, node, Due::Own(message));
+    }
+
+    fn transmit(&mut self, number: usize, node: NodeId, due: Due<Own>) {
         let is_lost = match self.scenario.fault {
             Some(Fault::Hang) => node.index() == 0,
             Some(Fault::HangAtEnd) => node.index() == 0 && self.has_just_ended(12_000),
-            Some(Fault::Loss) => self.dice.chance(100),
-            Some(Fault::Frozen) => self.is_frozen(replica) && matches!(due, Due::Answer(..)),
+            Some(Fault::Loss) => self.kernel.dice.chance(100),
+            Some(Fault::Frozen) => number == 0 && matches!(due, Due::Own(Own::Reply(..))),
             Some(_) | None => false,
         };
         if !is_lost {
-            let is_late =
-                self.scenario.fault == Some(Fault::LateMarks) && matches!(due, Due::Mark(..));
-            let delay = if is_late { 2 * nanos(self.scenario.keep) } else { 0 };
-            let at = self.arrival(self.schedule.now() + delay);
-            self.schedule.add(at, (replica, due));
+            let is_mark = matches!(due, Due::Own(Own::Mark(..)));
+            let is_late = is_mark && self.scenario.fault == Some(Fault::LateMarks);
+            let now = self.kernel.now();
+            let at = self.arrival(now + if is_late { 2 * nanos(self.scenario.keep) } else { 0 });
+            self.kernel.send(None, at - now, number, due);
         }
     }
 
+    fn run_command(&mut self, hold: usize, Command { id, op, .. }: Command) {
+        let (replica, mut buffer) = (self.sessions[hold].replica, [0; 512]);
+        let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a command");
+        let value = self.execute(replica, id.node(), args.as_slice());
+        let answer = value.map(|value| lend(&value, |value| wire().decode(&op, value)));
+        let reply = if let Some(Answer::Reply(it)) = answer { it } else { Reply::Unknown };
+        self.send(replica, id.node(), Own::Reply(hold, id, reply));
+    }
+
     fn has_just_ended(&self, within_ms: u64) -> bool {
-        self.finished_at.is_some_and(|at| self.schedule.now() < at + within_ms * MS)
+        self.finished_at.is_some_and(|at| self.kernel.now() < at + within_ms * MS)
     }
 
     fn execute(&mut self, replica: usize, node: NodeId, args: &[&[u8]]) -> Option<Value> {
         let is_down = matches!(self.scenario.fault, Some(Fault::Down | Fault::Leftover));
-        let wall = EPOCH_MS + self.schedule.now() / MS;
+        let wall = self.kernel.wall();
         let is_out = match self.scenario.fault {
             Some(Fault::OutageAtEnd) => self.has_just_ended(1_000),
-            Some(Fault::CutOff) => replica > 0 && self.schedule.now() < 7_000 * MS,
+            Some(Fault::CutOff) => replica > 0 && self.kernel.now() < 7_000 * MS,
             Some(_) | None => false,
         };
         (!is_out && (node.index() > 0 || !is_down))

@@ -1,12 +1,13 @@
 //! One queue for every waiter (R18, R19), in virtual time: the shipped `Session` on model nodes.
-//! Run with `--nocapture` to see the figures.
 //!
 //! Left out: extensions, the restart guard, the time to connect, and the time that a node needs.
 
 mod world;
 
 use world::Kind::{Http, Listener, Poller, Released, Unreachable};
-use world::{Bug, Call, Fault, Group, Kind, MS, Scenario};
+use world::{Bug, Call, Fault, Group, Kind, Scenario};
+
+use crate::kernel::MS;
 
 const SEEDS: u64 = 20;
 const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];

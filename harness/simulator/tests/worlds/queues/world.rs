@@ -4,17 +4,14 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redlatch_core::{
-    Command, CommandId, Config, Event, Hints, Instant, NodeId, NodeList, Op, Proposal,
-    QueuePosition, Quorum, Reply, Retry, Session, Token, Ttl, Waiting,
+    Command, Config, Event, Instant, NodeId, NodeList, Op, Proposal, QueuePosition, Quorum, Retry,
+    Session, Token, Ttl, Waiting,
 };
-use redlatch_node::{Cell, Key, Nonce, Notified, Readers, correct_proposal, no_listener};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
+use redlatch_node::{Key, correct_proposal, no_listener};
 
-pub(crate) const MS: u64 = 1_000_000;
-const EPOCH_MS: u64 = 1_790_000_000_000;
+use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Node, Output, no_answer};
+
 const MAX_NODES: usize = 5;
-/// A run that needs more events spins.
-const MAX_EVENTS: usize = 1_000_000;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario<'a> {
@@ -102,9 +99,7 @@ pub(crate) struct Call {
     pub(crate) requests: u64,
     pub(crate) peeks: u64,
     client: usize,
-    nonce: Nonce,
     session: Session,
-    timer: u64,
     /// The latest release with which it has joined each node's queue.
     joins: [Option<Op>; MAX_NODES],
     /// Since when it is in the queues of a majority.
@@ -135,8 +130,7 @@ impl Scenario<'_> {
         let mut world = World {
             scenario: *self,
             quorum: Quorum::of(self.nodes).expect("1 to 5 nodes"),
-            dice: Dice::new(seed),
-            schedule: Schedule::default(),
+            kernel: Kernel::new(seed),
             nodes: Default::default(),
             clients: Vec::new(),
             outcome: Outcome::default(),
@@ -145,8 +139,9 @@ impl Scenario<'_> {
         };
         for (number, group) in self.groups.iter().enumerate() {
             for index in 0..group.clients {
-                let at = (group.start_ms + index * group.step_ms) * MS + world.dice.between(0, MS);
-                world.schedule.add(at, (world.clients.len(), Due::Begin));
+                let at = (group.start_ms + index * group.step_ms) * MS
+                    + world.kernel.dice.between(0, MS);
+                world.kernel.at(at, world.clients.len(), Own::Begin);
                 world.add_client(number);
             }
         }
@@ -154,26 +149,21 @@ impl Scenario<'_> {
             let mut nonce = [0; 16];
             list(world.quorum, "other").mark(&mut nonce);
             let key = Key { token: Token::new(nonce, 1), expires_at: EPOCH_MS + 3_000 };
-            world.nodes[0].0.key = Some(key);
+            world.nodes[0].cell.key = Some(key);
         }
-        world.schedule.add(300 * MS, (0, Due::Fault));
-        for _ in 0..MAX_EVENTS {
-            let Some((number, due)) = world.schedule.advance() else { return world.end(seed) };
+        world.kernel.at(300 * MS, 0, Own::Fault);
+        while let Some((number, due)) = world.kernel.advance() {
             world.handle(number, due);
         }
-        panic!("seed {seed}: a session spins");
+        world.end(seed)
     }
 }
 
-enum Due {
+enum Own {
     /// A client, whose number comes in place of a call's, acquires.
     Begin,
     Fault,
-    Command(Command),
-    Answer(CommandId, Reply, Hints),
-    Notification(NodeId),
     Subscribed,
-    Timer,
     Cancel,
     Done,
 }
@@ -184,17 +174,13 @@ struct Client {
     /// The first half of its nonces.
     id: [u8; 8],
     is_subscribed: bool,
-    /// When the latest message to and from each node arrives: connections keep their order.
-    arrivals: [[u64; 2]; MAX_NODES],
 }
 
 struct World<'a> {
     scenario: Scenario<'a>,
     quorum: Quorum,
-    dice: Dice,
-    /// Each event with the number of its call.
-    schedule: Schedule<(usize, Due)>,
-    nodes: [(Cell<64>, Readers<32>); MAX_NODES],
+    kernel: Kernel<Own>,
+    nodes: [Node<32>; MAX_NODES],
     clients: Vec<Client>,
     outcome: Outcome,
     /// When the lock was released, if it was not granted since.
@@ -203,34 +189,25 @@ struct World<'a> {
 }
 
 impl World<'_> {
-    fn handle(&mut self, number: usize, due: Due) {
+    fn handle(&mut self, number: usize, due: Due<Own>) {
         match due {
-            Due::Begin => self.acquire(number),
-            Due::Fault if self.scenario.fault == Some(Fault::Restart) => {
-                self.nodes[0] = Default::default();
-            }
             Due::Command(command) => self.run_command(number, command),
-            Due::Answer(id, reply, hints) => self.input(number, |session, list, now| {
-                session.handle_answer(now, list, id, reply, hints);
-            }),
-            Due::Notification(node) => {
-                self.input(number, |session, _, now| session.handle_notification(now, node));
+            Due::Input(it) => self.input(number, |session, list, now| it.apply(session, list, now)),
+            Due::Own(Own::Begin) => self.acquire(number),
+            Due::Own(Own::Fault) if self.scenario.fault == Some(Fault::Restart) => {
+                self.nodes[0] = Node::default();
             }
-            Due::Subscribed => {
+            Due::Own(Own::Subscribed) => {
                 self.clients[self.outcome.calls[number].client].is_subscribed = true;
                 let nodes = self.quorum.nodes();
                 self.input(number, |session, _, now| session.handle_listening(now, nodes));
             }
-            Due::Timer if self.outcome.calls[number].timer == self.schedule.now() => {
-                self.outcome.calls[number].timer = u64::MAX;
-                self.input(number, |session, _, now| session.handle_timeout(now));
-            }
-            Due::Cancel if self.outcome.calls[number].is_waiting() => {
+            Due::Own(Own::Cancel) if self.outcome.calls[number].is_waiting() => {
                 self.input(number, |session, _, now| session.release(now).expect("it waits"));
             }
-            Due::Timer | Due::Fault | Due::Cancel => {}
-            Due::Done => {
-                self.released = Some(self.schedule.now());
+            Due::Own(Own::Fault | Own::Cancel) => {}
+            Due::Own(Own::Done) => {
+                self.released = Some(self.kernel.now());
                 self.input(number, |session, _, now| session.release(now).expect("it is held"));
                 self.finish(number);
             }
@@ -242,7 +219,7 @@ impl World<'_> {
             let is_over = call.ended.is_some() && call.session.is_over();
             assert!(is_over || self.is_dead(number), "seed {seed}: call {number} never ended");
         }
-        for (index, (cell, _)) in self.nodes.iter().enumerate() {
+        for (index, Node { cell, .. }) in self.nodes.iter().enumerate() {
             let wall = self.wall(index, self.last_command);
             self.outcome.leftovers += cell.queue.len(wall) as u64;
             self.outcome.leftovers += u64::from(cell.owner(wall).is_some());
@@ -254,16 +231,15 @@ impl World<'_> {
 
     fn add_client(&mut self, group: usize) {
         let list = list(self.quorum, "node");
-        let mut id = self.dice.next().to_be_bytes();
+        let mut id = self.kernel.dice.next().to_be_bytes();
         list.mark(&mut id);
-        let arrivals = Default::default();
-        self.clients.push(Client { group, list, id, is_subscribed: false, arrivals });
+        self.clients.push(Client { group, list, id, is_subscribed: false });
     }
 
     fn acquire(&mut self, client: usize) {
-        let (began, number) = (self.schedule.now(), self.outcome.calls.len());
+        let (began, number) = (self.kernel.now(), self.outcome.calls.len());
         let Client { group, id, is_subscribed, .. } = self.clients[client];
-        let mut nonce = u128::from(self.dice.next()).to_be_bytes();
+        let mut nonce = u128::from(self.kernel.dice.next()).to_be_bytes();
         nonce[..8].copy_from_slice(&id);
         self.outcome.calls.push(Call {
             group,
@@ -273,9 +249,7 @@ impl World<'_> {
             requests: 0,
             peeks: 0,
             client,
-            nonce,
             session: session(self.quorum, &self.scenario.groups[group]),
-            timer: u64::MAX,
             joins: [None; MAX_NODES],
             queued: None,
         });
@@ -292,11 +266,11 @@ impl World<'_> {
             begun.expect("a new session is idle");
         });
         if let Some(cancel_ms) = self.group(number).cancel_ms {
-            self.schedule.add(began + cancel_ms * MS, (number, Due::Cancel));
+            self.kernel.at(began + cancel_ms * MS, number, Own::Cancel);
         }
         if matches!(self.group(number).kind, Kind::Listener | Kind::Unreachable) {
             let delay = if is_subscribed { 0 } else { 2_000 * self.scenario.round_trip_us };
-            self.schedule.add(began + delay, (number, Due::Subscribed));
+            self.kernel.at(began + delay, number, Own::Subscribed);
         }
     }
 
@@ -304,41 +278,31 @@ impl World<'_> {
         if self.is_dead(number) {
             return;
         }
-        let (now, call) = (self.schedule.now(), &mut self.outcome.calls[number]);
-        input(&mut call.session, &mut self.clients[call.client].list, Instant::from_nanos(now));
-        // An event can end the acquire, which takes further commands.
-        loop {
-            while let Some(command) = self.outcome.calls[number].session.poll_command() {
-                let call = &mut self.outcome.calls[number];
-                call.requests += 1;
-                let is_peek = waiting(&command.op) == Some(Waiting::Peeks);
-                call.peeks += u64::from(is_peek);
-                let kind = self.scenario.groups[call.group].kind;
-                let listens = kind == Kind::Listener && self.clients[call.client].is_subscribed;
-                assert!(!(is_peek && (listens || kind == Kind::Released)), "a listener peeks");
-                self.send(number, command.id.node(), Due::Command(command));
-            }
-            let Some(event) = self.outcome.calls[number].session.poll_event() else { break };
-            match event {
-                Event::Granted(_) => self.grant(number),
-                Event::Failed { .. } => self.finish(number),
-                Event::Lost { .. } => panic!("the work is shorter than the ttl"),
-                Event::Retrying { .. }
-                | Event::Released(_)
-                | Event::Extended(_)
-                | Event::AtRisk { .. } => {}
-            }
-        }
         let call = &mut self.outcome.calls[number];
-        let timeout = call.session.poll_timeout().map(Instant::as_nanos);
-        if let Some(at) = timeout.filter(|at| *at < call.timer) {
-            call.timer = at.max(now);
-            self.schedule.add(at, (number, Due::Timer));
+        input(&mut call.session, &mut self.clients[call.client].list, self.kernel.instant());
+        while let Some(output) = self.kernel.poll(number, &mut self.outcome.calls[number].session) {
+            match output {
+                Output::Command(command) => self.request(number, command),
+                Output::Event(Event::Granted(_)) => self.grant(number),
+                Output::Event(Event::Failed { .. }) => self.finish(number),
+                Output::Event(Event::Lost { .. }) => panic!("the work is shorter than the ttl"),
+                Output::Event(_) => {}
+            }
         }
     }
 
+    fn request(&mut self, number: usize, command: Command) {
+        let (kind, call) = (self.group(number).kind, &mut self.outcome.calls[number]);
+        let is_peek = waiting(&command.op) == Some(Waiting::Peeks);
+        call.requests += 1;
+        call.peeks += u64::from(is_peek);
+        let listens = kind == Kind::Listener && self.clients[call.client].is_subscribed;
+        assert!(!(is_peek && (listens || kind == Kind::Released)), "a listener peeks");
+        self.send(number, command.id.node(), Due::Command(command));
+    }
+
     fn grant(&mut self, number: usize) {
-        let (now, group) = (self.schedule.now(), self.group(number));
+        let (now, group) = (self.kernel.now(), self.group(number));
         let began = self.outcome.calls[number].began;
         for other in &self.outcome.calls {
             let shares = group.is_reader && self.scenario.groups[other.group].is_reader;
@@ -351,14 +315,14 @@ impl World<'_> {
         }
         self.outcome.hand_overs.extend(self.released.take().map(|released| now - released));
         self.outcome.calls[number].granted = Some(now);
-        self.schedule.add(now + group.hold_ms * MS, (number, Due::Done));
+        self.kernel.at(now + group.hold_ms * MS, number, Own::Done);
     }
 
     fn finish(&mut self, number: usize) {
-        let (now, call) = (self.schedule.now(), &mut self.outcome.calls[number]);
+        let (now, call) = (self.kernel.now(), &mut self.outcome.calls[number]);
         call.ended = Some(now);
         if now < self.scenario.busy_ms * MS {
-            self.schedule.add(now, (call.client, Due::Begin));
+            self.kernel.at(now, call.client, Own::Begin);
         }
     }
 
@@ -372,18 +336,15 @@ impl World<'_> {
 
     // The network and the nodes.
 
-    fn send(&mut self, number: usize, node: NodeId, due: Due) {
-        let (now, round_trip) = (self.schedule.now(), self.scenario.round_trip_us * 1_000);
-        let mut at = now + self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100);
-        let arrivals = &mut self.clients[self.outcome.calls[number].client].arrivals[node.index()];
-        let latest = &mut arrivals[usize::from(matches!(due, Due::Command(_)))];
-        if self.scenario.fault != Some(Fault::Reorder) {
-            at = at.max(*latest);
-        } else if self.dice.chance(50) {
-            at += 2 * round_trip;
+    fn send(&mut self, number: usize, node: NodeId, due: Due<Own>) {
+        let round_trip = self.scenario.round_trip_us * 1_000;
+        let is_ordered = self.scenario.fault != Some(Fault::Reorder);
+        let mut delay = self.kernel.delay(round_trip);
+        if !is_ordered && self.kernel.dice.chance(50) {
+            delay += 2 * round_trip;
         }
-        *latest = at;
-        self.schedule.add(at, (number, due));
+        let connection = is_ordered.then_some((self.outcome.calls[number].client, node));
+        self.kernel.send(connection, delay, number, due);
     }
 
     fn wall(&self, node: usize, now: u64) -> u64 {
@@ -392,7 +353,7 @@ impl World<'_> {
     }
 
     fn run_command(&mut self, number: usize, Command { id, op, .. }: Command) {
-        let (now, node, fault) = (self.schedule.now(), id.node(), self.scenario.fault);
+        let (now, node, fault) = (self.kernel.now(), id.node(), self.scenario.fault);
         let is_down = node.index() == 0 && fault == Some(Fault::Down);
         if node.index() == 0 && fault == Some(Fault::Hang) && now > 300 * MS {
             return;
@@ -400,27 +361,16 @@ impl World<'_> {
         let wall = self.wall(node.index(), now);
         let op = self.as_run(number, node, wall, op);
         let Some(op) = op.filter(|_| !is_down) else {
-            return self.send(number, node, Due::Answer(id, Reply::Unknown, Hints::default()));
+            return self.send(number, node, no_answer(id));
         };
         self.plant_in_node(node, wall, &op);
-        let (cell, readers) = &mut self.nodes[node.index()];
-        let (owner, mut notified) = (cell.owner(wall), Vec::new());
-        let reply = readers.apply(cell, wall, &op, &mut |nonce| {
-            notified.extend(self.outcome.calls.iter().rposition(|call| call.nonce == *nonce));
-            Notified::Delivered
-        });
-        let mut hints = Hints::default();
-        hints.standing = readers.standing(cell, wall, &op);
-        if let (Op::Acquire { .. }, Reply::Rejected { .. }) = (op, reply) {
-            let holder = owner.filter(|owner| *owner != Token::READERS);
-            hints.holder =
-                holder.and_then(|it| it.nonce().first_chunk().copied()).map(u32::from_be_bytes);
-            hints.node_millis = Some(wall);
-        }
+        let (answer, notified) = self.kernel.execute(&mut self.nodes[node.index()], wall, id, &op);
         self.last_command = now;
         self.note_join(number, node, op);
-        notified.into_iter().for_each(|waiter| self.send(waiter, node, Due::Notification(node)));
-        self.send(number, node, Due::Answer(id, reply, hints));
+        for waiter in notified {
+            self.send(waiter, node, Due::Input(Input::Notification(node)));
+        }
+        self.send(number, node, answer);
     }
 
     /// The operation as the node understands it. `None` if a planted bug drops it.
@@ -457,10 +407,10 @@ impl World<'_> {
 
     fn plant_in_node(&mut self, node: NodeId, wall: u64, op: &Op) {
         if self.scenario.bug == Some(Bug::AlwaysFree) && matches!(op, Op::Acquire { .. }) {
-            self.nodes[node.index()].0.key = None;
+            self.nodes[node.index()].cell.key = None;
         }
         if self.scenario.bug == Some(Bug::PlacesNeverLapse) {
-            let (cell, readers) = &mut self.nodes[node.index()];
+            let Node { cell, readers } = &mut self.nodes[node.index()];
             let dead = self.outcome.calls.iter().filter(|it| self.scenario.groups[it.group].dies);
             for join in dead.filter_map(|call| call.joins[node.index()]) {
                 readers.apply(cell, wall, &join, &mut no_listener);
@@ -469,7 +419,7 @@ impl World<'_> {
     }
 
     fn note_join(&mut self, number: usize, node: NodeId, op: Op) {
-        let (now, dies) = (self.schedule.now(), self.group(number).dies);
+        let (now, dies) = (self.kernel.now(), self.group(number).dies);
         let call = &mut self.outcome.calls[number];
         if is_join(&op) {
             call.joins[node.index()] = Some(op);

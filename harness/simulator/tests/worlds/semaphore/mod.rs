@@ -1,11 +1,12 @@
-//! Semaphores in virtual time: calls arrive at random, and wait for up to 10 s. Run with
-//! `--nocapture` to see the figures.
+//! Semaphores in virtual time: calls arrive at random, and wait for up to 10 s.
 //!
 //! Left out: fences, renewals, pipelines, and the line within a client.
 
 mod world;
 
-use world::{Bug, Call, Fault, MS, Scenario, WAIT};
+use world::{Bug, Call, Fault, Scenario, WAIT};
+
+use crate::kernel::MS;
 
 /// On sockets, no waiter is passed by a call that came this much later.
 const MAX_PASSED_BY: u64 = 5_000 * MS;

@@ -8,16 +8,12 @@ use std::time::Duration;
 
 use redlatch_core::load::Link;
 use redlatch_core::recipes::semaphore::Search;
-use redlatch_core::{
-    Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Quorum, Reply, Session,
-};
-use redlatch_node::{Cell, Notified, Readers};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
+use redlatch_core::{Command, Event, Instant, NodeId, NodeList, Quorum, Session};
 use redlatch_types::{Error, Options, Votes, find_permit};
 
-pub(crate) const MS: u64 = 1_000_000;
+use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
+
 pub(crate) const WAIT: u64 = 10_000 * MS;
-const EPOCH_MS: u64 = 1_790_000_000_000;
 const NODES: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
@@ -67,8 +63,6 @@ pub(crate) struct Call {
     pub(crate) failed: Option<(u64, u64)>,
     pub(crate) requests: u64,
     is_dead: bool,
-    /// When the latest message to and from each node arrives: connections keep their order.
-    arrivals: [[u64; 2]; NODES],
 }
 
 impl Call {
@@ -83,8 +77,7 @@ impl Scenario {
         let world = &RefCell::new(World {
             scenario: self,
             quorum: Quorum::of(NODES).expect("three nodes"),
-            dice: Dice::new(seed),
-            schedule: Schedule::default(),
+            kernel: Kernel::new(seed),
             nodes: (0..self.permits).map(|_| Default::default()).collect(),
             used_at: vec![0; self.permits],
             calls: vec![Call::default(); 200 + 4 * self.permits],
@@ -99,12 +92,12 @@ impl Scenario {
             tasks.push(Some(Box::pin(Caller { world, call }.run(job))));
         }
         for call in 0..tasks.len() {
-            let World { dice, schedule, .. } = &mut *world.borrow_mut();
-            let chance = dice.between(1, 1 << 20) as f64 / f64::from(1 << 20);
+            let kernel = &mut world.borrow_mut().kernel;
+            let chance = kernel.dice.between(1, 1 << 20) as f64 / f64::from(1 << 20);
             at += (-chance.ln() * gap as f64) as u64 / self.permits as u64;
-            schedule.add(at, (call, Due::Wake));
+            kernel.at(at, call, Own::Wake);
             if self.fault == Some(Fault::Deaths) && call % 10 == 0 {
-                schedule.add(at + 400 * MS, (call, Due::Death));
+                kernel.at(at + 400 * MS, call, Own::Death);
             }
         }
         let mut end = u64::MAX;
@@ -113,12 +106,12 @@ impl Scenario {
             let has_ended =
                 tasks[call].take_if(|it| it.as_mut().poll(context).is_ready()).is_some();
             if has_ended && world.borrow().calls.iter().all(Call::is_over) {
-                end = world.borrow().wall() + 5_000;
+                end = world.borrow().kernel.wall() + 5_000;
             }
         }
         let World { calls, nodes, .. } = &*world.borrow();
         assert!(calls.iter().all(Call::is_over), "a call hangs");
-        let is_taken = |(cell, _): &(Cell<64>, _)| cell.owner(end).is_some();
+        let is_taken = |node: &Node| node.cell.owner(end).is_some();
         (calls.clone(), nodes.iter().filter(|it| it.iter().any(is_taken)).count())
     }
 }
@@ -132,10 +125,10 @@ struct Caller<'a> {
 impl<'a> Caller<'a> {
     async fn run(self, job: u64) {
         let (search, work) = {
-            let World { scenario, quorum, dice, schedule, calls, .. } =
-                &mut *self.world.borrow_mut();
+            let World { scenario, quorum, kernel, calls, .. } = &mut *self.world.borrow_mut();
             // The comparison of the number of permits takes a round.
-            (calls[self.call].began, calls[self.call].requests) = (schedule.now(), NODES as u64);
+            (calls[self.call].began, calls[self.call].requests) = (kernel.now(), NODES as u64);
+            let dice = &mut kernel.dice;
             let link = if scenario.is_http { Link::Requests } else { Link::Sockets };
             let wait = if scenario.bug == Some(Bug::ShortWait) { WAIT / 2 } else { WAIT };
             let (wait, seed) = (Duration::from_nanos(wait), dice.next() as u32);
@@ -152,20 +145,20 @@ impl<'a> Caller<'a> {
         };
         self.world.borrow_mut().keep(guard.lock, max_requests);
         self.sleep(work).await;
-        let World { calls, schedule, .. } = &mut *self.world.borrow_mut();
-        calls[self.call].released = schedule.now();
+        let World { calls, kernel, .. } = &mut *self.world.borrow_mut();
+        calls[self.call].released = kernel.now();
     }
 
     async fn sleep(self, nanos: u64) {
-        let now = || self.world.borrow().schedule.now();
+        let now = || self.world.borrow().kernel.now();
         let at = now() + nanos;
-        self.world.borrow_mut().schedule.add(at, (self.call, Due::Wake));
+        self.world.borrow_mut().kernel.at(at, self.call, Own::Wake);
         poll_fn(|_| if now() < at { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
     fn elapsed(self) -> Duration {
         let world = self.world.borrow();
-        Duration::from_nanos(world.schedule.now() - world.calls[self.call].began)
+        Duration::from_nanos(world.kernel.now() - world.calls[self.call].began)
     }
 
     async fn acquire(self, permit: usize, options: Options, max: u32) -> Result<Guard<'a>, Error> {
@@ -205,33 +198,26 @@ impl Drop for Guard<'_> {
     }
 }
 
-/// One acquire of a call. Its nonce is its number.
+/// One acquire of a call.
 struct Lock {
     call: usize,
     permit: usize,
     session: Session<&'static str>,
-    timer: u64,
     result: Option<Result<(), Error>>,
 }
 
-/// Events of a lock have its number.
-enum Due {
+/// These events have the number of a call.
+enum Own {
     Wake,
     Death,
-    Command(usize, Command),
-    Answer(usize, CommandId, Reply, Hints),
-    Notification(usize, NodeId),
-    Timer(usize),
 }
 
 struct World {
     scenario: Scenario,
     quorum: Quorum,
-    dice: Dice,
-    /// Each event with the number of its call.
-    schedule: Schedule<(usize, Due)>,
+    kernel: Kernel<Own>,
     /// For each permit, its key on each node, and when a command last met a key there.
-    nodes: Vec<[(Cell<64>, Readers<1>); NODES]>,
+    nodes: Vec<[Node; NODES]>,
     used_at: Vec<u64>,
     calls: Vec<Call>,
     locks: Vec<Lock>,
@@ -241,29 +227,19 @@ impl World {
     /// Handles events up to the next one of a living call, and returns that call. Stops at `end`.
     fn advance(&mut self, end: u64) -> Option<usize> {
         loop {
-            let (call, due) = self.schedule.advance().filter(|_| self.wall() < end)?;
+            let (number, due) = self.kernel.advance().filter(|_| self.kernel.wall() < end)?;
+            let call = if let Due::Own(_) = due { number } else { self.locks[number].call };
             let list = &mut NodeList::unchecked(self.quorum);
             match due {
-                Due::Command(lock, command) => self.run_command(lock, command),
-                Due::Answer(lock, id, reply, hints) => {
-                    self.input(lock, |session, now| {
-                        session.handle_answer(now, list, id, reply, hints)
-                    });
-                }
-                Due::Notification(lock, node) => {
-                    self.input(lock, |session, now| session.handle_notification(now, node));
-                }
-                Due::Timer(lock) if self.locks[lock].timer == self.schedule.now() => {
-                    self.locks[lock].timer = u64::MAX;
-                    self.input(lock, |session, now| session.handle_timeout(now));
-                }
+                Due::Command(command) => self.run_command(number, command),
+                Due::Input(it) => self.input(number, |session, now| it.apply(session, list, now)),
                 // A process that dies with a key leaves it until it expires, as for any lock.
-                Due::Death => {
+                Due::Own(Own::Death) => {
                     let mut locks = self.locks.iter().filter(|it| it.call == call);
                     self.calls[call].is_dead = self.calls[call].granted.is_none()
                         && locks.all(|it| it.session.is_quiet() && it.session.lease().is_none());
                 }
-                Due::Wake | Due::Timer(_) => {}
+                Due::Own(Own::Wake) => {}
             }
             if !self.calls[call].is_dead {
                 return Some(call);
@@ -280,18 +256,15 @@ impl World {
             session.set_max_commands(max);
         }
         let (lock, quorum) = (self.locks.len(), self.quorum);
-        self.locks.push(Lock { call, permit, session, timer: u64::MAX, result: None });
+        self.locks.push(Lock { call, permit, session, result: None });
         // On sockets, clients remember a node that hangs.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
         // The delays of a lock follow from its nonce.
-        let nonce = (u128::from(self.dice.next()) << 64 | lock as u128).to_be_bytes();
+        let nonce = (u128::from(self.kernel.dice.next()) << 64 | lock as u128).to_be_bytes();
+        let waited = if bug == Some(Bug::ForgetsArrival) { Duration::ZERO } else { waited };
         self.input(lock, |session, now| {
             session.acquire_on(now, &NodeList::unchecked(quorum), nonce, None).expect("it is idle");
-            session.set_waited(if bug == Some(Bug::ForgetsArrival) {
-                Duration::ZERO
-            } else {
-                waited
-            });
+            session.set_waited(waited);
             if !is_http {
                 session.handle_listening(now, quorum.nodes());
                 session.set_silent(silent);
@@ -302,78 +275,68 @@ impl World {
 
     fn keep(&mut self, lock: usize, max_requests: u32) {
         self.locks[lock].session.set_max_commands(max_requests);
-        self.calls[self.locks[lock].call].granted = Some(self.schedule.now());
+        self.calls[self.locks[lock].call].granted = Some(self.kernel.now());
     }
 
     fn give_up(&mut self, call: usize) {
-        let (now, wall) = (self.schedule.now(), self.wall());
+        let (now, wall) = (self.kernel.now(), self.kernel.wall());
         let is_free =
-            |it: &usize| self.nodes[*it].iter().all(|(cell, _)| cell.owner(wall).is_none());
+            |it: &usize| self.nodes[*it].iter().all(|node| node.cell.owner(wall).is_none());
         let free_for = (0..self.nodes.len()).filter(is_free).map(|it| now - self.used_at[it]).max();
         self.calls[call].failed = Some((now, free_for.unwrap_or(0)));
     }
 
     fn input(&mut self, lock: usize, input: impl FnOnce(&mut Session<&'static str>, Instant)) {
-        let (now, call) = (self.schedule.now(), self.locks[lock].call);
+        let call = self.locks[lock].call;
         if self.calls[call].is_dead {
             return;
         }
-        input(&mut self.locks[lock].session, Instant::from_nanos(now));
-        while let Some(command) = self.locks[lock].session.poll_command() {
-            self.calls[call].requests += 1;
-            self.send(lock, command.id.node(), Due::Command(lock, command));
-        }
-        let Lock { session, timer, result, .. } = &mut self.locks[lock];
-        while let Some(event) = session.poll_event() {
-            if let Event::Granted(_) = event {
-                *result = Some(Ok(()));
-            } else if let Event::Failed { cause, .. } = event {
-                let votes = Votes::of(["a", "b", "c"].map(Into::into).into_iter(), session);
-                *result = Some(Err(Error::of(cause, "permit".into(), votes)));
+        input(&mut self.locks[lock].session, self.kernel.instant());
+        while let Some(output) = self.kernel.poll(lock, &mut self.locks[lock].session) {
+            let Lock { session, result, .. } = &mut self.locks[lock];
+            match output {
+                Output::Command(command) => {
+                    self.calls[call].requests += 1;
+                    self.send(lock, command.id.node(), Due::Command(command));
+                }
+                Output::Event(Event::Granted(_)) => *result = Some(Ok(())),
+                Output::Event(Event::Failed { cause, .. }) => {
+                    let votes = Votes::of(["a", "b", "c"].map(Into::into).into_iter(), session);
+                    *result = Some(Err(Error::of(cause, "permit".into(), votes)));
+                }
+                Output::Event(_) => {}
             }
-        }
-        if let Some(at) = session.poll_timeout().map(Instant::as_nanos).filter(|at| at < timer) {
-            *timer = at.max(now);
-            self.schedule.add(*timer, (call, Due::Timer(lock)));
         }
     }
 
-    fn send(&mut self, lock: usize, node: NodeId, due: Due) {
-        let (mut at, call) = (self.schedule.now() + self.delay(), self.locks[lock].call);
-        if !self.scenario.is_http {
-            let way = usize::from(matches!(due, Due::Command(..)));
-            let latest = &mut self.calls[call].arrivals[node.index()][way];
-            at = at.max(*latest);
-            *latest = at;
-        }
+    fn send(&mut self, lock: usize, node: NodeId, due: Due<Own>) {
+        let delay = self.delay();
+        let connection = (!self.scenario.is_http).then_some((self.locks[lock].call, node));
         if !self.hangs(node) {
-            self.schedule.add(at, (call, due));
+            self.kernel.send(connection, delay, lock, due);
         }
     }
 
     fn run_command(&mut self, lock: usize, Command { id, op, .. }: Command) {
-        let (wall, node, permit) = (self.wall(), id.node(), self.locks[lock].permit);
-        let (cell, readers) = &mut self.nodes[permit][node.index()];
+        let (wall, node, permit) = (self.kernel.wall(), id.node(), self.locks[lock].permit);
+        let state = &mut self.nodes[permit][node.index()];
         if self.scenario.bug == Some(Bug::AlwaysFree) {
-            cell.key = None;
+            state.cell.key = None;
         }
-        let (had_key, mut notified) = (cell.owner(wall).is_some(), Vec::new());
-        let reply = readers.apply(cell, wall, &op, &mut |nonce| {
-            notified.push(u128::from_be_bytes(*nonce) as u32 as usize);
-            Notified::Delivered
-        });
-        let mut hints = Hints::default();
-        (hints.standing, hints.node_millis) = (readers.standing(cell, wall, &op), Some(wall));
-        if had_key || cell.owner(wall).is_some() {
-            self.used_at[permit] = self.schedule.now();
+        let had_key = state.cell.owner(wall).is_some();
+        let (answer, notified) = self.kernel.execute(state, wall, id, &op);
+        if had_key || state.cell.owner(wall).is_some() {
+            self.used_at[permit] = self.kernel.now();
         }
-        notified.into_iter().for_each(|it| self.send(it, node, Due::Notification(it, node)));
-        self.send(lock, node, Due::Answer(lock, id, reply, hints));
+        for waiter in notified {
+            self.send(waiter, node, Due::Input(Input::Notification(node)));
+        }
+        self.send(lock, node, answer);
     }
 
     fn read(&self, node: NodeId) -> Vec<Vec<u8>> {
         let free = if self.scenario.bug == Some(Bug::NeverFree) { vec![1] } else { Vec::new() };
-        let owners = self.nodes.iter().map(|it| it[node.index()].0.owner(self.wall()));
+        let owners = self.nodes.iter().map(|it| it[node.index()].cell.owner(self.kernel.wall()));
         owners.map(|owner| owner.map_or(free.clone(), |it| it.to_hex().into())).collect()
     }
 
@@ -382,11 +345,6 @@ impl World {
     }
 
     fn delay(&mut self) -> u64 {
-        let round_trip = (self.scenario.round_trip_ms * MS).max(MS / 4);
-        self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100)
-    }
-
-    fn wall(&self) -> u64 {
-        EPOCH_MS + self.schedule.now() / MS
+        self.kernel.delay((self.scenario.round_trip_ms * MS).max(MS / 4))
     }
 }

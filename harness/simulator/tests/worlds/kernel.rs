@@ -1,0 +1,186 @@
+//! What all worlds share: virtual time, dice, links to the nodes, and the driving of sessions.
+//!
+//! Each event has a number. It is that of a session, unless a world says otherwise for its own.
+
+use std::collections::BTreeMap;
+
+use redlatch_core::{
+    Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token,
+};
+use redlatch_node::{Cell, Nonce, Notified, Readers};
+use redlatch_simulator::sim::{Schedule, dice::Dice};
+
+pub(crate) const MS: u64 = 1_000_000;
+pub(crate) const EPOCH_MS: u64 = 1_790_000_000_000;
+/// A run that needs more events spins.
+const MAX_EVENTS: usize = 1_000_000;
+
+pub(crate) enum Due<E> {
+    /// A command reaches its node.
+    Command(Command),
+    Input(Input),
+    /// An event that only one world has.
+    Own(E),
+}
+
+pub(crate) enum Input {
+    Answer(CommandId, Reply, Hints),
+    Notification(NodeId),
+    Timeout,
+}
+
+impl Input {
+    pub(crate) fn apply<E>(self, session: &mut Session<E>, list: &mut NodeList, now: Instant) {
+        match self {
+            Self::Answer(id, reply, hints) => session.handle_answer(now, list, id, reply, hints),
+            Self::Notification(node) => session.handle_notification(now, node),
+            Self::Timeout => session.handle_timeout(now),
+        }
+    }
+}
+
+pub(crate) enum Output {
+    Command(Command),
+    Event(Event),
+}
+
+/// The state of one resource on one node, with room for `R` readers.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Node<const R: usize = 1> {
+    pub(crate) cell: Cell<64>,
+    pub(crate) readers: Readers<R>,
+}
+
+/// Times are in ns.
+pub(crate) struct Kernel<E> {
+    pub(crate) dice: Dice,
+    schedule: Schedule<(usize, Due<E>)>,
+    seed: u64,
+    events: usize,
+    timers: BTreeMap<usize, u64>,
+    /// The session that has sent each nonce.
+    senders: BTreeMap<Nonce, usize>,
+    /// When the latest message arrives, for each client, node and direction.
+    arrivals: BTreeMap<(usize, usize, bool), u64>,
+}
+
+impl<E> Kernel<E> {
+    pub(crate) fn new(seed: u64) -> Self {
+        let (schedule, timers, senders, arrivals) = Default::default();
+        Self { dice: Dice::new(seed), schedule, seed, events: 0, timers, senders, arrivals }
+    }
+
+    pub(crate) const fn now(&self) -> u64 {
+        self.schedule.now()
+    }
+
+    pub(crate) const fn instant(&self) -> Instant {
+        Instant::from_nanos(self.now())
+    }
+
+    /// Returns the time of a correct wall clock, in ms.
+    pub(crate) const fn wall(&self) -> u64 {
+        EPOCH_MS + self.now() / MS
+    }
+
+    /// Moves time to the next event, and skips timers that an earlier one has replaced.
+    pub(crate) fn advance(&mut self) -> Option<(usize, Due<E>)> {
+        loop {
+            let (number, due) = self.schedule.advance()?;
+            self.events += 1;
+            assert!(self.events < MAX_EVENTS, "seed {}: a client spins", self.seed);
+            if matches!(due, Due::Input(Input::Timeout)) {
+                if self.timers.get(&number) != Some(&self.now()) {
+                    continue;
+                }
+                self.timers.remove(&number);
+            }
+            return Some((number, due));
+        }
+    }
+
+    pub(crate) fn at(&mut self, at: u64, number: usize, event: E) {
+        self.schedule.add(at, (number, Due::Own(event)));
+    }
+
+    pub(crate) fn after(&mut self, delay: u64, number: usize, event: E) {
+        self.at(self.now() + delay, number, event);
+    }
+
+    /// Returns the next output of a session, commands first. Sets its timer if none is left.
+    pub(crate) fn poll<F>(&mut self, number: usize, session: &mut Session<F>) -> Option<Output> {
+        if let Some(command) = session.poll_command() {
+            self.senders.insert(command.op.token().nonce(), number);
+            return Some(Output::Command(command));
+        }
+        let event = session.poll_event();
+        if event.is_none() {
+            self.set_timer(number, session.poll_timeout());
+        }
+        event.map(Output::Event)
+    }
+
+    /// Sets the timer of this number, unless it is due earlier.
+    pub(crate) fn set_timer(&mut self, number: usize, timeout: Option<Instant>) {
+        let is_earlier = |at: &u64| self.timers.get(&number).is_none_or(|timer| at < timer);
+        if let Some(at) = timeout.map(Instant::as_nanos).filter(is_earlier) {
+            self.timers.insert(number, at.max(self.now()));
+            self.schedule.add(at, (number, Due::Input(Input::Timeout)));
+        }
+    }
+
+    /// Returns the time that a message takes: half a round trip, give or take 30 %.
+    pub(crate) const fn delay(&mut self, round_trip: u64) -> u64 {
+        self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100)
+    }
+
+    /// Sends a message. It does not overtake others on the same connection, if it has one: that of
+    /// a client to a node.
+    pub(crate) fn send(
+        &mut self,
+        connection: Option<(usize, NodeId)>,
+        delay: u64,
+        number: usize,
+        message: Due<E>,
+    ) {
+        let mut at = self.now() + delay;
+        if let Some((client, node)) = connection {
+            let is_command = matches!(message, Due::Command(_));
+            let latest = self.arrivals.entry((client, node.index(), is_command)).or_default();
+            at = at.max(*latest);
+            *latest = at;
+        }
+        self.schedule.add(at, (number, message));
+    }
+
+    /// Runs a command on a node. Returns its answer, and the sessions that it notifies.
+    pub(crate) fn execute<const R: usize>(
+        &self,
+        Node { cell, readers }: &mut Node<R>,
+        wall: u64,
+        id: CommandId,
+        op: &Op,
+    ) -> (Due<E>, Vec<usize>) {
+        let (owner, mut notified) = (cell.owner(wall), Vec::new());
+        let reply = readers.apply(cell, wall, op, &mut |nonce| {
+            notified.push(self.senders[nonce]);
+            Notified::Delivered
+        });
+        let mut hints = Hints::default();
+        hints.standing = readers.standing(cell, wall, op);
+        if let Op::Acquire { token, .. } = *op {
+            let is_rejected = matches!(reply, Reply::Rejected { .. });
+            let owner = owner.filter(|owner| *owner != Token::READERS);
+            let head = owner.and_then(|owner| owner.nonce().first_chunk().copied());
+            hints.holder = head.filter(|_| is_rejected).map(u32::from_be_bytes);
+            hints.node_millis = (is_rejected || owner.is_some()).then_some(wall);
+            hints.may_have_had_token = owner == Some(token);
+        }
+        (Due::Input(Input::Answer(id, reply, hints)), notified)
+    }
+}
+
+/// The answer of a node that is down.
+pub(crate) fn no_answer<E>(id: CommandId) -> Due<E> {
+    Due::Input(Input::Answer(id, Reply::Unknown, Hints::default()))
+}
