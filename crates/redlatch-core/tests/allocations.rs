@@ -10,36 +10,21 @@ use redlatch_core::{
     Released, Retry, Token, Ttl,
 };
 
-/// The system's allocator, which counts what this thread asks of it.
+/// The system's allocator, which counts what this thread asks of it. The default `alloc_zeroed` and
+/// `realloc` call `alloc`, so they count too.
 struct Counting;
 
 thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-fn count() {
-    ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-}
-
 // SAFETY: every call goes to the system's allocator as it is. Counting is a `Cell` in thread-local
 // storage that is initialised at compile time and has no destructor, so it never allocates.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: the caller's promises are those that `System` asks for.
         unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count();
-        // SAFETY: the caller's promises are those that `System` asks for.
-        unsafe { System.alloc_zeroed(layout) }
-    }
-
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count();
-        // SAFETY: the caller's promises are those that `System` asks for.
-        unsafe { System.realloc(at, layout, size) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
@@ -111,11 +96,7 @@ impl<'a> Rig<'a> {
             &Value::Array(&[Value::Int(0), Value::Int(9), Value::Int(0), Value::Int(1)]),
         );
         let Answer::Reply(no) = no else { panic!("it is a no") };
-        let mut sent = [None; 16];
-        for place in sent.iter_mut().take(self.nodes) {
-            *place = self.lock.poll_command();
-        }
-        for Command { id, .. } in sent.into_iter().flatten() {
+        for Command { id, .. } in self.commands() {
             self.lock.handle_reply(now, id, no);
         }
         assert!(matches!(self.lock.poll_event(), Some(Event::Retrying { .. })));
@@ -127,14 +108,17 @@ impl<'a> Rig<'a> {
         assert!(matches!(self.lock.poll_event(), Some(Event::Granted(_))));
     }
 
+    /// Takes a command for each node.
+    fn commands(&mut self) -> impl Iterator<Item = Command> + use<> {
+        let mut sent = [None; 16];
+        sent[..self.nodes].fill_with(|| self.lock.poll_command());
+        sent.into_iter().flatten()
+    }
+
     /// Commands and answers, until there are no more commands. Two rounds at most: acquire, seal.
     fn exchange(&mut self, now: Instant) {
         for _ in 0..2 {
-            let mut sent = [None; 16];
-            for place in sent.iter_mut().take(self.nodes) {
-                *place = self.lock.poll_command();
-            }
-            for Command { id, op, .. } in sent.into_iter().flatten() {
+            for Command { id, op, .. } in self.commands() {
                 for form in [Form::Sha1, Form::Text] {
                     let args = self.wire.encode(&op, form, &mut self.buffer);
                     assert!(args.expect("the buffer is large enough").as_slice().len() >= 3);

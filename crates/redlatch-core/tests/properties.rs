@@ -173,17 +173,12 @@ mod the_oracle_sees {
     }
 
     #[test]
-    fn a_lease_that_is_longer_than_its_promises() {
-        let (mut run, lease) = held();
-        let valid_until = lease.valid_until.saturating_add(Duration::from_nanos(1));
-        wrong(run.oracle.check_lease(0, Some(Lease { valid_until, ..lease }), true), "(R1)");
-    }
-
-    #[test]
-    fn a_lease_that_is_shorter_than_its_promises() {
-        let (mut run, lease) = held();
-        let valid_until = lease.valid_until.saturating_sub(Duration::from_nanos(1));
-        wrong(run.oracle.check_lease(0, Some(Lease { valid_until, ..lease }), true), "(R1)");
+    fn a_lease_that_is_longer_or_shorter_than_its_promises() {
+        for change in [Instant::saturating_add, Instant::saturating_sub] {
+            let (mut run, lease) = held();
+            let valid_until = change(lease.valid_until, Duration::from_nanos(1));
+            wrong(run.oracle.check_lease(0, Some(Lease { valid_until, ..lease }), true), "(R1)");
+        }
     }
 
     #[test]
@@ -244,24 +239,16 @@ mod the_oracle_sees {
     }
 
     #[test]
-    fn an_attempt_that_is_lost_and_goes_on() {
-        let mut run = after(None, &[]);
-        for index in [0, 1] {
-            let rejected = Reply::Rejected { remaining: None, fence: None };
-            run.oracle.on_reply(0, &run.handed[index], &rejected);
+    fn an_attempt_that_is_lost_or_won_and_goes_on() {
+        let rejected = Reply::Rejected { remaining: None, fence: None };
+        for reply in [rejected, Reply::Accepted { fence: None }] {
+            let mut run = after(None, &[]);
+            for index in [0, 1] {
+                run.oracle.on_reply(0, &run.handed[index], &reply);
+            }
+            let token = run.oracle.attempt().expect("one is in progress").token;
+            wrong(run.oracle.check_attempt(0, &token, false), "(R8)");
         }
-        let token = run.oracle.attempt().expect("one is in progress").token;
-        wrong(run.oracle.check_attempt(0, &token, false), "(R8)");
-    }
-
-    #[test]
-    fn an_attempt_that_is_won_and_not_granted() {
-        let mut run = after(None, &[]);
-        for index in [0, 1] {
-            run.oracle.on_reply(0, &run.handed[index], &Reply::Accepted { fence: None });
-        }
-        let token = run.oracle.attempt().expect("one is in progress").token;
-        wrong(run.oracle.check_attempt(0, &token, false), "(R8)");
     }
 
     #[test]

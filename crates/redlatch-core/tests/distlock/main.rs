@@ -24,6 +24,13 @@ fn client(nodes: usize, name: u8) -> Client {
     Client::new(config(nodes), name)
 }
 
+/// Nodes, and client 1, which holds their lock.
+fn held(nodes: usize) -> (World, Client) {
+    let (mut world, mut holder) = (World::of(nodes), client(nodes, 1));
+    assert!(holder.acquire(&mut world));
+    (world, holder)
+}
+
 fn encoded(dialect: Dialect, op: &Op) -> Vec<Vec<u8>> {
     let wire = Wire::new(Keys::new(&[b"stock"]).expect("one name"), dialect).expect("one key");
     let mut buffer = [0; 512];
@@ -36,9 +43,8 @@ const PLAIN: Dialect = Dialect::Plain { compare: Compare::Script };
 /// (1) At any moment at most one client holds the lock.
 #[test]
 fn at_most_one_client_holds_a_lock_at_a_time() {
-    let mut world = World::of(5);
-    let (mut ours, mut theirs) = (client(5, 1), client(5, 2));
-    assert!(ours.acquire(&mut world));
+    let (mut world, ours) = held(5);
+    let mut theirs = client(5, 2);
     for _ in 0..VALIDITY {
         assert!(ours.holds(&world));
         if theirs.lock.is_idle() {
@@ -52,8 +58,7 @@ fn at_most_one_client_holds_a_lock_at_a_time() {
 /// (2, 51) If the holder has crashed, the lock can in the end be taken again, because keys expire.
 #[test]
 fn a_lock_of_a_crashed_client_becomes_free_by_itself() {
-    let mut world = World::of(3);
-    assert!(client(3, 1).acquire(&mut world));
+    let (mut world, _) = held(3);
     world.pass(TTL);
     assert!(!client(3, 2).acquire(&mut world));
     world.pass(1);
@@ -64,9 +69,7 @@ fn a_lock_of_a_crashed_client_becomes_free_by_itself() {
 /// first.
 #[test]
 fn a_lock_of_a_partitioned_client_becomes_free_by_itself() {
-    let mut world = World::of(3);
-    let mut cut_off = client(3, 1);
-    assert!(cut_off.acquire(&mut world));
+    let (mut world, cut_off) = held(3);
     world.pass(TTL - 10);
     assert!(!cut_off.holds(&world));
     world.pass(11);
@@ -92,9 +95,7 @@ fn a_lock_is_acquired_while_a_majority_of_nodes_is_up() {
 /// (5) While a majority of nodes is up, the lock is released.
 #[test]
 fn a_lock_is_released_while_a_majority_of_nodes_is_up() {
-    let mut world = World::of(5);
-    let mut ours = client(5, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(5);
     world.take_down([0, 4]);
     ours.release(&mut world);
     assert_eq!(ours.events.last(), Some(&Event::Released(Released::Confirmed)));
@@ -164,9 +165,8 @@ fn releasing_deletes_the_key_only_if_it_holds_our_value() {
     assert_eq!(delifeq, [b"DELIFEQ".to_vec(), b"stock".to_vec(), hex]);
     assert_eq!(encoded(Dialect::SCRIPTS, &op), script);
 
-    let mut world = World::of(3);
-    let (mut slow, mut next) = (client(3, 1), client(3, 2));
-    assert!(slow.acquire(&mut world));
+    let (mut world, mut slow) = held(3);
+    let mut next = client(3, 2);
     let late = world.now;
     world.pass(TTL + 1);
     assert!(next.acquire(&mut world));
@@ -181,9 +181,7 @@ fn releasing_deletes_the_key_only_if_it_holds_our_value() {
 /// (14, 34, 69) The holder may work for the validity time; then it is told, although it lives.
 #[test]
 fn the_lock_is_exclusive_only_within_its_validity_time() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(3);
     ours.wake(&mut world);
     assert_eq!(world.now, ms(VALIDITY));
     assert!(matches!(ours.events.last(), Some(Event::Lost { .. })));
@@ -388,9 +386,7 @@ fn releasing_a_lock_that_is_not_held_changes_nothing() {
 /// (47, 48) While a majority of keys exists nobody else can get one, the holder itself included.
 #[test]
 fn the_holder_cannot_acquire_its_lock_a_second_time() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(3);
     assert_eq!(ours.lock.acquire(world.now, [7; 16], None), Err(WrongPhase::NotIdle));
     let mut again = client(3, 2);
     assert!(!again.acquire(&mut world));
@@ -400,9 +396,7 @@ fn the_holder_cannot_acquire_its_lock_a_second_time() {
 /// (52) A lock that is released can be acquired at once.
 #[test]
 fn a_released_lock_can_be_acquired_at_once() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(3);
     ours.release(&mut world);
     assert!(client(3, 2).acquire(&mut world));
     assert_eq!(world.now, ms(0));
@@ -475,9 +469,7 @@ fn after_a_crash_of_the_majority_nothing_is_lockable_for_one_ttl() {
 /// anew. Once a majority says that the key is gone, the lock is lost.
 #[test]
 fn an_extension_needs_the_votes_of_a_majority() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(3);
     world.pass(500);
     world.nodes[0].key = None;
     ours.extend(&mut world);
@@ -494,9 +486,7 @@ fn an_extension_needs_the_votes_of_a_majority() {
 /// (64) An extension that comes after the validity time extends nothing.
 #[test]
 fn an_extension_that_came_too_late_is_not_valid() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    assert!(ours.acquire(&mut world));
+    let (mut world, mut ours) = held(3);
     world.pass(VALIDITY - 1);
     ours.lock.extend(world.now).unwrap();
     let commands = ours.drain();
@@ -526,9 +516,8 @@ fn the_number_of_extensions_is_limited() {
 #[test]
 fn a_wall_clock_jump_on_a_majority_of_nodes_can_break_exclusion() {
     for (jumps, both) in [(1, false), (2, true)] {
-        let mut world = World::of(3);
-        let (mut ours, mut theirs) = (client(3, 1), client(3, 2));
-        assert!(ours.acquire(&mut world));
+        let (mut world, ours) = held(3);
+        let mut theirs = client(3, 2);
         for node in &mut world.nodes[..jumps] {
             node.key = None;
         }

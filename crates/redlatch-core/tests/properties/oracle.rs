@@ -6,7 +6,6 @@ use redlatch_core::{
     Token,
 };
 
-use crate::run::token_of;
 use crate::story::{MILLI, Setup};
 
 /// Says what is wrong, if `right` is false.
@@ -272,7 +271,7 @@ impl Oracle {
 
     /// The token of `command` can never be valid (again).
     pub(crate) fn is_over(&self, command: &Command) -> bool {
-        let token = token_of(&command.op);
+        let token = command.op.token();
         self.tokens.iter().any(|history| history.token == token && history.over)
     }
 
@@ -289,12 +288,11 @@ impl Oracle {
         let lives_until = now.saturating_add(self.setup.ttl_ms * MILLI);
         let limit = now.saturating_add(self.setup.node_timeout);
         ensure!(deadline <= limit, "{command:?} may take longer than a node may (R9)");
+        if let Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } = command.op {
+            ensure!(u64::from(ttl.as_millis()) == self.setup.ttl_ms, "{command:?}: another ttl");
+        }
         match command.op {
-            Op::Acquire { token, ttl, proposal } => {
-                ensure!(
-                    u64::from(ttl.as_millis()) == self.setup.ttl_ms,
-                    "{command:?}: another ttl"
-                );
+            Op::Acquire { token, proposal, .. } => {
                 ensure!(lease.is_none(), "{command:?} while the lock is held");
                 if self.of(&token).is_none() {
                     if self.is_tidy {
@@ -327,11 +325,7 @@ impl Oracle {
                 let reported = history.nodes.iter().any(|node| node.reports.contains(&fence));
                 ensure!(reported, "{command:?}, but no node reported that number");
             }
-            Op::Extend { token, ttl } => {
-                ensure!(
-                    u64::from(ttl.as_millis()) == self.setup.ttl_ms,
-                    "{command:?}: another ttl"
-                );
+            Op::Extend { token, .. } => {
                 let held = lease.is_some_and(|lease| lease.token == token);
                 ensure!(held, "{command:?}, but what is held is {lease:?} (R10)");
                 let Some(history) = self.of(&token) else { return Ok(()) };
@@ -516,18 +510,8 @@ impl Oracle {
         let (nodes, majority) = (self.setup.nodes, self.setup.majority());
         let Some(lease) = lease else { return Ok(()) };
         let Some(history) = self.of(&lease.token) else { return Ok(()) };
-        let ended = match event {
-            Some(Event::Extended(_)) => Some(true),
-            Some(Event::AtRisk { .. }) => Some(false),
-            Some(
-                Event::Granted(_)
-                | Event::Retrying { .. }
-                | Event::Failed { .. }
-                | Event::Lost { .. }
-                | Event::Released(_),
-            )
-            | None => None,
-        };
+        let is_end = |event: &&Event| matches!(event, Event::Extended(_) | Event::AtRisk { .. });
+        let ended = event.filter(is_end).map(|event| matches!(event, Event::Extended(_)));
         let before = history.before.take();
         let is_earlier = ended.is_some() && before.is_some();
         let Some(extension) = before.or_else(|| history.extension.clone()) else {

@@ -67,7 +67,13 @@ pub(crate) struct Run {
 
 /// Plays `story`, and then lets the lock come to rest; the transcript, unless something is wrong.
 pub(crate) fn play(story: &Story) -> Result<Vec<Line>, Failure> {
-    Run::new(&story.setup).play(story)
+    let mut run = Run::new(&story.setup);
+    let steps =
+        run.take_over(story).and_then(|()| story.steps.iter().try_for_each(|s| run.step(s)));
+    match steps.and_then(|()| run.rest()) {
+        Ok(()) => Ok(run.transcript),
+        Err(why) => Err(Failure { why, transcript: run.transcript }),
+    }
 }
 
 impl Run {
@@ -98,17 +104,6 @@ impl Run {
         run
     }
 
-    pub(crate) fn play(mut self, story: &Story) -> Result<Vec<Line>, Failure> {
-        let taken_over = self.take_over(story);
-        let steps = taken_over.and_then(|()| story.steps.iter().try_for_each(|s| self.step(s)));
-        let end = steps.and_then(|()| self.rest());
-        let transcript = self.transcript;
-        match end {
-            Ok(()) => Ok(transcript),
-            Err(why) => Err(Failure { why, transcript }),
-        }
-    }
-
     /// To adopt a lease is an input like any other: it may be lost at once, and its releases are
     /// due then.
     fn take_over(&mut self, story: &Story) -> Check {
@@ -137,11 +132,10 @@ impl Run {
             What::Extend => self.input(now, Input::Extend, step.drain),
             What::Release => self.input(now, Input::Release, step.drain),
             What::Timeout => self.input(now, Input::Timeout, step.drain),
-            What::QueuePosition { since } => self.input(
-                now,
-                Input::QueuePosition(since.map(QueuePosition::since_millis)),
-                step.drain,
-            ),
+            What::QueuePosition { since } => {
+                let position = since.map(QueuePosition::since_millis);
+                self.input(now, Input::QueuePosition(position), step.drain)
+            }
             What::Call { node } => self.call(now, node.into(), step.drain),
             What::Calls { nodes } => (0..MAX_NODES)
                 .filter(|node| nodes & (1 << node) != 0)
@@ -151,21 +145,8 @@ impl Run {
                 let nodes = nodes.filter_map(NodeId::new).collect();
                 self.input(now, Input::Listening(nodes), step.drain)
             }
-            What::Answer { which, answer } => {
-                let open = self.handed.iter().enumerate().filter(|(_, handed)| !handed.answered);
-                let open: Vec<usize> = open.map(|(index, _)| index).collect();
-                match pick(&open, which.into()) {
-                    Some(&index) => self.answer(now, index, answer, step.drain),
-                    None => self.input(now, Input::Timeout, step.drain),
-                }
-            }
-            What::Repeat { which, answer } => {
-                let all: Vec<usize> = (0..self.handed.len()).collect();
-                match pick(&all, which.into()) {
-                    Some(&index) => self.answer(now, index, answer, step.drain),
-                    None => self.input(now, Input::Timeout, step.drain),
-                }
-            }
+            What::Answer { which, answer } => self.answer_any(now, which.into(), answer, step),
+            What::Repeat { which, answer } => self.answer_any(now, which.into(), answer, step),
             What::Answers { nodes, answer } => {
                 for index in 0..self.handed.len() {
                     let handed = &self.handed[index];
@@ -177,6 +158,16 @@ impl Run {
                 Ok(())
             }
             What::Stranger { which, answer } => self.stranger(now, which, answer, step.drain),
+        }
+    }
+
+    /// Answers one command. Only `What::Repeat` may choose one that has been answered.
+    fn answer_any(&mut self, now: Instant, which: usize, answer: Answer, step: &Step) -> Check {
+        let repeats = matches!(step.what, What::Repeat { .. });
+        let choices = (0..self.handed.len()).filter(|it| repeats || !self.handed[*it].answered);
+        match pick(&choices.collect::<Vec<_>>(), which) {
+            Some(&index) => self.answer(now, index, answer, step.drain),
+            None => self.input(now, Input::Timeout, step.drain),
         }
     }
 
@@ -228,7 +219,7 @@ impl Run {
         let is_release = matches!(handed.command.op, Op::Release { .. });
         if is_late && matches!(reply, Reply::Accepted { .. }) && !is_release && self.tidy {
             let node = handed.command.id.node();
-            let token = token_of(&handed.command.op);
+            let token = handed.command.op.token();
             let undone = self.handed[before..].iter().any(|handed| match handed.command.op {
                 Op::Release { token: released, .. } => {
                     handed.command.id.node() == node && undoes(&released, &token)
@@ -432,40 +423,19 @@ fn begins_attempt(mut lock: Lock, now: Instant) -> bool {
 
 fn apply(lock: &mut Lock, now: Instant, input: &Input) -> Result<(), WrongPhase> {
     match *input {
-        Input::Acquire(nonce, proposal) => lock.acquire(now, nonce, proposal),
-        Input::Extend => lock.extend(now),
-        Input::Release => lock.release(now),
-        Input::Timeout => {
-            lock.handle_timeout(now);
-            Ok(())
-        }
+        Input::Acquire(nonce, proposal) => lock.acquire(now, nonce, proposal)?,
+        Input::Extend => lock.extend(now)?,
+        Input::Release => lock.release(now)?,
+        Input::Timeout => lock.handle_timeout(now),
         Input::QueuePosition(position) => {
             lock.set_queue_position(position);
             lock.handle_timeout(now);
-            Ok(())
         }
-        Input::Call(node) => {
-            lock.handle_notification(now, node);
-            Ok(())
-        }
-        Input::Listening(nodes) => {
-            lock.handle_listening(now, nodes);
-            Ok(())
-        }
-        Input::Reply(id, reply) => {
-            lock.handle_reply(now, id, reply);
-            Ok(())
-        }
+        Input::Call(node) => lock.handle_notification(now, node),
+        Input::Listening(nodes) => lock.handle_listening(now, nodes),
+        Input::Reply(id, reply) => lock.handle_reply(now, id, reply),
     }
-}
-
-pub(crate) const fn token_of(op: &Op) -> Token {
-    match *op {
-        Op::Acquire { token, .. }
-        | Op::Seal { token, .. }
-        | Op::Extend { token, .. }
-        | Op::Release { token, .. } => token,
-    }
+    Ok(())
 }
 
 fn pick<T>(from: &[T], which: usize) -> Option<&T> {

@@ -19,8 +19,7 @@ fn validity_counts_from_the_sending_not_from_the_reply() {
 /// R1: a transport may send a command again, but it was handed out once.
 #[test]
 fn a_reply_to_a_repeated_command_counts_from_the_first_sending() {
-    let mut rig = Rig::new(config(1));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1));
     let command = rig.last_to(0);
     rig.at(90).reply(&command, YES);
     assert_eq!(rig.lease_told().valid_until, ms(VALIDITY));
@@ -42,8 +41,7 @@ fn drift_is_taken_off_and_rounded_up() {
 fn a_grant_that_comes_at_the_end_of_its_validity_is_none() {
     let config = config(1).with_node_timeout(millis(5_000)).unwrap();
     for (reply_at, granted) in [(VALIDITY - 1, true), (VALIDITY, false), (VALIDITY + 1, false)] {
-        let mut rig = Rig::new(config);
-        rig.acquire();
+        let mut rig = Rig::acquiring(config);
         rig.at(reply_at).answer(0, YES);
         assert_eq!(matches!(rig.event(), Some(Event::Granted(_))), granted, "at {reply_at} ms");
         assert_eq!(rig.lock.lease().is_some(), granted);
@@ -56,8 +54,7 @@ fn a_grant_leaves_more_than_the_least_validity() {
     let config = config(1).with_node_timeout(millis(5_000)).unwrap();
     let config = config.with_min_validity(millis(700)).unwrap();
     for (reply_at, granted) in [(VALIDITY - 701, true), (VALIDITY - 700, false)] {
-        let mut rig = Rig::new(config);
-        rig.acquire();
+        let mut rig = Rig::acquiring(config);
         rig.at(reply_at).answer(0, YES);
         assert_eq!(matches!(rig.event(), Some(Event::Granted(_))), granted, "at {reply_at} ms");
     }
@@ -67,8 +64,7 @@ fn a_grant_leaves_more_than_the_least_validity() {
 #[test]
 fn an_attempt_ends_when_too_little_validity_would_be_left() {
     let config = config(3).with_min_validity(millis(VALIDITY - 30)).unwrap();
-    let mut rig = Rig::new(config);
-    rig.acquire();
+    let mut rig = Rig::acquiring(config);
     assert!(rig.commands().iter().all(|command| command.deadline == ms(30)));
     assert_eq!(rig.sleep(), ms(30));
     assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::TooLate, .. })));
@@ -114,17 +110,12 @@ fn attempts_are_numbered_upwards() {
 /// R4: one yes, one no, one that errs, two that are silent.
 #[test]
 fn a_lost_attempt_is_undone_on_every_node_whatever_it_answered() {
-    let mut rig = Rig::new(config(5));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(5));
     rig.commands();
-    rig.answer(0, YES);
-    rig.answer(1, no(300));
-    rig.answer(2, UNKNOWN);
+    rig.answer_in_turn(&[YES, no(300), UNKNOWN]);
     rig.timeout_at(NODE_TIMEOUT);
     assert!(matches!(rig.event(), Some(Event::Retrying { .. })));
-    let commands = rig.commands();
-    assert_eq!(targets(&commands), set(0..5));
-    assert!(commands.iter().all(|command| released(command) == Some(token(1))));
+    rig.assert_releases(1, 0..5);
 }
 
 /// R4: the ways out of acquiring, one by one.
@@ -137,8 +128,7 @@ fn every_way_out_of_acquiring_releases() {
         ("cancelled", |rig| rig.release().unwrap()),
     ];
     for (name, leave) in ways {
-        let mut rig = Rig::new(config(3));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3));
         rig.commands();
         leave(&mut rig);
         let commands = rig.commands();
@@ -163,10 +153,8 @@ fn a_node_that_was_never_asked_is_not_asked_to_release() {
 /// R5
 #[test]
 fn unknown_is_not_a_yes() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
-    rig.answer(0, YES);
-    rig.answer(1, UNKNOWN);
+    let mut rig = Rig::acquiring(config(3));
+    rig.answer_in_turn(&[YES, UNKNOWN]);
     assert_eq!(rig.event(), None);
     rig.answer(2, UNKNOWN);
     assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::NoQuorum, .. })));
@@ -175,10 +163,9 @@ fn unknown_is_not_a_yes() {
 /// R5
 #[test]
 fn unknown_is_not_a_no() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answers([0, 1, 2], UNKNOWN);
-    let Some(Event::Failed { cause, tally }) = rig.event() else { panic!("not failed") };
+    let (cause, tally) = rig.failed();
     assert_eq!(cause, Cause::NoQuorum, "nobody is said to hold it");
     // Two of three decide, so the third reply was not waited for.
     assert_eq!(tally, Tally { unknown: set([0, 1]), ..Tally::default() });
@@ -187,33 +174,30 @@ fn unknown_is_not_a_no() {
 /// R5: a driver may report an error and then, from a command that it repeated, an answer.
 #[test]
 fn not_knowing_ends_when_an_answer_comes() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answer(0, UNKNOWN);
     rig.answer(0, YES);
     rig.answer(1, YES);
-    assert!(matches!(rig.event(), Some(Event::Granted(_))));
+    rig.granted();
 }
 
 /// R7
 #[test]
 fn a_repeated_yes_counts_once() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     for _ in 0..5 {
         rig.answer(0, YES);
     }
     assert_eq!(rig.event(), None);
     assert_eq!(rig.lock.lease(), None);
     rig.answer(1, YES);
-    assert!(matches!(rig.event(), Some(Event::Granted(_))));
+    rig.granted();
 }
 
 /// R7
 #[test]
 fn a_repeated_no_counts_once() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     for _ in 0..5 {
         rig.answer(0, NO);
     }
@@ -224,8 +208,7 @@ fn a_repeated_no_counts_once() {
 #[test]
 fn an_answer_is_not_taken_back() {
     for (first, second) in [(YES, NO), (YES, UNKNOWN), (NO, YES), (NO, UNKNOWN)] {
-        let mut rig = Rig::new(config(3));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3));
         rig.answer(0, first);
         rig.answer(0, second);
         rig.answer(1, first);
@@ -237,8 +220,7 @@ fn an_answer_is_not_taken_back() {
 /// R7: a reply to attempt 1 is no vote in attempt 2.
 #[test]
 fn a_yes_to_an_earlier_attempt_is_no_vote() {
-    let mut rig = Rig::new(config(3).with_retry(Retry::within(millis(9_000))));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(9_000))));
     let first = rig.commands();
     rig.answers([0, 1], NO);
     rig.answers([0, 1, 2], NO);
@@ -256,8 +238,7 @@ fn a_yes_to_an_earlier_attempt_is_no_vote() {
 /// R7: nor does an earlier attempt's no harm.
 #[test]
 fn a_no_to_an_earlier_attempt_is_no_vote() {
-    let mut rig = Rig::new(config(3).with_retry(Retry::within(millis(9_000))));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(9_000))));
     let first = rig.commands();
     rig.answers([0, 1], NO);
     rig.answers([0, 1, 2], NO);
@@ -272,10 +253,8 @@ fn a_no_to_an_earlier_attempt_is_no_vote() {
 /// R7: commands of another lock with more nodes stand for replies of nobody we know.
 #[test]
 fn a_reply_of_an_unknown_node_changes_nothing() {
-    let mut many = Rig::new(config(16));
-    many.acquire();
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let many = Rig::acquiring(config(16));
+    let mut rig = Rig::acquiring(config(3));
     let before = rig.lock;
     for node in 3..16 {
         let stray = many.last_to(node);
@@ -291,8 +270,7 @@ fn a_reply_of_an_unknown_node_changes_nothing() {
 #[test]
 fn a_majority_is_granted_without_waiting_for_the_rest() {
     for nodes in 1..=16 {
-        let mut rig = Rig::new(config(nodes));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(nodes));
         for node in 0..=nodes / 2 {
             assert_eq!(rig.event(), None, "{node} of {nodes} are no majority");
             rig.answer(node, YES);
@@ -306,8 +284,7 @@ fn a_majority_is_granted_without_waiting_for_the_rest() {
 fn an_attempt_is_lost_as_soon_as_a_majority_is_out_of_reach() {
     for nodes in 1..=16 {
         let blocking = nodes - (nodes / 2 + 1) + 1;
-        let mut rig = Rig::new(config(nodes));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(nodes));
         for node in 0..blocking {
             assert_eq!(rig.event(), None, "{node} of {nodes} do not block");
             rig.answer(node, NO);
@@ -325,8 +302,7 @@ fn a_tie_is_lost() {
             Tally { accepted: set(0..half), rejected: set(half..nodes), ..Tally::default() };
         assert_eq!(Quorum::of(nodes).unwrap().verdict(&tally), Verdict::Failed);
 
-        let mut rig = Rig::new(config(nodes));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(nodes));
         rig.answers(0..half, YES);
         rig.answers(half..nodes, NO);
         assert!(
@@ -341,15 +317,14 @@ fn a_tie_is_lost() {
 /// for ever.
 #[test]
 fn a_split_vote_is_settled_within_one_call() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answer(0, YES);
     rig.answers([1, 2], no(60_000));
     assert!(matches!(rig.event(), Some(Event::Retrying { .. })));
     let mut settled = rig.clone();
     settled.sleep();
     settled.answers([0, 1], YES);
-    assert!(matches!(settled.event(), Some(Event::Granted(_))));
+    settled.granted();
 
     let mut taken = rig.clone();
     taken.sleep();
@@ -381,10 +356,9 @@ fn is_acquire(command: &Command) -> bool {
 #[test]
 fn if_every_node_is_silent_the_attempt_ends_at_its_deadline() {
     for nodes in 1..=16 {
-        let mut rig = Rig::new(config(nodes));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(nodes));
         assert_eq!(rig.sleep(), ms(NODE_TIMEOUT));
-        let Some(Event::Failed { cause, tally }) = rig.event() else { panic!("not failed") };
+        let (cause, tally) = rig.failed();
         assert_eq!(cause, Cause::NoQuorum);
         assert_eq!(tally, Tally { unknown: set(0..nodes), ..Tally::default() });
     }
@@ -393,8 +367,7 @@ fn if_every_node_is_silent_the_attempt_ends_at_its_deadline() {
 /// R8, R9: the majority decides; a node that hangs costs no time at all.
 #[test]
 fn one_node_that_hangs_delays_nothing() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.at(1).answer(0, YES);
     rig.at(2).answer(2, YES);
     assert_eq!(rig.lease_told().valid_until, ms(VALIDITY));
@@ -403,8 +376,7 @@ fn one_node_that_hangs_delays_nothing() {
 /// R8: a grant needs the reply, a loss the deadline; nothing else ends an attempt.
 #[test]
 fn an_early_timeout_changes_nothing() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answer(0, YES);
     for early in 0..NODE_TIMEOUT {
         rig.timeout_at(early);
@@ -441,8 +413,7 @@ fn every_kind_of_command_has_the_node_timeout() {
 #[test]
 fn a_yes_at_the_deadline_is_too_late() {
     for (reply_at, granted) in [(NODE_TIMEOUT - 1, true), (NODE_TIMEOUT, false)] {
-        let mut rig = Rig::new(config(3));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3));
         rig.answer(0, YES);
         rig.at(reply_at).answer(1, YES);
         assert_eq!(rig.is_valid(), granted, "at {reply_at} ms");
@@ -453,8 +424,7 @@ fn a_yes_at_the_deadline_is_too_late() {
 #[test]
 fn no_deadline_is_beyond_what_the_round_is_good_for() {
     let config = config(1).with_node_timeout(millis(30_000)).unwrap();
-    let mut rig = Rig::new(config);
-    rig.acquire();
+    let mut rig = Rig::acquiring(config);
     assert_eq!(rig.last_to(0).deadline, ms(VALIDITY));
     rig.answer(0, YES);
     rig.at(500).extend().unwrap();
@@ -467,13 +437,11 @@ fn no_deadline_is_beyond_what_the_round_is_good_for() {
 /// R16
 #[test]
 fn a_node_in_quarantine_counts_as_unknown() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
-    rig.answer(0, YES);
-    rig.answer(1, quarantined(700));
+    let mut rig = Rig::acquiring(config(3));
+    rig.answer_in_turn(&[YES, quarantined(700)]);
     assert_eq!(rig.event(), None, "neither yes nor no");
     rig.answer(2, quarantined(400));
-    let Some(Event::Failed { cause, tally }) = rig.event() else { panic!("not failed") };
+    let (cause, tally) = rig.failed();
     assert_eq!(cause, Cause::Quarantined { remaining: millis(400) }, "until the first votes again");
     assert_eq!(tally.unknown, set([1, 2]));
     assert_eq!(tally.quarantined, set([1, 2]), "by name");
@@ -482,11 +450,10 @@ fn a_node_in_quarantine_counts_as_unknown() {
 /// R16: while enough others vote, it is only noted.
 #[test]
 fn a_majority_that_votes_is_granted_beside_a_quarantine() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answer(0, quarantined(700));
     rig.answers([1, 2], YES);
-    assert!(matches!(rig.event(), Some(Event::Granted(_))));
+    rig.granted();
 }
 
 /// R16: a holder is the cause while there would be a majority without it; else the quarantine is.
@@ -499,12 +466,9 @@ fn a_quarantine_does_not_hide_a_holder() {
         (&[UNKNOWN, quarantined(700)], false),
     ];
     for (replies, contended) in stories {
-        let mut rig = Rig::new(config(3));
-        rig.acquire();
-        for (node, reply) in replies.iter().enumerate() {
-            rig.answer(node, *reply);
-        }
-        let Some(Event::Failed { cause, .. }) = rig.event() else { panic!("not failed") };
+        let mut rig = Rig::acquiring(config(3));
+        rig.answer_in_turn(replies);
+        let (cause, _) = rig.failed();
         assert_eq!(matches!(cause, Cause::Contended { .. }), contended, "{replies:?}: {cause:?}");
     }
 }
@@ -512,19 +476,16 @@ fn a_quarantine_does_not_hide_a_holder() {
 /// R16: nor is a quarantine the cause where there would be no majority without it either.
 #[test]
 fn a_quarantine_does_not_explain_the_silence_of_all_others() {
-    let mut rig = Rig::new(config(5));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(5));
     rig.answer(0, quarantined(700));
     rig.sleep();
-    let Some(Event::Failed { cause, .. }) = rig.event() else { panic!("not failed") };
-    assert_eq!(cause, Cause::NoQuorum);
+    assert_eq!(rig.failed().0, Cause::NoQuorum);
 }
 
 /// R16: a node in quarantine may have taken the key before it restarted, so it is released as well.
 #[test]
 fn a_node_in_quarantine_is_released_too() {
-    let mut rig = Rig::new(config(2));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(2));
     rig.commands();
     rig.answer(0, quarantined(700));
     assert_eq!(targets(&rig.commands()), set(0..2));
@@ -586,8 +547,7 @@ fn acquire_op(attempt: u32, proposal_micros: Option<u64>) -> Op {
 /// The tallies say who answered what.
 #[test]
 fn a_lost_attempt_names_the_nodes() {
-    let mut rig = Rig::new(config(5));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(5));
     rig.answer(4, YES);
     rig.answer(0, no(80));
     rig.answer(3, Reply::Unknown);

@@ -1,6 +1,6 @@
 //! Fences: one number that a majority is registered for (R15).
 
-use redlatch_core::{Cause, Command, Event, Fence, Lease, Loss, Op, Proposal, Reply, Tally};
+use redlatch_core::{Cause, Command, Event, Fence, Loss, Op, Proposal, Reply};
 
 use crate::support::*;
 
@@ -12,18 +12,11 @@ fn fenced(nodes: usize) -> Rig {
     rig
 }
 
-fn granted(rig: &mut Rig) -> Lease {
-    match rig.event() {
-        Some(Event::Granted(lease)) => lease,
-        other => panic!("not granted, but {other:?}"),
-    }
-}
-
-fn failed(rig: &mut Rig) -> (Cause, Tally) {
-    match rig.event() {
-        Some(Event::Failed { cause, tally }) => (cause, tally),
-        other => panic!("not failed, but {other:?}"),
-    }
+/// Two of three nodes have answered 100 and 105, so node 0 is being sealed.
+fn sealing() -> Rig {
+    let mut rig = fenced(3);
+    rig.answer_in_turn(&[yes(100), yes(105)]);
+    rig
 }
 
 /// The nodes that were handed a seal to `number`, and nothing else was handed out.
@@ -53,7 +46,7 @@ fn one_round_is_enough_when_a_majority_answers_one_number() {
         rig.answers(0..nodes / 2, yes(100));
         assert_eq!(rig.event(), None);
         rig.answer(nodes - 1, yes(100));
-        assert_eq!(granted(&mut rig).fence, Fence::new(100));
+        assert_eq!(rig.granted().fence, Fence::new(100));
         assert!(rig.commands().is_empty(), "{nodes} nodes");
     }
 }
@@ -67,7 +60,7 @@ fn the_number_of_a_majority_is_the_fence_whatever_others_answer() {
     rig.commands();
     assert_eq!(rig.event(), None, "three hold it, but no three one number");
     rig.answer(3, yes(100));
-    assert_eq!(granted(&mut rig).fence, Fence::new(100));
+    assert_eq!(rig.granted().fence, Fence::new(100));
 }
 
 /// R15
@@ -80,7 +73,7 @@ fn lower_numbers_are_sealed_to_the_largest() {
     assert_seals(&mut rig, 105, [0]);
     assert_eq!(rig.event(), None);
     rig.at(30).answer(0, yes(105));
-    let lease = granted(&mut rig);
+    let lease = rig.granted();
     assert_eq!(lease.fence, Fence::new(105));
     assert_eq!(lease.valid_until, ms(VALIDITY), "R1: the seal promised nothing");
 }
@@ -89,13 +82,11 @@ fn lower_numbers_are_sealed_to_the_largest() {
 /// the grant.
 #[test]
 fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     assert_seals(&mut rig, 105, [0]);
     let seal = rig.last_to(0);
     rig.answer(2, yes(105));
-    granted(&mut rig);
+    rig.granted();
     rig.reply(&seal, NO);
     assert!(rig.is_valid(), "two of three nodes have it");
     rig.at(200).extend().unwrap();
@@ -107,66 +98,60 @@ fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
 #[test]
 fn only_nodes_that_hold_the_token_are_sealed() {
     let mut rig = fenced(5);
-    rig.answer(0, Reply::Rejected { remaining: None, fence: Fence::new(300) });
-    rig.answer(1, yes(105));
-    rig.answer(2, yes(100));
-    rig.answer(3, yes(105));
+    rig.answer_in_turn(&[
+        Reply::Rejected { remaining: None, fence: Fence::new(300) },
+        yes(105),
+        yes(100),
+        yes(105),
+    ]);
     assert_seals(&mut rig, 105, [2]);
     // A node that answers later and is behind is sealed as well; the largest number of a rejection
     // is not ours to take.
     rig.answer(4, yes(101));
     assert_seals(&mut rig, 105, [4]);
     rig.answer(4, yes(105));
-    assert_eq!(granted(&mut rig).fence, Fence::new(105));
+    assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
 /// R15: counting a node that answered more than m gave one fence twice.
 #[test]
 fn a_node_that_answers_more_raises_the_mark_for_the_others() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     assert_seals(&mut rig, 105, [0]);
     rig.answer(0, yes(107));
     assert_eq!(rig.event(), None, "n0 is not registered for 105, and n1 not for 107");
     assert_seals(&mut rig, 107, [1]);
     rig.answer(1, yes(107));
-    assert_eq!(granted(&mut rig).fence, Fence::new(107));
+    assert_eq!(rig.granted().fence, Fence::new(107));
 }
 
 /// R15: also if it is a node that answers late.
 #[test]
 fn a_late_larger_number_raises_the_mark() {
     let mut rig = fenced(5);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(103));
-    rig.answer(2, yes(105));
+    rig.answer_in_turn(&[yes(100), yes(103), yes(105)]);
     assert_seals(&mut rig, 105, [0, 1]);
     rig.answer(3, yes(110));
     assert_seals(&mut rig, 110, [0, 1, 2]);
     rig.answers([0, 1], yes(110));
-    assert_eq!(granted(&mut rig).fence, Fence::new(110));
+    assert_eq!(rig.granted().fence, Fence::new(110));
 }
 
 /// R15: a registration that happened stays one, although the mark has been raised since.
 #[test]
 fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     let seal = rig.last_to(0);
     rig.answer(2, yes(110));
     rig.commands();
     rig.reply(&seal, yes(105));
-    assert_eq!(granted(&mut rig).fence, Fence::new(105), "registered on 0 and 1");
+    assert_eq!(rig.granted().fence, Fence::new(105), "registered on 0 and 1");
 }
 
 /// R15, R7: nor does what came before the raise, if it tells nothing.
 #[test]
 fn an_old_unknown_does_not_answer_a_newer_seal() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     let old = rig.last_to(0);
     rig.answer(2, yes(110));
     assert_seals_of(&rig.commands(), 110);
@@ -174,7 +159,7 @@ fn an_old_unknown_does_not_answer_a_newer_seal() {
     rig.answer(1, UNKNOWN);
     assert_eq!(rig.event(), None, "node 0 has not answered to 110 yet");
     rig.answer(0, yes(110));
-    assert_eq!(granted(&mut rig).fence, Fence::new(110));
+    assert_eq!(rig.granted().fence, Fence::new(110));
 }
 
 fn assert_seals_of(commands: &[Command], number: u64) {
@@ -187,13 +172,11 @@ fn assert_seals_of(commands: &[Command], number: u64) {
 /// R15: the token is gone from that key; another majority may still do.
 #[test]
 fn a_node_that_refuses_a_seal_does_not_count_any_more() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     rig.answer(0, NO);
     assert_eq!(rig.event(), None, "node 2 may make a majority");
     rig.answer(2, yes(105));
-    assert_eq!(granted(&mut rig).fence, Fence::new(105));
+    assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
 /// R8, R15
@@ -201,30 +184,25 @@ fn a_node_that_refuses_a_seal_does_not_count_any_more() {
 fn a_rejected_seal_loses_the_attempt_if_no_other_majority_is_left() {
     let mut rig = fenced(3);
     rig.answer(2, NO);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    rig.answer_in_turn(&[yes(100), yes(105)]);
     rig.commands();
     rig.answer(0, NO);
-    failed(&mut rig);
-    let commands = rig.commands();
-    assert_eq!(targets(&commands), set(0..3), "R4");
-    assert!(commands.iter().all(|command| released(command) == Some(token(1))));
+    rig.failed();
+    rig.assert_releases(1, 0..3);
 }
 
 /// R8: a majority of the rest can still be registered for a number above the mark.
 #[test]
 fn rejected_seals_do_not_lose_an_attempt_that_can_still_be_won() {
     let mut rig = fenced(5);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(101));
-    rig.answer(2, yes(102));
+    rig.answer_in_turn(&[yes(100), yes(101), yes(102)]);
     rig.answers([0, 1], NO);
     assert_eq!(rig.event(), None, "2, 3 and 4 are a majority");
     rig.answer(3, yes(103));
     assert_eq!(rig.event(), None, "2 can be sealed to 103, and 4 as well");
     rig.answer(4, yes(103));
     rig.answer(2, yes(103));
-    assert_eq!(granted(&mut rig).fence, Fence::new(103));
+    assert_eq!(rig.granted().fence, Fence::new(103));
 }
 
 /// R9
@@ -235,7 +213,7 @@ fn a_seal_that_is_not_answered_in_time_is_unknown() {
     rig.at(20).answer(1, yes(105));
     rig.at(30).answer(2, NO);
     assert_eq!(rig.sleep(), ms(20 + NODE_TIMEOUT));
-    let (_, tally) = failed(&mut rig);
+    let (_, tally) = rig.failed();
     assert_eq!(tally.accepted, set([0, 1]), "they have the token");
     assert_eq!(targets(&rig.commands()), set(0..3));
 }
@@ -249,7 +227,7 @@ fn a_seal_may_outlast_the_silence_of_other_nodes() {
     assert_eq!(rig.sleep(), ms(NODE_TIMEOUT));
     assert_eq!(rig.event(), None, "node 2 is unknown now, node 0 still being sealed");
     rig.at(180).answer(0, yes(105));
-    assert_eq!(granted(&mut rig).fence, Fence::new(105));
+    assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
 /// R2, R15: sealing is a part of the attempt and of its budget.
@@ -262,21 +240,19 @@ fn a_seal_that_ends_after_the_validity_is_too_late() {
     rig.at(30).answer(1, yes(105));
     assert_eq!(rig.last_to(0).deadline, ms(50), "not 130");
     assert_eq!(rig.sleep(), ms(50));
-    assert_eq!(failed(&mut rig).0, Cause::TooLate, "a majority had it, in vain");
+    assert_eq!(rig.failed().0, Cause::TooLate, "a majority had it, in vain");
 }
 
 /// R15, R5: an error in a seal is neither yes nor no.
 #[test]
 fn an_unknown_seal_waits_for_the_others() {
     let mut rig = fenced(5);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
-    rig.answer(2, yes(101));
+    rig.answer_in_turn(&[yes(100), yes(105), yes(101)]);
     rig.answer(0, UNKNOWN);
     rig.answer(2, UNKNOWN);
     assert_eq!(rig.event(), None, "3 and 4 are silent");
     rig.answers([3, 4], yes(105));
-    assert_eq!(granted(&mut rig).fence, Fence::new(105));
+    assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
 /// R15
@@ -284,25 +260,22 @@ fn an_unknown_seal_waits_for_the_others() {
 fn a_yes_without_a_number_is_no_vote_for_a_fenced_lock() {
     let mut rig = fenced(3);
     rig.answers(0..2, YES);
-    let (cause, tally) = failed(&mut rig);
+    let (cause, tally) = rig.failed();
     assert_eq!(cause, Cause::NoQuorum);
     assert_eq!(tally.unknown, set([0, 1]));
 
     let mut rig = fenced(2);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(101));
+    rig.answer_in_turn(&[yes(100), yes(101)]);
     rig.answer(0, YES);
-    failed(&mut rig);
+    rig.failed();
 }
 
 /// R15: a number that nobody asked for is no fence.
 #[test]
 fn a_lock_without_a_proposal_has_no_fence() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
-    rig.answer(0, yes(5));
-    rig.answer(1, yes(6));
-    assert_eq!(granted(&mut rig).fence, None);
+    let mut rig = Rig::acquiring(config(3));
+    rig.answer_in_turn(&[yes(5), yes(6)]);
+    assert_eq!(rig.granted().fence, None);
 }
 
 /// R15
@@ -337,13 +310,10 @@ fn a_proposal_above_2_to_the_52_is_rejected() {
 
 /// An attempt that was lost, with its two releases answered, and the next one's proposal.
 fn next_proposal(first: u64, replies: &[Reply], at: u64) -> u64 {
-    let delay = millis(at);
-    let retry = attempts(2).with_delays(delay, delay);
+    let retry = attempts_every(2, at);
     let mut rig = Rig::new(config(3).with_retry(retry));
     rig.acquire_fenced(first);
-    for (node, reply) in replies.iter().enumerate() {
-        rig.answer(node, *reply);
-    }
+    rig.answer_in_turn(replies);
     rig.answers(0..3, YES);
     rig.sleep();
     assert_eq!(rig.now(), ms(at));
@@ -388,7 +358,7 @@ fn a_new_acquire_proposes_what_it_was_given() {
 fn a_lease_keeps_its_fence_through_extensions_and_late_answers() {
     let mut rig = fenced(3);
     rig.answers([0, 1], yes(100));
-    assert_eq!(granted(&mut rig).fence, Fence::new(100));
+    assert_eq!(rig.granted().fence, Fence::new(100));
     rig.answer(2, yes(170));
     assert_eq!(rig.lock.lease().unwrap().fence, Fence::new(100));
     rig.at(300).extend().unwrap();
@@ -399,12 +369,10 @@ fn a_lease_keeps_its_fence_through_extensions_and_late_answers() {
 /// R15, R1: what the node that rejected its seal promised is worth nothing.
 #[test]
 fn a_rejected_seal_takes_the_nodes_promise_back() {
-    let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
+    let mut rig = sealing();
     rig.answer(0, NO);
     rig.answer(2, yes(105));
-    granted(&mut rig);
+    rig.granted();
     // One of 1 and 2 is extended; 0 has no promise to make up for the other one.
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);
@@ -416,21 +384,17 @@ fn a_rejected_seal_takes_the_nodes_promise_back() {
 #[test]
 fn a_quarantined_node_is_not_registered() {
     let mut rig = fenced(3);
-    rig.answer(0, quarantined(500));
-    rig.answer(1, yes(100));
-    rig.answer(2, yes(104));
+    rig.answer_in_turn(&[quarantined(500), yes(100), yes(104)]);
     assert_seals(&mut rig, 104, [1]);
     rig.answer(1, yes(104));
-    assert_eq!(granted(&mut rig).fence, Fence::new(104));
+    assert_eq!(rig.granted().fence, Fence::new(104));
 }
 
 /// R5, R15: nobody is said to hold what silence alone took away.
 #[test]
 fn seals_that_are_not_answered_are_no_contention() {
     let mut rig = fenced(3);
-    rig.answer(0, yes(100));
-    rig.answer(1, yes(105));
-    rig.answer(2, yes(107));
+    rig.answer_in_turn(&[yes(100), yes(105), yes(107)]);
     rig.answers([0, 1], Reply::Unknown);
-    assert_eq!(failed(&mut rig).0, Cause::NoQuorum);
+    assert_eq!(rig.failed().0, Cause::NoQuorum);
 }

@@ -15,18 +15,10 @@ fn is_extend(command: &Command) -> bool {
     matches!(command.op, Op::Extend { .. })
 }
 
-fn lost(rig: &mut Rig) -> (Lease, Loss) {
-    match rig.event() {
-        Some(Event::Lost { lease, loss }) => (lease, loss),
-        other => panic!("not lost, but {other:?}"),
-    }
-}
-
 /// R1: a node that answers after the grant promises as well, which an extension can build on.
 #[test]
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answers([0, 1], YES);
     rig.lease_told();
     rig.at(50).answer(2, YES);
@@ -42,8 +34,7 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
 /// R1: also a yes that comes after its own command's deadline, and with no vote left to give.
 #[test]
 fn a_yes_after_its_deadline_is_still_a_promise() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     let round = rig.commands();
     rig.timeout_at(200 + NODE_TIMEOUT);
     assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
@@ -84,8 +75,7 @@ fn validity_is_the_qth_largest_promise_not_the_qth_in_time() {
 /// R1, R10: promises of two rounds that each missed add up to a longer lease.
 #[test]
 fn partial_extensions_add_up() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     rig.answer(0, YES);
     rig.answers([1, 2], UNKNOWN);
     let at_risk = rig.lease_told();
@@ -99,8 +89,7 @@ fn partial_extensions_add_up() {
 /// R7: it is a promise of its node, but the round that it answers is over.
 #[test]
 fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     let first = rig.commands();
     rig.timeout_at(200 + NODE_TIMEOUT);
     assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
@@ -119,8 +108,7 @@ fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
 /// R7
 #[test]
 fn a_repeated_answer_to_an_extension_counts_once() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     for _ in 0..4 {
         rig.answer(0, YES);
     }
@@ -132,8 +120,7 @@ fn a_repeated_answer_to_an_extension_counts_once() {
 #[test]
 fn an_extension_takes_a_majority_and_no_more() {
     for nodes in 1..=16 {
-        let mut rig = Rig::held(config(nodes));
-        rig.at(300).extend().unwrap();
+        let mut rig = Rig::extending(config(nodes), 300);
         for node in 0..=nodes / 2 {
             assert_eq!(rig.event(), None);
             rig.answer(node, YES);
@@ -146,8 +133,7 @@ fn an_extension_takes_a_majority_and_no_more() {
 #[test]
 fn a_tied_extension_is_a_miss() {
     for nodes in (2..=16).step_by(2) {
-        let mut rig = Rig::held(config(nodes));
-        rig.at(300).extend().unwrap();
+        let mut rig = Rig::extending(config(nodes), 300);
         rig.answers(0..nodes / 2, YES);
         rig.answers(nodes / 2..nodes, UNKNOWN);
         assert!(matches!(rig.event(), Some(Event::AtRisk { .. })), "{nodes} nodes");
@@ -166,7 +152,7 @@ fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
         lock.handle_reply(ms(1), command.id, YES);
     }
     let mut rig = Rig::of(lock, ms(1));
-    assert!(matches!(rig.event(), Some(Event::Granted(_))));
+    rig.granted();
     rig.at(200).extend().unwrap();
     rig.answer(0, YES);
     assert_eq!(rig.sleep(), ms(200 + NODE_TIMEOUT));
@@ -193,8 +179,7 @@ fn an_extension_keeps_the_token_and_the_fence() {
 #[test]
 fn a_miss_releases_nothing_and_shortens_nothing() {
     for reply in [UNKNOWN, quarantined(50)] {
-        let mut rig = Rig::held(config(3));
-        rig.at(200).extend().unwrap();
+        let mut rig = Rig::extending(config(3), 200);
         rig.answers(0..3, reply);
         let Some(Event::AtRisk { lease, tally }) = rig.event() else { panic!("no miss") };
         assert_eq!(lease.valid_until, ms(VALIDITY));
@@ -209,14 +194,13 @@ fn a_miss_releases_nothing_and_shortens_nothing() {
 #[test]
 fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     for nodes in 1..=16 {
-        let mut rig = Rig::held(config(nodes));
-        rig.at(200).extend().unwrap();
+        let mut rig = Rig::extending(config(nodes), 200);
         let spare = nodes - (nodes / 2 + 1);
         rig.answers(0..spare, NO);
         assert!(rig.is_valid(), "{nodes} nodes, and a majority that may still have it");
         rig.at(210).answer(spare, NO);
         assert!(!rig.is_valid(), "{nodes} nodes");
-        let (lease, loss) = lost(&mut rig);
+        let (lease, loss) = rig.lost();
         assert_eq!((lease.valid_until, loss), (ms(210), Loss::Rejected));
         assert!(rig.commands().iter().any(|command| released(command) == Some(lease.token)));
     }
@@ -225,8 +209,7 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
 /// R1, R10: what was sent before a rejection proves nothing after it; what was sent later does.
 #[test]
 fn a_yes_from_before_a_rejection_is_no_promise() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     let first = rig.commands();
     rig.timeout_at(200 + NODE_TIMEOUT);
     assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
@@ -234,10 +217,9 @@ fn a_yes_from_before_a_rejection_is_no_promise() {
     rig.answer(0, NO);
     rig.reply(&first[0], YES);
     rig.at(410).answer(1, NO);
-    assert_eq!(lost(&mut rig).1, Loss::Rejected);
+    assert_eq!(rig.lost().1, Loss::Rejected);
 
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     rig.answer(0, NO);
     rig.answers([1, 2], YES);
     rig.lease_told();
@@ -249,8 +231,7 @@ fn a_yes_from_before_a_rejection_is_no_promise() {
 /// R10: tried again by itself, without renewal, and each miss is told.
 #[test]
 fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     rig.answers([0, 1], UNKNOWN);
     assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
     rig.commands();
@@ -272,8 +253,7 @@ fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
 /// R10, R11: tries come closer as the deadline does, are bounded, and end in the loss.
 #[test]
 fn an_extension_that_always_misses_is_tried_until_the_loss() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     rig.answers([0, 1], UNKNOWN);
     let mut tries: Vec<Instant> = Vec::new();
     loop {
@@ -297,8 +277,7 @@ fn an_extension_that_always_misses_is_tried_until_the_loss() {
 /// R10: what is asked for while an extension runs is that extension.
 #[test]
 fn an_extension_joins_the_one_under_way() {
-    let mut rig = Rig::held(config(3));
-    rig.at(200).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 200);
     assert_eq!(rig.commands().len(), 3);
     rig.at(210).extend().unwrap();
     assert!(rig.commands().is_empty());
@@ -342,7 +321,7 @@ fn a_loss_is_told_at_valid_until_even_if_nothing_was_ever_answered() {
     assert_eq!(rig.lock.poll_timeout(), Some(ms(VALIDITY)));
     rig.at(VALIDITY - 50).extend().unwrap();
     assert_eq!(rig.sleep(), ms(VALIDITY));
-    let (lease, loss) = lost(&mut rig);
+    let (lease, loss) = rig.lost();
     assert_eq!((lease.valid_until, loss), (ms(VALIDITY), Loss::Expired));
     assert_eq!(rig.event(), None, "once");
 }
@@ -357,12 +336,11 @@ fn every_input_tells_the_loss_before_it_does_anything_else() {
         ("release", |rig| assert_eq!(rig.release(), Err(WrongPhase::Idle))),
     ];
     for (name, input) in inputs {
-        let mut rig = Rig::held(config(3));
-        rig.at(VALIDITY - 5).extend().unwrap();
+        let mut rig = Rig::extending(config(3), VALIDITY - 5);
         rig.at(VALIDITY);
         assert!(!rig.is_valid(), "{name}: even before the input");
         input(&mut rig);
-        let (lease, _) = lost(&mut rig);
+        let (lease, _) = rig.lost();
         assert_eq!(lease.valid_until, ms(VALIDITY), "{name}");
         assert!(!rig.is_valid(), "{name}");
         assert_eq!(rig.lock.lease(), None, "{name}");
@@ -372,15 +350,14 @@ fn every_input_tells_the_loss_before_it_does_anything_else() {
 /// R11: the answers that would have extended it come a moment later.
 #[test]
 fn an_extension_never_revives_a_lost_lease() {
-    let mut rig = Rig::held(config(3));
-    rig.at(VALIDITY - 5).extend().unwrap();
+    let mut rig = Rig::extending(config(3), VALIDITY - 5);
     let round = rig.commands();
     rig.at(VALIDITY - 1).reply(&round[0], YES);
     rig.at(VALIDITY);
     for command in &round {
         rig.reply(command, YES);
     }
-    lost(&mut rig);
+    rig.lost();
     assert!(!rig.is_valid());
     assert_eq!(rig.event(), None);
     assert_eq!(rig.extend(), Err(WrongPhase::NotHeld));
@@ -402,12 +379,10 @@ fn validity_needs_no_timer() {
 fn a_lost_lease_is_released_on_every_node() {
     let mut rig = Rig::held(config(3));
     rig.timeout_at(VALIDITY);
-    let commands = rig.commands();
-    assert_eq!(targets(&commands), set(0..3));
-    assert!(commands.iter().all(|command| released(command) == Some(token(1))));
+    rig.assert_releases(1, 0..3);
     rig.answers(0..3, YES);
     assert!(rig.lock.is_idle());
-    lost(&mut rig);
+    rig.lost();
     assert_eq!(rig.event(), None, "the application asked for no release");
 }
 
@@ -467,7 +442,7 @@ fn renewal_is_bounded_by_the_longest_hold() {
     let end = ms(140 + 2_500);
     loop {
         rig.sleep();
-        assert!(valid_until_or(&rig, end) <= end);
+        assert!(rig.lock.lease().is_none_or(|lease| lease.valid_until <= end));
         if rig.lock.lease().is_none() {
             break;
         }
@@ -475,25 +450,20 @@ fn renewal_is_bounded_by_the_longest_hold() {
         assert!(rig.lease_told().valid_until <= end);
     }
     assert_eq!(rig.now(), end, "not a moment earlier, either");
-    let (lease, loss) = lost(&mut rig);
+    let (lease, loss) = rig.lost();
     assert_eq!((lease.valid_until, loss), (end, Loss::MaxHold));
     assert!(targets(&rig.commands()).contains(node(0)));
-}
-
-fn valid_until_or(rig: &Rig, default: Instant) -> Instant {
-    rig.lock.lease().map_or(default, |lease| lease.valid_until)
 }
 
 /// R14: a hold that is shorter than the first validity.
 #[test]
 fn a_hold_that_ends_before_the_ttl_is_not_renewed() {
-    let mut rig = Rig::new(renewed(3, 300));
-    rig.acquire();
+    let mut rig = Rig::acquiring(renewed(3, 300));
     rig.answers(0..3, YES);
     assert_eq!(rig.lease_told().valid_until, ms(300));
     rig.commands();
     assert_eq!(rig.sleep(), ms(300));
-    assert_eq!(lost(&mut rig).1, Loss::MaxHold);
+    assert_eq!(rig.lost().1, Loss::MaxHold);
 }
 
 /// R14: no extension is asked for that the hold cannot use.
@@ -510,8 +480,7 @@ fn the_last_renewal_is_the_one_that_reaches_the_longest_hold() {
 /// R14: also an extension that the application asks for.
 #[test]
 fn an_extension_does_not_reach_beyond_the_longest_hold() {
-    let mut rig = Rig::held(renewed(1, 1_200));
-    rig.at(900).extend().unwrap();
+    let mut rig = Rig::extending(renewed(1, 1_200), 900);
     rig.answer(0, YES);
     assert_eq!(rig.lease_told().valid_until, ms(1_200));
 }
@@ -579,7 +548,7 @@ fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
 fn a_lapsed_lease_that_is_adopted_is_lost_at_once() {
     for now in [VALIDITY, VALIDITY + 1, 10 * VALIDITY] {
         let mut rig = Rig::of(Lock::adopt(config(3), ms(now), &handed_over()), ms(now));
-        let (lease, loss) = lost(&mut rig);
+        let (lease, loss) = rig.lost();
         assert_eq!((lease, loss), (handed_over(), Loss::Expired));
         assert!(!rig.is_valid());
         assert_eq!(targets(&rig.commands()), set(0..3), "and released, in case it is there");
@@ -607,7 +576,7 @@ fn an_adopted_lease_ends_like_any_other() {
     let adopt = |config| Rig::of(Lock::adopt(config, ms(300), &handed_over()), ms(300));
     let mut rig = adopt(config(3));
     assert_eq!(rig.sleep(), ms(VALIDITY));
-    assert_eq!(lost(&mut rig).1, Loss::Expired);
+    assert_eq!(rig.lost().1, Loss::Expired);
 
     let mut rig = adopt(config(3));
     rig.release().unwrap();
@@ -617,7 +586,7 @@ fn an_adopted_lease_ends_like_any_other() {
 
     let mut rig = adopt(renewed(3, 400));
     assert_eq!(rig.sleep(), ms(700), "the hold counts from the adoption");
-    assert_eq!(lost(&mut rig).1, Loss::MaxHold);
+    assert_eq!(rig.lost().1, Loss::MaxHold);
 }
 
 /// R3: tokens of the new holder come after the one it adopted.

@@ -174,14 +174,8 @@ fn a_fence_that_is_being_sealed_does_not_get_past_the_rule() {
                 client.sleep();
                 continue;
             };
-            let id = client.commands.remove(place).id;
-            client.session.handle_answer(
-                client.now,
-                &mut client.list,
-                id,
-                yes(9),
-                Hints::default(),
-            );
+            let (id, hints) = (client.commands.remove(place).id, Hints::default());
+            client.session.handle_answer(client.now, &mut client.list, id, yes(9), hints);
             client.drain();
         }
         assert_eq!(client.is_granted(), !is_rejected, "{:?}", client.events);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::{Cause, Command, Event, Instant, Op, QueuePosition, Reply, Retry};
+use redlatch_core::{Cause, Command, Event, Op, QueuePosition, Reply, Retry};
 
 use crate::support::*;
 
@@ -18,27 +18,20 @@ fn queuing(nodes: usize, retry: Retry) -> Rig {
     rig
 }
 
-/// The same, rejected by every node at 0 ms, which have not answered its releases yet.
-fn waiting(nodes: usize) -> Rig {
-    let mut rig = queuing(nodes, attempts(9));
+/// The same, when it has begun to acquire.
+fn acquiring(nodes: usize, retry: Retry) -> Rig {
+    let mut rig = queuing(nodes, retry);
     rig.acquire();
-    rig.answers(0..nodes / 2 + 1, NO);
-    retrying(&mut rig);
-    rig.commands();
     rig
 }
 
-fn notify(rig: &mut Rig, nodes: impl IntoIterator<Item = usize>) {
-    for node in nodes {
-        rig.notify(node);
-    }
-}
-
-fn retrying(rig: &mut Rig) -> Instant {
-    match rig.event() {
-        Some(Event::Retrying { at, .. }) => at,
-        other => panic!("not retrying, but {other:?}"),
-    }
+/// The same, rejected by every node at 0 ms, which have not answered its releases yet.
+fn waiting(nodes: usize) -> Rig {
+    let mut rig = acquiring(nodes, attempts(9));
+    rig.answers(0..nodes / 2 + 1, NO);
+    rig.retrying();
+    rig.commands();
+    rig
 }
 
 /// The attempt that `commands` acquire, release with a position, or release without one.
@@ -59,8 +52,7 @@ fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
 /// R18, R4: the releases of a lost attempt, which go to every node in any case, carry the position.
 #[test]
 fn a_lost_attempt_takes_its_place_in_every_queue() {
-    let mut rig = queuing(3, attempts(2));
-    rig.acquire();
+    let mut rig = acquiring(3, attempts(2));
     rig.answer(0, YES);
     rig.answers([1, 2], NO);
     let commands = rig.commands();
@@ -81,33 +73,27 @@ fn without_a_place_nothing_is_queued() {
 /// R18: what no release mends is no reason to queue.
 #[test]
 fn only_a_contended_attempt_queues() {
-    let mut silent = queuing(3, attempts(2));
-    silent.acquire();
-    silent.answers([0, 1], UNKNOWN);
-    assert_eq!(told(&silent.commands()), [("acquire", 1), ("leave", 1)]);
-    let mut closed = queuing(3, attempts(2));
-    closed.acquire();
-    closed.answers([0, 1], quarantined(50));
-    assert_eq!(told(&closed.commands()), [("acquire", 1), ("leave", 1)]);
+    for reply in [UNKNOWN, quarantined(50)] {
+        let mut rig = acquiring(3, attempts(2));
+        rig.answers([0, 1], reply);
+        assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)], "{reply:?}");
+    }
 }
 
 /// R12, R18: a holder has no position, and its release hands over.
 #[test]
 fn a_holder_and_whoever_gives_up_leave_the_queues() {
-    let mut rig = queuing(3, attempts(1));
-    rig.acquire();
+    let mut rig = acquiring(3, attempts(1));
     rig.answers([0, 1], YES);
     rig.commands();
     rig.release().unwrap();
     assert_eq!(told(&rig.commands()), [("leave", 1)]);
 
-    let mut last = queuing(3, attempts(1));
-    last.acquire();
+    let mut last = acquiring(3, attempts(1));
     last.answers([0, 1], NO);
     assert_eq!(told(&last.commands()), [("acquire", 1), ("leave", 1)], "it was the last try");
 
-    let mut cancelled = queuing(3, attempts(2));
-    cancelled.acquire();
+    let mut cancelled = acquiring(3, attempts(2));
     cancelled.commands();
     cancelled.release().unwrap();
     assert_eq!(told(&cancelled.commands()), [("leave", 1)]);
@@ -120,12 +106,12 @@ fn a_majority_of_calls_begins_an_attempt() {
         let mut rig = waiting(nodes);
         rig.at(20);
         let majority = nodes / 2 + 1;
-        notify(&mut rig, 0..majority - 1);
+        rig.notify(0..majority - 1);
         // A node that calls twice is one node.
-        notify(&mut rig, 0..majority - 1);
+        rig.notify(0..majority - 1);
         assert_eq!(rig.commands(), [], "{nodes} nodes, and one call too few");
         assert!(rig.lock.poll_timeout() > Some(ms(20)));
-        rig.notify(nodes - 1);
+        rig.notify([nodes - 1]);
         let commands = rig.commands();
         assert_eq!(told(&commands), [("acquire", 2)]);
         assert_eq!((commands.len(), commands[0].deadline), (nodes, ms(20 + NODE_TIMEOUT)));
@@ -141,11 +127,11 @@ fn a_waiter_that_a_minority_notifies_tries_soon() {
     rig.answers(0..4, YES);
     assert!(rig.lock.poll_timeout() >= Some(ms(2_000)), "a queued waiter is patient");
     rig.at(20);
-    notify(&mut rig, [0, 1]);
+    rig.notify([0, 1]);
     assert!(soon.contains(&rig.lock.poll_timeout().unwrap()));
 
     let mut rig = waiting(4);
-    notify(&mut rig, [0]);
+    rig.notify([0]);
     rig.at(20).answers(0..4, YES);
     assert!(soon.contains(&rig.lock.poll_timeout().unwrap()), "notified before it was queued");
 }
@@ -182,7 +168,7 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(queues.collect::<Vec<_>>(), ["queue", "leave", "queue"]);
     rig.listen_to([0, 1, 2]);
     assert_eq!(rig.commands(), [], "it is in the queues of a majority");
-    notify(&mut rig, [0, 1]);
+    rig.notify([0, 1]);
     assert_eq!(told(&rig.commands()), [("acquire", 3)]);
 }
 
@@ -225,10 +211,10 @@ fn listening_changes_nothing_for_a_lock_that_does_not_queue() {
 #[test]
 fn a_call_is_no_vote() {
     let mut rig = waiting(3);
-    notify(&mut rig, 0..3);
+    rig.notify(0..3);
     assert_eq!((rig.is_valid(), rig.event()), (false, None));
     rig.answer(0, YES);
-    notify(&mut rig, 0..3);
+    rig.notify(0..3);
     assert_eq!((rig.is_valid(), rig.event()), (false, None), "one yes and three calls");
     rig.answer(1, YES);
     assert_eq!(rig.lease_told().token, token(2));
@@ -237,13 +223,12 @@ fn a_call_is_no_vote() {
 /// R18: the node that calls after it has rejected in this attempt keeps the key for the next one.
 #[test]
 fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
-    let mut rig = queuing(3, attempts(9));
-    rig.acquire();
+    let mut rig = acquiring(3, attempts(9));
     rig.at(5).answer(0, NO);
-    notify(&mut rig, [0, 1]);
+    rig.notify([0, 1]);
     assert_eq!(told(&rig.commands()), [("acquire", 1)]);
     rig.at(6).answer(1, NO);
-    assert_eq!(retrying(&mut rig), ms(6));
+    assert_eq!(rig.retrying().0, ms(6));
     assert_eq!(rig.sleep(), ms(6));
     assert_eq!(told(&rig.commands()), [("queue", 1), ("acquire", 2)]);
 }
@@ -251,40 +236,38 @@ fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
 /// R18: a call of a node that said yes, or nothing, does not tell that it keeps the key now.
 #[test]
 fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
-    let mut rig = queuing(5, attempts(9));
-    rig.acquire();
+    let mut rig = acquiring(5, attempts(9));
     rig.answers([0, 1], YES);
-    notify(&mut rig, 0..5);
+    rig.notify(0..5);
     rig.at(5).answers([2, 3, 4], NO);
-    assert!(retrying(&mut rig) <= ms(5), "three rejected, and called");
-    let mut rig = queuing(5, attempts(9));
-    rig.acquire();
+    assert!(rig.retrying().0 <= ms(5), "three rejected, and called");
+    let mut rig = acquiring(5, attempts(9));
     rig.answers([0, 1], YES);
-    notify(&mut rig, [0, 1, 2, 3]);
+    rig.notify([0, 1, 2, 3]);
     rig.at(5).answers([2, 3, 4], NO);
-    assert!(retrying(&mut rig) >= ms(305), "two rejected, and called");
+    assert!(rig.retrying().0 >= ms(305), "two rejected, and called");
 }
 
 /// R18: calls can never keep a waiter spinning.
 #[test]
 fn whoever_was_called_for_nothing_is_deaf_for_one_wait() {
     let mut rig = waiting(3);
-    notify(&mut rig, [0, 1]);
+    rig.notify([0, 1]);
     assert_eq!(told(&rig.commands()), [("acquire", 2)]);
-    notify(&mut rig, 0..3);
+    rig.notify(0..3);
     rig.at(10).answers([0, 1], NO);
-    let at = retrying(&mut rig);
+    let at = rig.retrying().0;
     assert!(at >= ms(310), "calls during the attempt count for nothing either");
     assert_eq!(told(&rig.commands()), [("queue", 2)], "but it queues");
-    notify(&mut rig, 0..3);
+    rig.notify(0..3);
     assert_eq!(rig.commands(), []);
     rig.answers(0..3, YES);
     assert_eq!(rig.lock.poll_timeout(), Some(at), "and asks as often as if nobody called");
     assert_eq!(rig.sleep(), at);
     rig.answers([0, 1], NO);
     rig.commands();
-    retrying(&mut rig);
-    notify(&mut rig, [0, 1]);
+    rig.retrying();
+    rig.notify([0, 1]);
     assert_eq!(told(&rig.commands()), [("acquire", 4)], "it hears again");
 }
 
@@ -296,9 +279,9 @@ fn whoever_lost_to_silence_is_deaf() {
         rig.answers(0..3, NO);
         rig.sleep();
         rig.answers([0, 1], reply);
-        retrying(&mut rig);
+        rig.retrying();
         rig.commands();
-        notify(&mut rig, 0..3);
+        rig.notify(0..3);
         assert_eq!(rig.commands(), [], "{reply:?}");
     }
 }
@@ -350,21 +333,20 @@ fn a_place_moves_no_limit() {
     rig.lock.set_queue_position(Some(SINCE));
     rig.acquire();
     rig.answers([0, 1], NO);
-    let at = retrying(&mut rig);
+    let at = rig.retrying().0;
     rig.answers(0..3, YES);
     assert_eq!(rig.lock.poll_timeout(), Some(at), "an attempt after 400 ms would come too late");
 
     // No attempt more than the bound says, whoever calls.
-    let mut rig = queuing(3, attempts(2));
-    rig.acquire();
+    let mut rig = acquiring(3, attempts(2));
     rig.answers([0, 1], NO);
-    retrying(&mut rig);
-    notify(&mut rig, [0, 1]);
-    notify(&mut rig, 0..3);
+    rig.retrying();
+    rig.notify([0, 1]);
+    rig.notify(0..3);
     rig.answers([0, 1], NO);
     assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::Contended { .. }, .. })));
     rig.commands();
-    notify(&mut rig, 0..3);
+    rig.notify(0..3);
     assert_eq!(rig.commands(), []);
 
     // Nor one after the wait.
@@ -372,10 +354,10 @@ fn a_place_moves_no_limit() {
     rig.lock.set_queue_position(Some(SINCE));
     rig.acquire();
     rig.answers([0, 1], NO);
-    retrying(&mut rig);
+    rig.retrying();
     rig.commands();
     rig.at(350);
-    notify(&mut rig, 0..2);
+    rig.notify(0..2);
     assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::Contended { .. }, .. })));
     assert_eq!(told(&rig.commands()), [("leave", 1)]);
 }
@@ -421,11 +403,11 @@ fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
             rig.answers(0..3, NO);
         }),
         ("cancelled in the next attempt", |rig| {
-            notify(rig, 0..2);
+            rig.notify(0..2);
             rig.release().unwrap();
         }),
         ("granted and released", |rig| {
-            notify(rig, 0..2);
+            rig.notify(0..2);
             rig.answers(0..2, YES);
             rig.release().unwrap();
         }),
@@ -472,7 +454,7 @@ fn calls_outside_a_wait_change_nothing() {
     releasing.release().unwrap();
     for mut rig in [idle, held, releasing] {
         let before = rig.lock;
-        notify(&mut rig, 0..3);
+        rig.notify(0..3);
         assert_eq!(rig.lock, before);
     }
 }
@@ -481,7 +463,7 @@ fn calls_outside_a_wait_change_nothing() {
 fn calls_of_unknown_nodes_change_nothing() {
     let mut rig = waiting(3);
     let before = rig.lock;
-    notify(&mut rig, 3..16);
+    rig.notify(3..16);
     assert_eq!(rig.lock, before);
 }
 
@@ -489,15 +471,15 @@ fn calls_of_unknown_nodes_change_nothing() {
 #[test]
 fn a_minority_of_calls_is_forgotten_with_its_wait() {
     let mut rig = waiting(3);
-    rig.notify(0);
+    rig.notify([0]);
     rig.answers(0..3, YES);
     rig.sleep();
     rig.answers([0, 1], NO);
-    retrying(&mut rig);
+    rig.retrying();
     rig.commands();
-    rig.notify(1);
+    rig.notify([1]);
     assert_eq!(rig.commands(), [], "one in this wait");
-    rig.notify(0);
+    rig.notify([0]);
     assert_eq!(told(&rig.commands()), [("acquire", 3)]);
 }
 
@@ -505,11 +487,11 @@ fn a_minority_of_calls_is_forgotten_with_its_wait() {
 #[test]
 fn a_call_is_a_chance_to_notice_the_time() {
     let mut rig = Rig::held(config(3));
-    rig.at(VALIDITY).notify(0);
+    rig.at(VALIDITY).notify([0]);
     assert!(matches!(rig.event(), Some(Event::Lost { .. })));
     let mut rig = waiting(3);
     let at = rig.lock.poll_timeout().expect("a release to repeat");
-    rig.at(at.as_nanos() / 1_000_000).notify(0);
+    rig.at(at.as_nanos() / 1_000_000).notify([0]);
     assert_eq!(told(&rig.commands()), [("queue", 1)], "asked again");
 }
 
@@ -540,7 +522,7 @@ fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     rig.answer(2, NO);
     assert_eq!(rig.event(), None, "node 3 may still answer");
     rig.answer(3, NO);
-    retrying(&mut rig);
+    rig.retrying();
 
     let mut alone = queuing(5, attempts(9));
     alone.lock.set_silent(set(2..5));
@@ -548,5 +530,5 @@ fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     alone.answers([0, 1], YES);
     assert_eq!(alone.event(), None, "without another client there is nothing to give up for");
     alone.answer(4, YES);
-    assert!(matches!(alone.event(), Some(Event::Granted(_))));
+    alone.granted();
 }

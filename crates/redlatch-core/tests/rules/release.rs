@@ -1,8 +1,15 @@
 //! Giving a lock up: on purpose, and what follows.
 
-use redlatch_core::{Cause, Event, Instant, Released, WrongPhase};
+use redlatch_core::{Cause, Config, Event, Released, WrongPhase};
 
 use crate::support::*;
+
+/// A lock that was held, and whose release began at this time, in ms.
+fn releasing(config: Config, at: u64) -> Rig {
+    let mut rig = Rig::held(config);
+    rig.at(at).release().expect("it is held");
+    rig
+}
 
 fn outcome(rig: &mut Rig) -> Released {
     match rig.event() {
@@ -27,8 +34,7 @@ fn a_release_drops_the_lease_before_its_first_command() {
 #[test]
 fn nothing_that_nodes_answer_undoes_a_release() {
     for reply in [YES, NO, UNKNOWN, quarantined(10)] {
-        let mut rig = Rig::held(config(3));
-        rig.at(100).extend().unwrap();
+        let mut rig = Rig::extending(config(3), 100);
         let extension = rig.commands();
         rig.release().unwrap();
         for command in &extension {
@@ -43,23 +49,19 @@ fn nothing_that_nodes_answer_undoes_a_release() {
 /// R12, R4: whether or not the node is believed to have the key.
 #[test]
 fn a_release_goes_to_rejected_and_silent_nodes_too() {
-    let mut rig = Rig::new(config(5));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(5));
     rig.answer(0, NO);
     rig.answers([1, 2, 3], YES);
     rig.commands();
     rig.release().unwrap();
-    let commands = rig.commands();
-    assert_eq!(targets(&commands), set(0..5));
-    assert!(commands.iter().all(|command| released(command) == Some(token(1))));
+    rig.assert_releases(1, 0..5);
 }
 
 /// R12: "was not there" is as good as "is deleted".
 #[test]
 fn a_majority_that_is_free_of_the_token_confirms_the_release() {
     for replies in [[YES, YES], [YES, NO], [NO, NO]] {
-        let mut rig = Rig::held(config(3));
-        rig.release().unwrap();
+        let mut rig = releasing(config(3), 0);
         rig.answer(2, replies[0]);
         assert_eq!(rig.event(), None, "one is no majority");
         rig.answer(0, replies[1]);
@@ -75,10 +77,8 @@ fn a_majority_that_is_free_of_the_token_confirms_the_release() {
 /// R5: told as soon as a majority can no longer confirm.
 #[test]
 fn unknown_is_never_counted_as_released() {
-    let mut rig = Rig::held(config(3));
-    rig.at(50).release().unwrap();
-    rig.answer(0, YES);
-    rig.answer(1, UNKNOWN);
+    let mut rig = releasing(config(3), 50);
+    rig.answer_in_turn(&[YES, UNKNOWN]);
     assert_eq!(rig.event(), None);
     rig.answer(2, quarantined(30));
     assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(EXPIRY) });
@@ -87,8 +87,7 @@ fn unknown_is_never_counted_as_released() {
 /// R5, R7: nor does it take back what the same node said before.
 #[test]
 fn an_unknown_after_a_yes_changes_nothing() {
-    let mut rig = Rig::held(config(3));
-    rig.release().unwrap();
+    let mut rig = releasing(config(3), 0);
     rig.answer(0, YES);
     rig.answer(0, UNKNOWN);
     rig.answer(1, YES);
@@ -99,8 +98,7 @@ fn an_unknown_after_a_yes_changes_nothing() {
 #[test]
 fn a_release_that_is_not_answered_is_unconfirmed_at_its_deadline() {
     for nodes in 1..=16 {
-        let mut rig = Rig::held(config(nodes));
-        rig.at(50).release().unwrap();
+        let mut rig = releasing(config(nodes), 50);
         rig.answers(0..nodes / 2, YES);
         assert_eq!(rig.event(), None);
         assert_eq!(rig.sleep(), ms(50 + NODE_TIMEOUT));
@@ -111,10 +109,8 @@ fn a_release_that_is_not_answered_is_unconfirmed_at_its_deadline() {
 /// R12
 #[test]
 fn nodes_that_did_not_confirm_are_asked_again_at_growing_intervals_until_their_keys_expired() {
-    let mut rig = Rig::held(config(3));
-    rig.at(50).release().unwrap();
-    rig.answer(0, YES);
-    rig.answer(1, UNKNOWN);
+    let mut rig = releasing(config(3), 50);
+    rig.answer_in_turn(&[YES, UNKNOWN]);
     rig.commands();
     let mut asked = vec![ms(50)];
     loop {
@@ -129,21 +125,17 @@ fn nodes_that_did_not_confirm_are_asked_again_at_growing_intervals_until_their_k
         asked.push(at);
         rig.answer(1, UNKNOWN);
     }
-    let intervals: Vec<_> = asked.windows(2).map(|pair| since(pair[0], pair[1])).collect();
+    let intervals: Vec<_> =
+        asked.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0])).collect();
     assert_eq!(intervals, [100, 200, 400].map(millis));
     assert!(rig.lock.is_idle());
     assert_eq!(rig.lock.poll_timeout(), None);
 }
 
-fn since(earlier: Instant, later: Instant) -> std::time::Duration {
-    later.saturating_duration_since(earlier)
-}
-
 /// R12: an answer ends the asking.
 #[test]
 fn a_node_that_confirms_later_is_not_asked_again() {
-    let mut rig = Rig::held(config(3));
-    rig.release().unwrap();
+    let mut rig = releasing(config(3), 0);
     rig.answer(0, YES);
     rig.answers([1, 2], UNKNOWN);
     assert!(matches!(outcome(&mut rig), Released::Unconfirmed { .. }));
@@ -160,8 +152,7 @@ fn a_node_that_confirms_later_is_not_asked_again() {
 /// R12: an answer to the first release that comes after the second was sent is as good.
 #[test]
 fn a_late_confirmation_counts() {
-    let mut rig = Rig::held(config(1));
-    rig.release().unwrap();
+    let mut rig = releasing(config(1), 0);
     let first = rig.last_to(0);
     rig.sleep();
     assert!(matches!(outcome(&mut rig), Released::Unconfirmed { .. }));
@@ -172,8 +163,7 @@ fn a_late_confirmation_counts() {
 /// R12: a driver that was busy may pass an answer on before it handles the timer.
 #[test]
 fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
-    let mut rig = Rig::held(config(3));
-    rig.release().unwrap();
+    let mut rig = releasing(config(3), 0);
     rig.answer(0, YES);
     let (second, due) = (rig.last_to(1), rig.lock.poll_timeout().unwrap());
     rig.lock.handle_reply(due, second.id, YES);
@@ -183,8 +173,7 @@ fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
 /// R5, R7: an unknown that comes after the node's yes takes nothing back.
 #[test]
 fn a_confirmation_is_not_taken_back() {
-    let mut rig = Rig::held(config(3));
-    rig.release().unwrap();
+    let mut rig = releasing(config(3), 0);
     rig.answer(0, YES);
     rig.answer(0, UNKNOWN);
     rig.answer(0, YES);
@@ -196,8 +185,7 @@ fn a_confirmation_is_not_taken_back() {
 /// R12: the last extension that may have been carried out counts.
 #[test]
 fn an_unconfirmed_release_names_when_the_last_key_expires() {
-    let mut rig = Rig::held(config(3));
-    rig.at(300).extend().unwrap();
+    let mut rig = Rig::extending(config(3), 300);
     rig.at(310).release().unwrap();
     rig.answers([0, 1], UNKNOWN);
     assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(300 + EXPIRY) });
@@ -207,8 +195,7 @@ fn an_unconfirmed_release_names_when_the_last_key_expires() {
 #[test]
 fn no_release_is_awaited_longer_than_the_key_lives() {
     let config = config(1).with_node_timeout(millis(5_000)).unwrap();
-    let mut rig = Rig::held(config);
-    rig.release().unwrap();
+    let mut rig = releasing(config, 0);
     rig.commands();
     assert_eq!(rig.sleep(), ms(EXPIRY));
     assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(EXPIRY) });
@@ -233,12 +220,11 @@ fn only_what_is_held_or_being_acquired_is_released() {
 /// R4: in the middle of an attempt, with a yes on its way.
 #[test]
 fn a_release_while_acquiring_cancels_and_undoes() {
-    let mut rig = Rig::new(config(3));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3));
     rig.answer(0, YES);
     rig.commands();
     rig.release().unwrap();
-    let Some(Event::Failed { cause, tally }) = rig.event() else { panic!("not failed") };
+    let (cause, tally) = rig.failed();
     assert_eq!((cause, tally.accepted), (Cause::Cancelled, set([0])));
     assert_eq!(targets(&rig.commands()), set(0..3));
     rig.answers(0..3, YES);
@@ -249,8 +235,7 @@ fn a_release_while_acquiring_cancels_and_undoes() {
 /// R12: a lock can be used again as soon as all nodes are free of the token.
 #[test]
 fn a_released_lock_is_acquired_again() {
-    let mut rig = Rig::held(config(3));
-    rig.release().unwrap();
+    let mut rig = releasing(config(3), 0);
     rig.answers([0, 1], YES);
     outcome(&mut rig);
     assert_eq!(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::{Cause, Config, Event, Instant, Lock, Reply, Retry};
+use redlatch_core::{Cause, Config, Event, Instant, Lock, Op, Reply, Retry};
 
 use crate::support::*;
 
@@ -19,37 +19,19 @@ fn reject(rig: &mut Rig) {
     rig.answers(0..nodes, NO);
 }
 
-fn retrying(rig: &mut Rig) -> (Instant, Cause) {
-    match rig.event() {
-        Some(Event::Retrying { at, cause, .. }) => (at, cause),
-        other => panic!("not retrying, but {other:?}"),
-    }
-}
-
-fn failed(rig: &mut Rig) -> Cause {
-    match rig.event() {
-        Some(Event::Failed { cause, .. }) => cause,
-        other => panic!("not failed, but {other:?}"),
-    }
-}
-
 /// R13
 #[test]
 fn attempts_bound_the_retries() {
     for count in 1..=5 {
-        let mut rig = Rig::new(config(3).with_retry(attempts(count)));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3).with_retry(attempts(count)));
         for _ in 1..count {
             reject(&mut rig);
-            retrying(&mut rig);
+            rig.retrying();
             rig.sleep();
         }
         reject(&mut rig);
-        assert!(matches!(failed(&mut rig), Cause::Contended { .. }));
-        assert_eq!(
-            rig.last_to(0).op,
-            redlatch_core::Op::Release { token: token(count), position: None }
-        );
+        assert!(matches!(rig.failed().0, Cause::Contended { .. }));
+        assert_eq!(rig.last_to(0).op, Op::Release { token: token(count), position: None });
         assert!(rig.lock.is_idle());
     }
 }
@@ -85,62 +67,56 @@ fn a_wait_bounds_the_retries() {
 /// R13: whichever is exhausted first.
 #[test]
 fn a_wait_and_attempts_bound_the_retries_together() {
-    let mut few = Rig::new(
+    let mut few = Rig::acquiring(
         config(1).with_retry(Retry::within(millis(60_000)).with_max_attempts(NonZeroU32::MIN)),
     );
-    few.acquire();
     reject(&mut few);
-    failed(&mut few);
+    few.failed();
 
     let hurried = Retry::within(millis(5)).with_max_attempts(NonZeroU32::MAX);
-    let mut short = Rig::new(config(1).with_retry(hurried));
-    short.acquire();
+    let mut short = Rig::acquiring(config(1).with_retry(hurried));
     reject(&mut short);
-    failed(&mut short);
+    short.failed();
 }
 
 /// R13: the failure is told in the very call that makes it certain.
 #[test]
 fn there_is_no_sleep_after_the_last_try() {
     let slow = millis(400);
-    let mut rig = Rig::new(config(1).with_retry(attempts(2).with_delays(slow, slow)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(attempts(2).with_delays(slow, slow)));
     reject(&mut rig);
-    retrying(&mut rig);
+    rig.retrying();
     assert_eq!(rig.sleep(), ms(400));
     rig.answer(0, NO);
-    failed(&mut rig);
+    rig.failed();
     assert_eq!(rig.now(), ms(400));
 
     // Likewise if the next try would begin when the wait is over.
-    let mut rig = Rig::new(config(1).with_retry(Retry::within(slow).with_delays(slow, slow)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(Retry::within(slow).with_delays(slow, slow)));
     rig.answer(0, NO);
-    failed(&mut rig);
+    rig.failed();
 }
 
 /// R13
 #[test]
 fn the_last_cause_is_the_one_reported() {
-    let mut rig = Rig::new(config(3).with_retry(attempts(3)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(attempts(3)));
     reject(&mut rig);
-    assert!(matches!(retrying(&mut rig).1, Cause::Contended { .. }));
+    assert!(matches!(rig.retrying().1, Cause::Contended { .. }));
     rig.sleep();
     rig.answers([0, 1], quarantined(80));
-    assert!(matches!(retrying(&mut rig).1, Cause::Quarantined { .. }));
+    assert!(matches!(rig.retrying().1, Cause::Quarantined { .. }));
     rig.answers(0..3, YES);
     rig.sleep();
     rig.answers([0, 1], UNKNOWN);
-    assert_eq!(failed(&mut rig), Cause::NoQuorum);
+    assert_eq!(rig.failed().0, Cause::NoQuorum);
 }
 
 /// R13
 #[test]
 fn the_first_attempt_is_made_in_full_however_short_the_wait() {
     for wait in [0, 1, 30] {
-        let mut rig = Rig::new(config(3).with_retry(Retry::within(millis(wait))));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(wait))));
         assert_eq!(rig.last_to(0).deadline, ms(NODE_TIMEOUT));
         rig.at(NODE_TIMEOUT - 1).answers([0, 1], YES);
         assert!(matches!(rig.event(), Some(Event::Granted(_))), "a wait of {wait} ms");
@@ -152,16 +128,15 @@ fn the_first_attempt_is_made_in_full_however_short_the_wait() {
 fn a_later_attempt_ends_with_the_wait() {
     let step = millis(40);
     let mut rig =
-        Rig::new(config(3).with_retry(Retry::within(millis(100)).with_delays(step, step)));
-    rig.acquire();
+        Rig::acquiring(config(3).with_retry(Retry::within(millis(100)).with_delays(step, step)));
     rig.answers([0, 1], NO);
     rig.answers([0, 1, 2], YES);
     assert_eq!(rig.sleep(), ms(40));
     assert_eq!(rig.last_to(0).deadline, ms(100), "not 140");
     rig.answer(0, YES);
     assert_eq!(rig.sleep(), ms(100));
-    retrying(&mut rig);
-    assert_eq!(failed(&mut rig), Cause::DeadlineExceeded);
+    rig.retrying();
+    assert_eq!(rig.failed().0, Cause::DeadlineExceeded);
     assert_eq!(targets(&rig.commands()[6..]), set(0..3), "and is undone");
 }
 
@@ -171,8 +146,7 @@ fn a_grant_at_the_end_of_the_wait_is_none() {
     let step = millis(40);
     for (reply_at, granted) in [(99, true), (100, false)] {
         let retry = Retry::within(millis(100)).with_delays(step, step);
-        let mut rig = Rig::new(config(1).with_retry(retry));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(1).with_retry(retry));
         reject(&mut rig);
         rig.sleep();
         rig.at(reply_at).answer(0, YES);
@@ -183,13 +157,12 @@ fn a_grant_at_the_end_of_the_wait_is_none() {
 /// R13: if the timer starves, no attempt is begun that nobody waits for.
 #[test]
 fn a_timer_that_fires_after_the_wait_begins_no_attempt() {
-    let mut rig = Rig::new(config(1).with_retry(Retry::within(millis(300))));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(Retry::within(millis(300))));
     reject(&mut rig);
-    assert!(matches!(retrying(&mut rig).1, Cause::Contended { .. }));
+    assert!(matches!(rig.retrying().1, Cause::Contended { .. }));
     rig.commands();
     rig.timeout_at(300);
-    assert!(matches!(failed(&mut rig), Cause::Contended { .. }), "the last cause");
+    assert!(matches!(rig.failed().0, Cause::Contended { .. }), "the last cause");
     assert!(rig.commands().is_empty());
     assert!(rig.lock.is_idle());
 }
@@ -249,8 +222,7 @@ fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
         (Retry::within(millis(40)), ms(NODE_TIMEOUT)),
         (Retry::within(millis(40)).ending_in_time(), ms(40)),
     ] {
-        let mut rig = Rig::new(config(3).with_retry(retry));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(3).with_retry(retry));
         assert_eq!(rig.last_acquire(0).deadline, ends);
         rig.answer(0, YES);
         rig.timeout_at(40);
@@ -306,15 +278,14 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
         (5, &[UNKNOWN, no(90), no(30)], None),
     ];
     for (nodes, replies, useful) in stories {
-        let mut rig = Rig::new(config(nodes));
-        rig.acquire();
+        let mut rig = Rig::acquiring(config(nodes));
         for (node, reply) in replies.iter().enumerate() {
             assert_eq!(rig.event(), None, "{replies:?} lost early");
             rig.answer(node, *reply);
         }
         let cause = Cause::Contended { retry_after: useful.map(millis) };
         let is_split = replies.contains(&YES);
-        let lost = if is_split { retrying(&mut rig).1 } else { failed(&mut rig) };
+        let lost = if is_split { rig.retrying().1 } else { rig.failed().0 };
         assert_eq!(lost, cause, "{replies:?}");
     }
 }
@@ -322,22 +293,18 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
 /// R13: a wait that is a fraction too short is a wasted try.
 #[test]
 fn a_remaining_time_is_rounded_up_to_whole_milliseconds() {
-    let mut rig = Rig::new(config(1));
-    rig.acquire();
-    rig.answer(
-        0,
-        Reply::Rejected { remaining: Some(Duration::from_nanos(2_000_001)), fence: None },
-    );
-    assert_eq!(failed(&mut rig), Cause::Contended { retry_after: Some(millis(3)) });
+    let mut rig = Rig::acquiring(config(1));
+    let remaining = Some(Duration::from_nanos(2_000_001));
+    rig.answer(0, Reply::Rejected { remaining, fence: None });
+    assert_eq!(rig.failed().0, Cause::Contended { retry_after: Some(millis(3)) });
 }
 
 /// R13: a time that is beyond all reason is no reason to wait for it.
 #[test]
 fn an_endless_remaining_time_is_as_good_as_none() {
-    let mut rig = Rig::new(config(1).with_retry(attempts(2)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(attempts(2)));
     rig.answer(0, Reply::Rejected { remaining: Some(Duration::MAX), fence: None });
-    let (at, cause) = retrying(&mut rig);
+    let (at, cause) = rig.retrying();
     assert_eq!(cause, Cause::Contended { retry_after: None });
     assert!(at <= ms(2 * 10));
 }
@@ -346,10 +313,9 @@ fn an_endless_remaining_time_is_as_good_as_none() {
 #[test]
 fn delays_of_zero_still_undo_first() {
     let retry = attempts(3).with_delays(Duration::ZERO, Duration::ZERO);
-    let mut rig = Rig::new(config(1).with_retry(retry));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(retry));
     rig.answer(0, NO);
-    assert_eq!(retrying(&mut rig).0, ms(0));
+    assert_eq!(rig.retrying().0, ms(0));
     assert_eq!(rig.lock.poll_timeout(), Some(ms(0)));
     rig.sleep();
     let told: Vec<_> = rig.commands().iter().map(released).collect();
@@ -360,53 +326,47 @@ fn delays_of_zero_still_undo_first() {
 #[test]
 fn delays_that_are_the_wrong_way_round_are_the_shortest() {
     let retry = attempts(2).with_delays(millis(50), millis(7));
-    let mut rig = Rig::new(config(1).with_retry(retry));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(1).with_retry(retry));
     rig.answer(0, NO);
-    assert_eq!(retrying(&mut rig).0, ms(50));
+    assert_eq!(rig.retrying().0, ms(50));
 }
 
 /// R4, R13: what one attempt took is given back before the next one asks.
 #[test]
 fn a_lost_attempt_is_undone_before_the_next_one_begins() {
-    let mut rig = Rig::new(config(3).with_retry(attempts(2)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(attempts(2)));
     rig.commands();
     rig.answer(0, YES);
     rig.answers([1, 2], NO);
-    let undone = rig.commands();
-    assert_eq!(targets(&undone), set(0..3));
-    assert!(undone.iter().all(|command| released(command) == Some(token(1))));
+    rig.assert_releases(1, 0..3);
     rig.answers(0..3, YES);
     rig.sleep();
     rig.answers(0..2, YES);
-    retrying(&mut rig);
+    rig.retrying();
     assert_eq!(rig.lease_told().token, token(2));
 }
 
 /// R13: the state between two attempts is neither held nor idle.
 #[test]
 fn a_waiting_lock_is_busy_and_not_held() {
-    let mut rig = Rig::new(config(3).with_retry(attempts(2)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(attempts(2)));
     reject(&mut rig);
     assert!(!rig.is_valid());
     assert!(!rig.lock.is_idle());
     assert!(rig.lock.acquire(rig.now(), [1; 16], None).is_err());
     assert!(rig.extend().is_err());
-    assert_eq!(rig.lock.poll_timeout(), Some(retrying(&mut rig).0));
+    assert_eq!(rig.lock.poll_timeout(), Some(rig.retrying().0));
 }
 
 /// R13, R4: cancelled while waiting, the lock has nothing left but what it is already undoing.
 #[test]
 fn a_release_while_waiting_ends_the_retries() {
-    let mut rig = Rig::new(config(3).with_retry(attempts(9)));
-    rig.acquire();
+    let mut rig = Rig::acquiring(config(3).with_retry(attempts(9)));
     rig.answers([0, 1], NO);
     rig.commands();
-    retrying(&mut rig);
+    rig.retrying();
     rig.release().unwrap();
-    assert_eq!(failed(&mut rig), Cause::Cancelled);
+    assert_eq!(rig.failed().0, Cause::Cancelled);
     assert!(rig.commands().is_empty(), "its releases were handed out before");
     rig.answers(0..3, NO);
     assert!(rig.lock.is_idle());

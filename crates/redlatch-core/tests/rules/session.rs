@@ -33,9 +33,7 @@ impl Driven {
 
     fn held(config: Config) -> Self {
         let mut driven = Self::new(config);
-        for node in 0..config.quorum().nodes().len() {
-            driven.reply(node, YES);
-        }
+        driven.replies(0..config.quorum().nodes().len(), YES);
         assert!(matches!(driven.events[..], [Event::Granted(_)]));
         driven.events.clear();
         driven
@@ -57,6 +55,17 @@ impl Driven {
         let command = self.take(node);
         self.session.handle_reply(self.now, command.id, reply);
         self.drain();
+    }
+
+    fn replies(&mut self, nodes: impl IntoIterator<Item = usize>, reply: Reply) {
+        nodes.into_iter().for_each(|node| self.reply(node, reply));
+    }
+
+    /// Gives the session an input, and drains it.
+    fn input<T>(&mut self, input: impl FnOnce(&mut Session<&'static str>) -> T) -> T {
+        let result = input(&mut self.session);
+        self.drain();
+        result
     }
 
     fn fail(&mut self, node: usize, error: &'static str) {
@@ -108,8 +117,7 @@ fn a_node_is_late_only_when_its_time_is_over() {
 #[test]
 fn an_extension_that_missed_is_explained_when_the_next_one_has_begun() {
     let mut driven = Driven::held(config(3));
-    driven.session.extend(ms(0)).expect("it is held");
-    driven.drain();
+    driven.input(|it| it.extend(ms(0))).expect("it is held");
     driven.reply(0, YES);
     // The timer was late.
     driven.session.extend(ms(NODE_TIMEOUT)).expect("it is held");
@@ -123,11 +131,9 @@ fn an_extension_that_missed_is_explained_when_the_next_one_has_begun() {
 /// A driver may report events before it sends commands.
 #[test]
 fn a_failure_is_explained_by_the_latest_attempt_whatever_is_drained_first() {
-    let delay = millis(10);
-    let twice = config(3).with_retry(attempts(2).with_delays(delay, delay));
+    let twice = config(3).with_retry(attempts_every(2, 10));
     let mut driven = Driven::new(twice);
-    driven.reply(0, NO);
-    driven.reply(1, NO);
+    driven.replies([0, 1], NO);
     for now in [10, 10 + NODE_TIMEOUT] {
         driven.session.handle_timeout(ms(now));
         driven.events.extend(driven.session.poll_event());
@@ -140,8 +146,7 @@ fn a_failure_is_explained_by_the_latest_attempt_whatever_is_drained_first() {
 #[test]
 fn an_unconfirmed_release_is_explained_by_the_answers_to_it() {
     let mut driven = Driven::held(config(3));
-    driven.session.release(ms(10)).expect("it is held");
-    driven.drain();
+    driven.input(|it| it.release(ms(10))).expect("it is held");
     driven.reply(0, NO);
     driven.fail(1, "broken pipe");
     driven.fail(2, "broken pipe");
@@ -162,12 +167,10 @@ fn without_a_majority_that_grants_access_the_session_gives_up_at_once() {
 
 #[test]
 fn a_node_that_grants_access_again_counts_again() {
-    let delay = millis(10);
-    let patient = config(3).with_retry(attempts(5).with_delays(delay, delay));
+    let patient = config(3).with_retry(attempts_every(5, 10));
     let mut driven = Driven::new(patient);
     driven.fail(0, "WRONGPASS invalid username-password pair or user is disabled.");
-    driven.reply(1, NO);
-    driven.reply(2, NO);
+    driven.replies([1, 2], NO);
     assert!(matches!(driven.events[..], [Event::Retrying { .. }]));
     driven.reply(0, YES);
     driven.fail(1, "NOAUTH Authentication required.");
@@ -225,15 +228,12 @@ fn only_denied_access_stays_the_same() {
 #[test]
 fn an_end_that_the_application_has_seen_stays_the_end() {
     let mut driven = Driven::held(config(3));
-    driven.session.extend(ms(500)).expect("it is held");
-    driven.drain();
-    driven.reply(0, YES);
-    driven.reply(1, YES);
+    driven.input(|it| it.extend(ms(500))).expect("it is held");
+    driven.replies([0, 1], YES);
     assert!(driven.session.lease().is_some_and(|lease| lease.valid_until > ms(VALIDITY)));
     driven.events.clear();
 
-    driven.session.lose(ms(VALIDITY), Loss::Expired);
-    driven.drain();
+    driven.input(|it| it.lose(ms(VALIDITY), Loss::Expired));
     assert!(matches!(driven.events[..], [Event::Lost { loss: Loss::Expired, .. }]));
     assert_eq!((driven.session.lease(), driven.session.loss()), (None, Some(Loss::Expired)));
     for node in 0..3 {
@@ -244,11 +244,8 @@ fn an_end_that_the_application_has_seen_stays_the_end() {
 #[test]
 fn nobody_is_told_that_a_lost_lock_was_released() {
     let mut driven = Driven::held(config(3));
-    driven.session.lose(ms(10), Loss::Rejected);
-    driven.drain();
-    for node in 0..3 {
-        driven.reply(node, YES);
-    }
+    driven.input(|it| it.lose(ms(10), Loss::Rejected));
+    driven.replies(0..3, YES);
     assert!(matches!(driven.events[..], [Event::Lost { loss: Loss::Rejected, .. }]));
     assert!(driven.session.is_over());
 }
@@ -256,37 +253,32 @@ fn nobody_is_told_that_a_lost_lock_was_released() {
 /// R6
 #[test]
 fn a_wait_that_is_given_up_when_its_next_attempt_is_due_is_undone_as_well() {
-    let delay = millis(10);
-    let mut driven = Driven::new(config(3).with_retry(attempts(5).with_delays(delay, delay)));
+    let mut driven = Driven::new(config(3).with_retry(attempts_every(5, 10)));
     driven.reply(0, YES);
-    driven.reply(1, NO);
-    driven.reply(2, NO);
+    driven.replies([1, 2], NO);
     let [Event::Retrying { at, .. }] = driven.events[..] else { panic!("{:?}", driven.events) };
     driven.commands.clear();
-    driven.session.release(at).expect("it waits");
-    driven.drain();
-    while driven.commands.is_empty() {
-        let next = driven.session.poll_timeout().expect("node 0 may have a key");
-        driven.timeout_at(next.as_nanos().div_ceil(1_000_000));
-    }
-    assert!(matches!(driven.take(0).op, Op::Release { .. }));
+    driven.input(|it| it.release(at)).expect("it waits");
+    assert_node_0_is_released(&mut driven);
 }
 
 /// R6
 #[test]
 fn an_acquire_that_ends_by_denied_access_when_its_next_attempt_is_due_is_undone_as_well() {
-    let delay = millis(10);
-    let mut driven = Driven::new(config(3).with_retry(attempts(5).with_delays(delay, delay)));
+    let mut driven = Driven::new(config(3).with_retry(attempts_every(5, 10)));
     let late = driven.take(2).id;
     driven.reply(0, YES);
     driven.fail(1, "NOAUTH Authentication required.");
     driven.timeout_at(NODE_TIMEOUT);
     let [Event::Retrying { at, .. }] = driven.events[..] else { panic!("{:?}", driven.events) };
     driven.commands.clear();
-    driven.session.handle_failure(at, late, "NOAUTH Authentication required.", true);
-    driven.drain();
+    driven.input(|it| it.handle_failure(at, late, "NOAUTH Authentication required.", true));
     let failed = driven.events.last();
     assert!(matches!(failed, Some(Event::Failed { cause: Cause::NoQuorum, .. })), "{failed:?}");
+    assert_node_0_is_released(&mut driven);
+}
+
+fn assert_node_0_is_released(driven: &mut Driven) {
     while driven.commands.is_empty() {
         let next = driven.session.poll_timeout().expect("node 0 may have a key");
         driven.timeout_at(next.as_nanos().div_ceil(1_000_000));
@@ -296,11 +288,8 @@ fn an_acquire_that_ends_by_denied_access_when_its_next_attempt_is_due_is_undone_
 
 #[test]
 fn a_node_that_only_denies_releases_grants_access() {
-    let delay = millis(10);
-    let mut driven = Driven::new(config(3).with_retry(attempts(5).with_delays(delay, delay)));
-    for node in 0..3 {
-        driven.reply(node, NO);
-    }
+    let mut driven = Driven::new(config(3).with_retry(attempts_every(5, 10)));
+    driven.replies(0..3, NO);
     for node in 0..3 {
         driven.fail(node, "NOPERM this user has no permissions to run the 'evalsha' command");
     }
@@ -312,11 +301,8 @@ fn a_node_that_only_denies_releases_grants_access() {
 fn late_replies_are_awaited_as_long_as_a_key_can_live() {
     let mut driven = Driven::new(config(3));
     let late = driven.take(2);
-    driven.reply(0, NO);
-    driven.reply(1, NO);
-    for node in 0..3 {
-        driven.reply(node, NO);
-    }
+    driven.replies([0, 1], NO);
+    driven.replies(0..3, NO);
     assert!(driven.session.is_idle() && !driven.session.is_quiet() && !driven.session.is_over());
     assert_eq!(driven.session.poll_timeout(), Some(ms(NODE_TIMEOUT)));
     driven.timeout_at(NODE_TIMEOUT);
@@ -328,8 +314,7 @@ fn late_replies_are_awaited_as_long_as_a_key_can_live() {
     assert!(other.is_over(), "the key has expired");
     assert_eq!(other.poll_timeout(), None);
 
-    driven.session.handle_reply(ms(500), late.id, YES);
-    driven.drain();
+    driven.input(|it| it.handle_reply(ms(500), late.id, YES));
     assert!(!driven.session.is_over(), "the node has to release it");
     driven.reply(2, YES);
     assert!(driven.session.is_over());
@@ -338,16 +323,13 @@ fn late_replies_are_awaited_as_long_as_a_key_can_live() {
 #[test]
 fn a_lease_that_was_handed_over_is_left_alone() {
     let mut driven = Driven::held(config(3));
-    driven.session.extend(ms(10)).expect("it is held");
-    driven.drain();
+    driven.input(|it| it.extend(ms(10))).expect("it is held");
     let lease = driven.session.hand_over(ms(20)).expect("it is held");
     assert!(!driven.session.is_over(), "what was sent still arrives");
     assert_eq!(driven.session.release(ms(25)), Err(WrongPhase::Idle));
     assert_eq!(driven.session.hand_over(ms(25)), None);
     driven.now = ms(30);
-    for node in 0..3 {
-        driven.reply(node, YES);
-    }
+    driven.replies(0..3, YES);
     assert_eq!((&driven.commands[..], &driven.events[..]), (&[][..], &[][..]));
     assert!(driven.session.is_over());
 
@@ -392,21 +374,16 @@ fn a_taken_lock_costs_no_more_commands_than_allowed() {
 fn a_late_yes_is_released_beyond_the_limit() {
     let mut driven = Driven::limited(config(3), 6);
     let late = driven.take(2);
-    driven.reply(0, NO);
-    driven.reply(1, NO);
-    for node in 0..3 {
-        driven.reply(node, NO);
-    }
-    driven.session.handle_reply(ms(50), late.id, YES);
-    driven.drain();
+    driven.replies([0, 1], NO);
+    driven.replies(0..3, NO);
+    driven.input(|it| it.handle_reply(ms(50), late.id, YES));
     assert!(matches!(driven.commands[..], [Command { op: Op::Release { .. }, .. }]));
 }
 
 /// R6: it concerns one node, so the releases to the others are not repeated because of it.
 #[test]
 fn a_late_yes_to_an_earlier_attempt_does_not_renew_the_limit() {
-    let delay = millis(10);
-    let twice = config(3).with_retry(attempts(2).with_delays(delay, delay));
+    let twice = config(3).with_retry(attempts_every(2, 10));
     let mut driven = Driven::limited(twice, 15);
     let late = driven.take(2);
     let mut sent = 1;
@@ -467,8 +444,7 @@ fn a_release_tells_whether_a_majority_still_had_the_lock() {
     ];
     for (replies, was_lost) in cases {
         let mut driven = Driven::held(config(3));
-        driven.session.release(ms(0)).expect("it is held");
-        driven.drain();
+        driven.input(|it| it.release(ms(0))).expect("it is held");
         for (node, reply) in replies.iter().enumerate() {
             assert_eq!(driven.events, [], "{replies:?}");
             driven.reply(node, *reply);
@@ -481,8 +457,7 @@ fn a_release_tells_whether_a_majority_still_had_the_lock() {
 #[test]
 fn a_release_waits_for_a_silent_node_until_it_is_due_and_a_repeated_one_proves_no_loss() {
     let mut driven = Driven::held(config(3));
-    driven.session.release(ms(0)).expect("it is held");
-    driven.drain();
+    driven.input(|it| it.release(ms(0))).expect("it is held");
     driven.reply(0, YES);
     driven.reply(1, NO);
     assert_eq!(driven.session.poll_timeout(), Some(ms(NODE_TIMEOUT)));

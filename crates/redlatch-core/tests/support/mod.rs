@@ -9,8 +9,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redlatch_core::{
-    Command, Config, Event, Fence, Instant, Lease, Lock, NodeId, NodeSet, Op, Proposal, Quorum,
-    Reply, Retry, Token, Ttl, WrongPhase,
+    Cause, Command, Config, Event, Fence, Instant, Lease, Lock, Loss, NodeId, NodeSet, Op,
+    Proposal, Quorum, Reply, Retry, Tally, Token, Ttl, WrongPhase,
 };
 
 /// The ttl of [`config`], in ms.
@@ -44,6 +44,11 @@ pub(crate) const fn millis(millis: u64) -> Duration {
 /// At most `count` attempts.
 pub(crate) fn attempts(count: u32) -> Retry {
     Retry::attempts(NonZeroU32::new(count).expect("at least one"))
+}
+
+/// At most `count` attempts, with this delay in ms between two of them.
+pub(crate) fn attempts_every(count: u32, delay: u64) -> Retry {
+    attempts(count).with_delays(millis(delay), millis(delay))
 }
 
 pub(crate) fn node(index: usize) -> NodeId {
@@ -119,13 +124,26 @@ impl Rig {
         rig
     }
 
-    /// A lock on `nodes` nodes that all of them granted, without a fence, at 0 ms.
-    pub(crate) fn held(config: Config) -> Self {
+    /// A lock that began to acquire, without a fence, at 0 ms.
+    pub(crate) fn acquiring(config: Config) -> Self {
         let mut rig = Self::new(config);
         rig.acquire();
+        rig
+    }
+
+    /// A lock on `nodes` nodes that all of them granted, without a fence, at 0 ms.
+    pub(crate) fn held(config: Config) -> Self {
+        let mut rig = Self::acquiring(config);
         rig.answers(0..config.quorum().nodes().len(), YES);
-        assert!(matches!(rig.event(), Some(Event::Granted(_))));
+        rig.granted();
         rig.commands();
+        rig
+    }
+
+    /// A held lock that began an extension at this time, in ms.
+    pub(crate) fn extending(config: Config, at: u64) -> Self {
+        let mut rig = Self::held(config);
+        rig.at(at).extend().expect("it is held");
         rig
     }
 
@@ -181,10 +199,19 @@ impl Rig {
         }
     }
 
-    /// `node` notifies this waiter: it keeps the key for it.
-    pub(crate) fn notify(&mut self, index: usize) {
-        self.lock.handle_notification(self.now, node(index));
-        self.drain();
+    /// Node 0 gives the first of these replies, then node 1 the second, and so on.
+    pub(crate) fn answer_in_turn(&mut self, replies: &[Reply]) {
+        for (node, reply) in replies.iter().enumerate() {
+            self.answer(node, *reply);
+        }
+    }
+
+    /// Each of `nodes` notifies this waiter: it keeps the key for it.
+    pub(crate) fn notify(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        for index in nodes {
+            self.lock.handle_notification(self.now, node(index));
+            self.drain();
+        }
     }
 
     /// Notifications of these nodes are received from now on.
@@ -217,6 +244,14 @@ impl Rig {
         commands
     }
 
+    /// Asserts that the new commands are one release of this attempt for each of `nodes`.
+    #[track_caller]
+    pub(crate) fn assert_releases(&mut self, attempt: u32, nodes: impl IntoIterator<Item = usize>) {
+        let (commands, nodes) = (self.commands(), set(nodes));
+        assert_eq!((targets(&commands), commands.len()), (nodes, nodes.len()), "{commands:?}");
+        assert!(commands.iter().all(|command| released(command) == Some(token(attempt))));
+    }
+
     /// The command that `node` was last given.
     pub(crate) fn last_to(&self, node: usize) -> Command {
         let last = self.handed_out.iter().rfind(|command| command.id.node().index() == node);
@@ -244,6 +279,36 @@ impl Rig {
             }
             other => panic!("no lease was told, but {other:?}"),
         }
+    }
+
+    // Each of these takes the next event, which must be of that kind.
+
+    #[track_caller]
+    pub(crate) fn granted(&mut self) -> Lease {
+        let event = self.event();
+        let Some(Event::Granted(lease)) = event else { panic!("{event:?}") };
+        lease
+    }
+
+    #[track_caller]
+    pub(crate) fn retrying(&mut self) -> (Instant, Cause) {
+        let event = self.event();
+        let Some(Event::Retrying { at, cause, .. }) = event else { panic!("{event:?}") };
+        (at, cause)
+    }
+
+    #[track_caller]
+    pub(crate) fn failed(&mut self) -> (Cause, Tally) {
+        let event = self.event();
+        let Some(Event::Failed { cause, tally }) = event else { panic!("{event:?}") };
+        (cause, tally)
+    }
+
+    #[track_caller]
+    pub(crate) fn lost(&mut self) -> (Lease, Loss) {
+        let event = self.event();
+        let Some(Event::Lost { lease, loss }) = event else { panic!("{event:?}") };
+        (lease, loss)
     }
 
     pub(crate) fn is_valid(&self) -> bool {

@@ -40,6 +40,7 @@ type Case<'a> = (fn() -> Op, &'a [Value<'a>], Reply);
 #[test]
 fn scripts_answer_arrays() {
     const MAX: i64 = Fence::MAX as i64;
+    let quarantined = |remaining| Reply::Quarantined { remaining };
     let table: [Case<'_>; 21] = [
         (acquire, &[Int(1), Int(0)], ACCEPTED),
         (acquire, &[Int(1), Int(9)], ACCEPTED),
@@ -51,16 +52,8 @@ fn scripts_answer_arrays() {
         (acquire_fenced, &[Int(0), Int(0), Int(MAX + 1), NOW], rejected(0, 0)),
         // A key that never expires, by whoever set it.
         (acquire, &[Int(0), Int(-1), Int(0), NOW], REJECTED),
-        (
-            acquire,
-            &[Int(2), Int(800)],
-            Reply::Quarantined { remaining: Duration::from_millis(800) },
-        ),
-        (
-            acquire_fenced,
-            &[Int(2), Int(-1)],
-            Reply::Quarantined { remaining: Ttl::MAX.as_duration() },
-        ),
+        (acquire, &[Int(2), Int(800)], quarantined(Duration::from_millis(800))),
+        (acquire_fenced, &[Int(2), Int(-1)], quarantined(Ttl::MAX.as_duration())),
         (seal, &[Int(1), Int(77)], accepted(77)),
         (seal, &[Int(1), Int(78)], accepted(78)),
         (seal, &[Int(0)], REJECTED),

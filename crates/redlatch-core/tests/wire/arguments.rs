@@ -36,11 +36,7 @@ fn text(args: &[&[u8]]) -> String {
     ];
     let named = |arg: &[u8]| {
         let is_it = |script: &Script| {
-            if args[0] == b"EVAL" {
-                script.text.as_bytes() == arg
-            } else {
-                script.sha1.as_bytes() == arg
-            }
+            (if args[0] == b"EVAL" { script.text } else { script.sha1 }).as_bytes() == arg
         };
         match names.iter().find(|(script, _)| is_it(script)) {
             Some((_, name)) => (*name).to_owned(),
@@ -113,102 +109,47 @@ fn a_release_says_how_its_client_waits() {
     }
 }
 
-/// Names, how nodes are spoken to, an operation, and what is sent after the command's name.
-type Case<'a> = (&'a [&'a [u8]], Dialect, fn() -> Op, String);
-
 #[test]
 fn scripts_take_their_arguments_in_order() {
-    let two: &[&[u8]] = &[b"{o}:a", b"{o}:b"];
-    let day = 24 * 60 * 60 * 1000;
-    let hour = 60 * 60 * 1000;
+    let (one, two): (&[&[u8]], &[&[u8]]) = (&[b"r"], &[b"{o}:a", b"{o}:b"]);
+    let check = |names, dialect, op: Op, expected: &str| {
+        assert_eq!(encoded(names, dialect, &op, Form::Sha1), format!("EVALSHA {expected}"));
+        assert_eq!(encoded(names, dialect, &op, Form::Text), format!("EVAL {expected}"));
+    };
+    let (hour, day) = (60 * 60 * 1000, 24 * 60 * 60 * 1000);
     let (in_an_hour, in_a_day) = (1_700_000_000_000_u64 + hour, 1_700_000_000_000_u64 + day);
-    let plain = Dialect::SCRIPTS;
-    let table: [Case<'_>; 19] = [
-        (&[b"r"], plain, acquire, format!("ACQUIRE 1 r TOKEN 30000 1 0 {hour} 0")),
-        (
-            &[b"r"],
-            plain,
-            acquire_fenced,
-            format!(
-                "ACQUIRE 2 r redlatch:fence:{{r}} TOKEN 30000 1 1700000000000000 {in_an_hour} 0"
-            ),
-        ),
-        (
-            &[b"r"],
-            GUARDED,
-            acquire,
-            format!(
-                "ACQUIRE 4 r r redlatch:run_id redlatch:quarantine TOKEN 30000 1 0 {day} 60000"
-            ),
-        ),
-        (
-            &[b"r"],
-            GUARDED,
-            acquire_fenced,
-            format!(
-                "ACQUIRE 4 r redlatch:fence:{{r}} redlatch:run_id redlatch:quarantine TOKEN 30000 1 \
-                 1700000000000000 {in_a_day} 60000"
-            ),
-        ),
-        (
-            two,
-            plain,
-            acquire,
-            format!("ACQUIRE_SEVERAL 2 {{o}}:a {{o}}:b TOKEN 30000 2 0 {hour} 0"),
-        ),
-        (
-            two,
-            GUARDED,
-            acquire_fenced,
-            format!(
-                "ACQUIRE_SEVERAL 6 {{o}}:a {{o}}:b redlatch:fence:{{o}}:a redlatch:fence:{{o}}:b \
-                 redlatch:run_id redlatch:quarantine TOKEN 30000 2 1700000000000000 {in_a_day} 60000"
-            ),
-        ),
-        (&[b"r"], plain, seal, format!("SEAL 2 r redlatch:fence:{{r}} TOKEN 77 1 {hour}")),
-        (
-            two,
-            GUARDED,
-            seal,
-            format!(
-                "SEAL_SEVERAL 4 {{o}}:a {{o}}:b redlatch:fence:{{o}}:a redlatch:fence:{{o}}:b TOKEN 77 2 {day}"
-            ),
-        ),
-        (&[b"r"], plain, extend, "EXTEND 1 r TOKEN 30000".to_owned()),
-        (&[b"r"], GUARDED, extend, "EXTEND 1 r TOKEN 30000".to_owned()),
-        (two, plain, extend, "EXTEND_SEVERAL 2 {o}:a {o}:b TOKEN 30000".to_owned()),
-        (&[b"r"], plain, release, "RELEASE 2 r redlatch:queue:{r} TOKEN 1".to_owned()),
-        (&[b"r"], GUARDED, release, "RELEASE 2 r redlatch:queue:{r} TOKEN 1".to_owned()),
-        (
-            &[b"r"],
-            plain,
-            release_queued,
-            "RELEASE 2 r redlatch:queue:{r} TOKEN 1 1700000000000".to_owned(),
-        ),
-        (
-            two,
-            plain,
-            release,
-            "RELEASE_SEVERAL 4 {o}:a {o}:b redlatch:queue:{o}:a redlatch:queue:{o}:b TOKEN 2"
-                .to_owned(),
-        ),
-        // A waiter of several keys does not queue, nor one of a name without a place for a queue.
-        (
-            two,
-            plain,
-            release_queued,
-            "RELEASE_SEVERAL 4 {o}:a {o}:b redlatch:queue:{o}:a redlatch:queue:{o}:b TOKEN 2"
-                .to_owned(),
-        ),
-        (&[b"a}b"], plain, release, "RELEASE 1 a}b TOKEN 1".to_owned()),
-        (&[b"a}b"], plain, release_queued, "RELEASE 1 a}b TOKEN 1".to_owned()),
-        // The queue of `{b}` would be that of `b`.
-        (&[b"{b}"], plain, release_queued, "RELEASE 1 {b} TOKEN 1".to_owned()),
-    ];
-    for (names, dialect, op, expected) in table {
-        assert_eq!(encoded(names, dialect, &op(), Form::Sha1), format!("EVALSHA {expected}"));
-        assert_eq!(encoded(names, dialect, &op(), Form::Text), format!("EVAL {expected}"));
+    let (usual, proposal) = (Dialect::SCRIPTS, "1700000000000000");
+    let (fence, guard) = ("redlatch:fence:{r}", "redlatch:run_id redlatch:quarantine");
+    let fenced_two = "{o}:a {o}:b redlatch:fence:{o}:a redlatch:fence:{o}:b";
+
+    check(one, usual, acquire(), &format!("ACQUIRE 1 r TOKEN 30000 1 0 {hour} 0"));
+    check(one, GUARDED, acquire(), &format!("ACQUIRE 4 r r {guard} TOKEN 30000 1 0 {day} 60000"));
+    let expected = format!("ACQUIRE_SEVERAL 2 {{o}}:a {{o}}:b TOKEN 30000 2 0 {hour} 0");
+    check(two, usual, acquire(), &expected);
+    let expected = format!("ACQUIRE 2 r {fence} TOKEN 30000 1 {proposal} {in_an_hour} 0");
+    check(one, usual, acquire_fenced(), &expected);
+    let expected = format!("ACQUIRE 4 r {fence} {guard} TOKEN 30000 1 {proposal} {in_a_day} 60000");
+    check(one, GUARDED, acquire_fenced(), &expected);
+    let expected =
+        format!("ACQUIRE_SEVERAL 6 {fenced_two} {guard} TOKEN 30000 2 {proposal} {in_a_day} 60000");
+    check(two, GUARDED, acquire_fenced(), &expected);
+
+    check(one, usual, seal(), &format!("SEAL 2 r {fence} TOKEN 77 1 {hour}"));
+    check(two, GUARDED, seal(), &format!("SEAL_SEVERAL 4 {fenced_two} TOKEN 77 2 {day}"));
+    check(two, usual, extend(), "EXTEND_SEVERAL 2 {o}:a {o}:b TOKEN 30000");
+    for dialect in [usual, GUARDED] {
+        check(one, dialect, extend(), "EXTEND 1 r TOKEN 30000");
+        check(one, dialect, release(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1");
     }
+    check(one, usual, release_queued(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1 1700000000000");
+    // A waiter of several keys does not queue, nor one of a name without a place for a queue.
+    let queues = "redlatch:queue:{o}:a redlatch:queue:{o}:b";
+    for op in [release(), release_queued()] {
+        check(two, usual, op, &format!("RELEASE_SEVERAL 4 {{o}}:a {{o}}:b {queues} TOKEN 2"));
+        check(&[b"a}b"], usual, op, "RELEASE 1 a}b TOKEN 1");
+    }
+    // The queue of `{b}` would be that of `b`.
+    check(&[b"{b}"], usual, release_queued(), "RELEASE 1 {b} TOKEN 1");
 }
 
 /// Both forms, because a plain command has one only.
@@ -216,13 +157,9 @@ fn scripts_take_their_arguments_in_order() {
 fn the_plain_dialect_uses_the_best_command_there_is() {
     let set = "SET r TOKEN NX PX 30000";
     let keep = "SET r TOKEN IFEQ TOKEN PX 30000";
+    let release_script = "EVALSHA RELEASE 2 r redlatch:queue:{r} TOKEN 1";
     let table = [
-        (
-            Compare::Script,
-            set,
-            "EVALSHA EXTEND 1 r TOKEN 30000",
-            "EVALSHA RELEASE 2 r redlatch:queue:{r} TOKEN 1",
-        ),
+        (Compare::Script, set, "EVALSHA EXTEND 1 r TOKEN 30000", release_script),
         (Compare::Delex, set, keep, "DELEX r IFEQ TOKEN"),
         (Compare::Delifeq, set, keep, "DELIFEQ r TOKEN"),
     ];
@@ -355,28 +292,24 @@ fn a_buffer_that_is_too_small_is_an_error_at_every_length() {
             let mut enough = vec![0; wire.buffer_len()];
             let Ok(whole) = wire.encode(&op, Form::Sha1, &mut enough) else { continue };
             let whole = text(whole.as_slice());
-            let outcomes: Vec<bool> = (0..=wire.buffer_len())
-                .map(|len| {
-                    let mut buffer = vec![0; len];
-                    match wire.encode(&op, Form::Sha1, &mut buffer) {
-                        Ok(args) => {
-                            assert_eq!(text(args.as_slice()), whole);
-                            true
-                        }
-                        Err(error) => {
-                            assert_eq!(error, WireError::BufferTooSmall);
-                            assert!(error.to_string().contains("buffer_len"), "{error}");
-                            false
-                        }
-                    }
-                })
-                .collect();
+            let mut outcomes = Vec::new();
+            for len in 0..=wire.buffer_len() {
+                let result = wire
+                    .encode(&op, Form::Sha1, &mut vec![0; len])
+                    .map(|args| text(args.as_slice()));
+                outcomes.push(result.is_ok());
+                match result {
+                    Ok(command) => assert_eq!(command, whole),
+                    Err(error) => assert_eq!(error, WireError::BufferTooSmall),
+                }
+            }
             assert!(outcomes.is_sorted(), "{op:?}: once enough, always enough");
             assert!(!outcomes[Token::HEX_LEN - 1], "{op:?}: not even a token fits");
         }
         let mut enough = vec![0; wire.buffer_len()];
         assert!(wire.encode_inspect(Form::Sha1, &mut enough).is_ok());
     }
+    assert!(WireError::BufferTooSmall.to_string().contains("buffer_len"));
 }
 
 /// The longest names, the largest numbers, and everything switched on.
@@ -426,10 +359,8 @@ fn numbers_are_written_in_decimal() {
     let numbers = powers.flat_map(|power| [power - 1, power, power + 1, power / 2 * 3]);
     for number in numbers.chain([u64::MAX]) {
         let wire = wire(&[b"report"], Dialect::SCRIPTS);
-        let release = Op::Release {
-            token: TOKEN,
-            position: Some(QueuePosition::since_millis(number.max(1))),
-        };
+        let position = Some(QueuePosition::since_millis(number.max(1)));
+        let release = Op::Release { token: TOKEN, position };
         let mut buffer = vec![0; wire.buffer_len()];
         let args = wire.encode(&release, Form::Sha1, &mut buffer).unwrap();
         assert_eq!(args.as_slice().last(), Some(&number.max(1).to_string().as_bytes()));
