@@ -1,7 +1,7 @@
 //! The page as a file: which events are in it, how large it is, and what is not in it.
 
 use redlatch_simulator::check::{Invariant, Violation};
-use redlatch_simulator::history::{History, Process, What};
+use redlatch_simulator::history::{Event, History, Process, What};
 use redlatch_simulator::report::{
     Case, Effect, Fault, MAX_PAGE_BYTES, timeline_html, timeline_json,
 };
@@ -77,11 +77,7 @@ fn without_a_violation_the_page_has_the_part_with_most_faults() {
     let mut events = case.history.events().to_vec();
     let fault = |at: u64| (at, Process::Harness, What::FaultBegan { fault: 0 });
     let faults = [fault(5_000 * MS), fault(20_000 * MS), fault(20_001 * MS)];
-    events.extend(faults.map(|(time, process, what)| redlatch_simulator::history::Event {
-        time,
-        process,
-        what,
-    }));
+    events.extend(faults.map(|(time, process, what)| Event { time, process, what }));
     events.sort_by_key(|event| event.time);
     case.history = History::recording();
     events.iter().for_each(|event| case.history.note(event.time, event.process, event.what));

@@ -2,8 +2,7 @@
 
 use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{Answered, Asked, History, Process, TokenName, What};
-use redlatch_simulator::plan::Plan;
-use redlatch_simulator::plan::Profile;
+use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::report::{Axis, Case, Effect, Fault, STEP, Shape};
 
 /// Nanoseconds.
@@ -67,6 +66,10 @@ pub(crate) fn shape(nodes: usize, clients: usize) -> Shape {
     Shape { nodes, clients, resources, majority, guarded: false, faults: Vec::new() }
 }
 
+fn fault(who: Process, text: &str, effect: Effect) -> Fault {
+    Fault { who: vec![who], text: text.to_owned(), effect }
+}
+
 /// c1 holds the lock; n1 is flushed, and a release that is meant for somebody else's key takes c1's
 /// key from n2: only n0 is left.
 pub(crate) fn unbacked() -> Case {
@@ -90,11 +93,7 @@ pub(crate) fn unbacked() -> Case {
     story.node(80 * MS, 2, executed(late, Asked::Release, Answered::Accepted, 0));
     story.note(80 * MS, Process::Harness, What::Violated { invariant: Invariant::Witness });
     let mut shape = shape(3, 2);
-    shape.faults.push(Fault {
-        who: vec![Process::Node(1)],
-        text: "n1: flushed".to_owned(),
-        effect: Effect::Moment,
-    });
+    shape.faults.push(fault(Process::Node(1), "n1: flushed", Effect::Moment));
     Case {
         tier: "sim".to_owned(),
         title: "a release that deletes anybody's key".to_owned(),
@@ -118,7 +117,7 @@ pub(crate) fn unbacked() -> Case {
 
 /// Something of everything that can be drawn.
 pub(crate) fn everything() -> Case {
-    let mut story = Story::new();
+    let (mut story, fence) = (Story::new(), 1_790_000_000_000_500);
     let still = |process: Process| (process, What::Clock { ahead: 5_000 * MS as i64, ppm: 0 });
     for (process, what) in [still(Process::Node(0)), still(Process::Client(0))] {
         story.history.note_state(0, process, what);
@@ -133,28 +132,20 @@ pub(crate) fn everything() -> Case {
     story.gives(2 * MS, 0, first, C0, 52 * MS);
     story.gives(2 * MS, 2, mute, C0, 52 * MS);
     story.node(2 * MS, 2, What::Dropped { message: mute, answer: true });
-    story.node(3 * MS, 0, executed(99, Asked::Acquire, Answered::Accepted, 1_790_000_000_000_500));
+    story.node(3 * MS, 0, executed(99, Asked::Acquire, Answered::Accepted, fence));
     story.answer(3 * MS, 0, first, Answered::Accepted);
     story.client(4 * MS, 0, What::Retrying);
-    story.client(
-        5 * MS,
-        0,
-        What::Granted { token: C0, fence: 1_790_000_000_000_500, until: 50 * MS },
-    );
+    story.client(5 * MS, 0, What::Granted { token: C0, fence, until: 50 * MS });
     story.client(6 * MS, 0, What::Extend);
     story.client(7 * MS, 0, What::Extended { token: C0, until: 60 * MS });
     story.client(8 * MS, 0, What::AtRisk);
     let resource = Process::Resource(0);
-    let fence = 1_790_000_000_000_500;
     story.note(9 * MS, resource, What::Read { client: 0, fence, accepted: true, value: 3 });
     let (accepted, value, lost_update) = (true, 4, true);
     story.note(10 * MS, resource, What::Written { client: 0, fence, accepted, value, lost_update });
     let (accepted, lost_update) = (false, false);
-    story.note(
-        11 * MS,
-        resource,
-        What::Written { client: 1, fence: 0, accepted, value, lost_update },
-    );
+    let rejected = What::Written { client: 1, fence: 0, accepted, value, lost_update };
+    story.note(11 * MS, resource, rejected);
     story.note(12 * MS, Process::Harness, What::FaultBegan { fault: 0 });
     story.node(12 * MS, 1, What::Crashed);
     story.note(13 * MS, Process::Harness, What::FaultBegan { fault: 1 });
@@ -176,16 +167,8 @@ pub(crate) fn everything() -> Case {
     let mut shape = shape(3, 2);
     shape.guarded = true;
     shape.faults = vec![
-        Fault {
-            who: vec![Process::Node(1)],
-            text: "n1: crash, all lost".to_owned(),
-            effect: Effect::Lasts,
-        },
-        Fault {
-            who: vec![Process::Client(1)],
-            text: "c1: pause".to_owned(),
-            effect: Effect::Stops,
-        },
+        fault(Process::Node(1), "n1: crash, all lost", Effect::Lasts),
+        fault(Process::Client(1), "c1: pause", Effect::Stops),
     ];
     Case {
         tier: "demo".to_owned(),
@@ -249,11 +232,8 @@ pub(crate) fn long(rounds: u64) -> Case {
         for message in &sent {
             story.answer(at + 2 * MS, client, *message, Answered::Accepted);
         }
-        story.client(
-            at + 2 * MS,
-            client,
-            What::Granted { token, fence: round + 1, until: at + 90 * MS },
-        );
+        let granted = What::Granted { token, fence: round + 1, until: at + 90 * MS };
+        story.client(at + 2 * MS, client, granted);
         story.client(at + 5 * MS, client, What::Release);
         let sent: Vec<u32> =
             (0..nodes).map(|node| story.send(at + 5 * MS, token, Asked::Release, node)).collect();

@@ -227,14 +227,10 @@ impl Lock {
 impl Driver {
     /// Returns `None` if no client gets the reply.
     fn answer(&mut self, sent: &Sent, reply: &Reply) -> Option<()> {
-        let lock = self
-            .locks
-            .iter_mut()
-            .find(|it| it.nonce == sent.token().nonce() && !it.client.is_over())?;
-        let stream = lock
-            .streams
-            .iter_mut()
-            .find(|it| it.number == sent.connection && it.answered <= sent.number)?;
+        let is_sender = |it: &&mut Lock| it.nonce == sent.token().nonce() && !it.client.is_over();
+        let lock = self.locks.iter_mut().find(is_sender)?;
+        let awaits = |it: &&mut Stream| it.number == sent.connection && it.answered <= sent.number;
+        let stream = lock.streams.iter_mut().find(awaits)?;
         if *reply == Reply::Unknown || stream.answered < sent.number {
             lock.client.handle_closed(self.now, stream.id, "reset");
             return None;

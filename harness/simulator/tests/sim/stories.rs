@@ -62,19 +62,11 @@ fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
 fn a_client_from_the_future_leaves_no_fence_that_is_too_high() {
     const DAY_US: i64 = 24 * 60 * 60 * 1_000_000;
     covered(Profile::Asynchronous, |plan| {
-        plan.faults.push(fault(
-            0,
-            300,
-            Target::Client(0),
-            FaultKind::WallSkew { by_us: 365 * DAY_US },
-        ));
+        let kind = FaultKind::WallSkew { by_us: 365 * DAY_US };
+        plan.faults.push(fault(0, 300, Target::Client(0), kind));
         for node in 0..3 {
-            plan.faults.push(fault(
-                500,
-                0,
-                Target::Node(node),
-                FaultKind::Jump { by_us: 3 * DAY_US },
-            ));
+            let kind = FaultKind::Jump { by_us: 3 * DAY_US };
+            plan.faults.push(fault(500, 0, Target::Node(node), kind));
         }
     });
 }
@@ -87,10 +79,8 @@ fn a_holder_paused_beyond_its_lease_writes_too_late_and_its_fence_is_refused() {
         again_and_again(plan, 95, |round| Target::Client((round % 2) as u8), FaultKind::Pause);
     };
     let coverage = covered(Profile::Synchronous, pause);
-    assert!(
-        coverage.contains(Situation::HolderPaused)
-            && coverage.contains(Situation::OldFenceRejected)
-    );
+    assert!(coverage.contains(Situation::HolderPaused));
+    assert!(coverage.contains(Situation::OldFenceRejected));
     let coverage = covered(Profile::Synchronous, |plan| {
         pause(plan);
         plan.shape.resource = ResourceMode::Unfenced;
@@ -166,10 +156,8 @@ fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
         plan.shape.network.ordered = false;
         again_and_again(plan, 90, |_| Target::Node(0), FaultKind::Reorder { by_us: 60_000 });
     });
-    assert!(
-        coverage.contains(Situation::LateAcceptance)
-            && coverage.contains(Situation::ReleaseOvertook)
-    );
+    assert!(coverage.contains(Situation::LateAcceptance));
+    assert!(coverage.contains(Situation::ReleaseOvertook));
 }
 
 #[test]
@@ -193,7 +181,7 @@ fn nodes_have_to_be_added_one_at_a_time() {
             // Majorities that miss each other do not order fences either.
             if nodes == 3 {
                 plan.shape.fenced = false;
-                plan.shape.resource = redlatch_simulator::plan::ResourceMode::Unfenced;
+                plan.shape.resource = ResourceMode::Unfenced;
             }
         }
     };
