@@ -56,6 +56,12 @@ fn slow_links_on_which_no_lock_is_granted_prove_nothing() {
 }
 
 #[test]
+fn a_client_that_needs_all_nodes_gets_no_lock_to_lose() {
+    let why = run_toy("flush", 1, &["all-nodes"]).unknown.expect("an unknown verdict");
+    assert!(why.starts_with("c0 got no lock"), "{why}");
+}
+
+#[test]
 fn each_scenario_convicts_a_client_with_a_planted_bug() {
     let _alone = alone();
     let backend: Arc<dyn Backend + Send + Sync> = Arc::new(Processes::new());

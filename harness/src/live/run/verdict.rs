@@ -27,6 +27,8 @@ const MAX_QUOTED: usize = 300;
 
 /// Begins the reason of a run that needs longer times.
 pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
+/// Begins the reason of a run whose client asked in vain for seconds.
+pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
 
 const ONE_SERVER: &str = "The client has used only the first node. If it is made for one server, \
                           pass --nodes 1, or reply to init with \"one_server\":true";
@@ -340,7 +342,15 @@ fn unknown(
         let is_used =
             (0..record.clients).any(|client| fault.target.is_client(client) || is_link(client));
         if came.evidence.is_none() && is_used && !is_enough {
-            return Some(format!("the fault did not happen in time ({fault})"));
+            let is_during = |at| came.began < Some(at) && Some(at) <= came.ended;
+            let is_granted = holds(record).any(|(it, hold)| it.client == 0 && is_during(hold.at));
+            let is_occupied = fault.kind == FaultKind::OccupyKey && came.began.is_some();
+            let why = if is_occupied && !is_granted {
+                NO_LOCK
+            } else {
+                "the fault did not happen in time"
+            };
+            return Some(format!("{why} ({fault})"));
         }
         if (fault.kind, fault.when, fault.target)
             == (FaultKind::Pause, Cue::Granted, Target::Client(0))
