@@ -79,8 +79,7 @@ impl Servers {
         }
         guard.extend().await.map_err(|e| e.to_string())?;
         guard.release().await.map_err(|e| e.to_string())?;
-        let free = |node: &RedisServer| node.owner_of("job") == Owner::Nobody;
-        eventually("every node is free", async || self.cluster.iter().all(free)).await;
+        self.cluster.freed("job").await;
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use redlatch_tests::{Cluster, Owner, eventually};
+use redlatch_tests::{Cluster, eventually};
 
 #[path = "../../crates/redlatch/examples/report.rs"]
 #[expect(dead_code, reason = "the example's own entry point reads the environment")]
@@ -56,14 +56,14 @@ async fn the_first_code_block_runs() {
     let cluster = Cluster::start(1);
     SERVER.set(cluster[0].url()).unwrap();
     first_code_block().await.unwrap();
-    eventually_free(&cluster, "lock:nightly-report").await;
+    cluster.freed("lock:nightly-report").await;
 }
 
 #[tokio::test]
 async fn the_example_program_runs() {
     let cluster = Cluster::start(5);
     example::report(&cluster.urls().join(",")).await.unwrap();
-    eventually_free(&cluster, "lock:report").await;
+    cluster.freed("lock:report").await;
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn the_recipes_run() {
         observer.inspect("scheduler").await.unwrap().holder.is_some()
     });
     recipes::run(&cluster.urls().join(","), leads).await.unwrap();
-    eventually_free(&cluster, "lock:scheduler").await;
+    cluster.freed("lock:scheduler").await;
 }
 
 /// Clippy builds the example.
@@ -95,10 +95,4 @@ fn the_quick_start_is_an_example() {
     let code = include_str!("../../crates/redlatch/examples/quick_start.rs");
     let (_, code) = code.split_once("\n\n").unwrap();
     assert_eq!(block.split_once("```").unwrap().0, code);
-}
-
-/// A release waits for a majority of the nodes.
-async fn eventually_free(cluster: &Cluster, resource: &str) {
-    let is_free = || cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody);
-    eventually("every node is free", async || is_free()).await;
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use redlatch::Options;
 use redlatch_tests::{
-    Cluster, Owner, PATIENCE, RedisServer, client_builder, eventually, new_client, unique_resource,
+    Cluster, PATIENCE, RedisServer, client_builder, eventually, new_client, unique_resource,
 };
 
 #[derive(Clone, Default)]
@@ -47,13 +47,9 @@ async fn the_life_of_a_lock_is_told_in_its_span_and_its_token_is_not() {
     let cluster = Cluster::start(3);
     let redlatch = new_client(cluster.urls());
     let resource = unique_resource("traced");
-    let guard = redlatch
-        .acquire(&resource, Options::new(10 * PATIENCE).node_timeout(PATIENCE))
-        .await
-        .unwrap();
-    let is_taken = async || cluster[0].owner_of(&resource) != Owner::Nobody;
-    eventually("the first node is asked", is_taken).await;
-    let Owner::Token(token) = cluster[0].owner_of(&resource) else { panic!("nobody has it") };
+    let options = Options::new(10 * PATIENCE).node_timeout(PATIENCE);
+    let guard = cluster.granted(redlatch.acquire(&resource, options)).await;
+    let token = cluster.token(&resource).await;
     guard.extend().await.unwrap();
     guard.release().await.unwrap();
     redlatch.shutdown().await;

@@ -5,10 +5,17 @@ use std::panic;
 use std::slice;
 use std::thread;
 
+use redlatch::{Error, Guard};
+use tokio::time::timeout;
+
 use crate::builder::RedisServerBuilder;
 use crate::server::{Owner, RedisServer};
+use crate::wait::{PATIENCE, eventually};
 
 /// Independent [`RedisServer`]s; nothing to do with Redis Cluster.
+///
+/// A call of a client returns when a majority has answered, so a test that looks at a node right
+/// afterwards has a race. The async methods wait for all nodes, and panic after [`PATIENCE`].
 #[derive(Debug)]
 pub struct Cluster {
     servers: Vec<RedisServer>,
@@ -87,6 +94,54 @@ impl Cluster {
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Vec<Option<i64>> {
         self.iter().map(|server| server.pttl_ms(resource)).collect()
+    }
+
+    /// Whether no node that answers has a key for `resource` at this moment.
+    #[must_use]
+    pub fn is_free(&self, resource: &str) -> bool {
+        !self.owner_of(resource).iter().any(|owner| matches!(owner, Owner::Token(_)))
+    }
+
+    /// Awaits an acquire that must succeed, and waits until the lock is [taken](Self::taken).
+    pub async fn granted(&self, acquire: impl Future<Output = Result<Guard, Error>>) -> Guard {
+        let guard = timeout(PATIENCE, acquire).await.expect("it ends").expect("a free lock");
+        for name in guard.resources().names() {
+            self.taken(&String::from_utf8_lossy(name)).await;
+        }
+        guard
+    }
+
+    /// Releases a lock, and waits until it is [freed](Self::freed).
+    pub async fn release(&self, guard: Guard) {
+        let resources = guard.resources().clone();
+        timeout(PATIENCE, guard.release()).await.expect("it ends").expect("a release");
+        for name in resources.names() {
+            self.freed(&String::from_utf8_lossy(name)).await;
+        }
+    }
+
+    /// Waits until each node that answers has a key for `resource`.
+    pub async fn taken(&self, resource: &str) {
+        self.all(&format!("{resource} is taken"), |it| it.owner_of(resource) != Owner::Nobody)
+            .await;
+    }
+
+    /// Waits until no node that answers has a key for `resource`.
+    pub async fn freed(&self, resource: &str) {
+        eventually(&format!("{resource} is free"), async || self.is_free(resource)).await;
+    }
+
+    /// Waits until `resource` is taken, and returns its token, which all nodes must have.
+    pub async fn token(&self, resource: &str) -> String {
+        self.taken(resource).await;
+        let token: String = self[0].query(&["GET", resource]);
+        assert_eq!(self.holds(resource, &token), self.len(), "{:?}", self.owner_of(resource));
+        token
+    }
+
+    /// Waits until `condition` holds for all nodes.
+    pub async fn all(&self, what: &str, condition: impl Fn(&RedisServer) -> bool) {
+        eventually(what, async || self.iter().all(&condition)).await;
     }
 }
 

@@ -251,7 +251,7 @@ async fn a_lease_that_is_handed_over_is_held_where_it_is_adopted() {
         nodes.servers.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
     let adopter = elsewhere.build(builder).expect("a client");
     let resource = unique_resource("handed-over");
-    let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
+    let guard = nodes.granted(redlatch.acquire(&resource, endless())).await;
     let parts = guard.into_parts().expect("it is held");
     becomes(&recorder, "redlatch_held_locks", &[], 0.0).await;
     let handed_over = [("end", "handed_over")];

@@ -1,6 +1,7 @@
 //! Helpers that the native tests share.
 
 use std::env;
+use std::ops::Deref;
 use std::path::Path;
 use std::process;
 use std::sync::Arc;
@@ -145,7 +146,7 @@ pub(crate) fn grant(server: &RedisServer, rights: &[impl AsRef<str>]) {
     server.command(&command);
 }
 
-/// The token that a majority of the nodes has.
+/// The token that a majority of the nodes has at this moment.
 pub(crate) fn holder(cluster: &Cluster, resource: &str) -> Option<String> {
     let owners = cluster.owner_of(resource);
     let tokens = owners.iter().filter_map(|owner| match owner {
@@ -156,29 +157,8 @@ pub(crate) fn holder(cluster: &Cluster, resource: &str) -> Option<String> {
     (cluster.holds(resource, &held) * 2 > cluster.len()).then_some(held)
 }
 
-/// Whether every node is running and has no key for `resource`.
-pub(crate) fn is_free(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(|owner| *owner == Owner::Nobody)
-}
-
-/// Whether every node is running and has a key for `resource`.
-pub(crate) fn is_taken(cluster: &Cluster, resource: &str) -> bool {
-    cluster.owner_of(resource).iter().all(is_token)
-}
-
 pub(crate) fn is_token(owner: &Owner) -> bool {
     matches!(owner, Owner::Token(_))
-}
-
-/// Waits until every node is free. A release returns as soon as a majority has confirmed it.
-pub(crate) async fn eventually_free(cluster: &Cluster, resource: &str) {
-    eventually("every node is free", async || is_free(cluster, resource)).await;
-}
-
-/// Waits until every node has the key. An acquire returns as soon as a majority has accepted it.
-pub(crate) async fn eventually_taken(cluster: &Cluster, resource: &str) {
-    let what = format!("all nodes have a key for {resource}");
-    eventually(&what, async || is_taken(cluster, resource)).await;
 }
 
 /// Counts the calls of `command`, by clients and by scripts.
@@ -255,22 +235,13 @@ impl Nodes {
     pub(crate) fn heal(&self) {
         self.proxies.iter().for_each(FaultProxy::heal);
     }
+}
 
-    /// Whether no node that answers has a key for `resource`.
-    pub(crate) fn are_free(&self, resource: &str) -> bool {
-        let owners = self.servers.owner_of(resource);
-        owners.iter().all(|owner| matches!(owner, Owner::Nobody | Owner::Unknown))
-    }
+impl Deref for Nodes {
+    type Target = Cluster;
 
-    /// As [`eventually_taken`].
-    pub(crate) async fn taken(&self, resource: &str) {
-        eventually_taken(&self.servers, resource).await;
-    }
-
-    /// Waits until no node that answers has a key for `resource`.
-    pub(crate) async fn freed(&self, resource: &str) {
-        let what = format!("the keys of {resource} are gone");
-        eventually(&what, async || self.are_free(resource)).await;
+    fn deref(&self) -> &Cluster {
+        &self.servers
     }
 }
 

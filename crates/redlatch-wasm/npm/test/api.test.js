@@ -9,7 +9,7 @@ import {
     resp, upstash, webdis,
 } from "redlatch";
 import { createClient } from "redis";
-import { startRedis } from "./lib/fleet.js";
+import { startRedis, taken } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
 import { listen, close, send, startUpstash, text } from "./lib/stub.js";
 import { block, useVirtualTime } from "./lib/time.js";
@@ -400,10 +400,8 @@ suite("a look at the nodes", () => {
         const { redlatch } = halfBlind();
         const name = resource();
         const lock = await redlatch.acquire(name, 60_000, { nodeTimeout: 20_000 });
-        for (const { client } of servers.slice(0, 2)) {
-            await until("the key is there", async () => (await client.exists(name)) === 1);
-            await client.del(name);
-        }
+        await taken(servers, name);
+        for (const { client } of servers.slice(0, 2)) await client.del(name);
         assert.equal(await lock.check(), 0);
         const loss = await lock.lost;
         assert.equal(loss.loss, "gone");
@@ -457,9 +455,9 @@ suite("proxies", () => {
         assert.equal(JSON.parse(asked.body).length, 20, "twenty locks are one request");
         assert.equal(new Set(many.map(({ fence }) => fence)).size >= 1, true);
         await Promise.all(many.map((lock) => lock.release()));
-        const taken = resource();
-        const lock = await redlatch.acquire(taken, 10_000, patience);
-        const results = await Promise.allSettled([redlatch.tryAcquire(taken, 10_000, patience), redlatch.tryAcquire(resource(), 10_000, patience)]);
+        const name = resource();
+        const lock = await redlatch.acquire(name, 10_000, patience);
+        const results = await Promise.allSettled([redlatch.tryAcquire(name, 10_000, patience), redlatch.tryAcquire(resource(), 10_000, patience)]);
         assert.ok(results[0].reason instanceof ContendedError, "each has its own answer");
         assert.equal(results[1].status, "fulfilled");
         await lock.release();

@@ -8,7 +8,7 @@ import { Redis } from "@upstash/redis";
 import { AcquireError, ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, Semaphore, adopt, handOver, isDone, once, upstash, upstashFromEnv } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
-import { startFleet } from "./lib/fleet.js";
+import { freed, startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { limitConnections } from "./lib/stub.js";
 import { useVirtualTime } from "./lib/time.js";
@@ -40,7 +40,7 @@ after(() => fleet?.close());
 const client = (more) => new Redlatch(access.map((node) => upstash({ ...node, ...more })));
 const link = (nodes, before) => nodes.map((node) => (fleet.nodes[node].stub.link.before = before));
 const all = (...args) => Promise.all(fleet.nodes.map(({ redis }) => redis.client.call(...args)));
-const isFree = (name) => async () => !(await all("EXISTS", name)).includes(1);
+const isFree = async (name) => !(await all("EXISTS", name)).includes(1);
 
 /** A client, the bodies of its requests, and options that collect its work in the background. */
 function metered() {
@@ -213,7 +213,7 @@ describe("the end of a request", () => {
                 ...others.map((node) => ({ ...node, send: () => accepted.then(() => Promise.reject(new Error("down"))) })),
             ];
             await assert.rejects(new Redlatch(nodes).tryAcquire("failed", DAY, { ...patience, waitUntil }), NoQuorumError);
-            assert.ok(replies >= 2 && (await isFree("failed")()));
+            assert.ok(replies >= 2 && (await isFree("failed")));
         }
     });
 
@@ -225,7 +225,7 @@ describe("the end of a request", () => {
         await assert.rejects(once(frozen, "webhook", 1, DAY, { nodeTimeout: 200 }, assert.fail), NoQuorumError);
         isFrozen = true;
         resume();
-        await until("they have arrived", async () => !(await isFree("webhook@1")()));
+        await until("they have arrived", async () => !(await isFree("webhook@1")));
         assert.equal(await once(client(), "webhook", 1, DAY, patience, () => "ran"), "ran");
         assert.ok((await all("PTTL", "webhook@1")).filter((ms) => ms > DAY / 2).length >= 2);
     });
@@ -251,7 +251,7 @@ describe("the end of a request", () => {
             resume();
             await Promise.all(background);
         }
-        assert.deepEqual([await isFree("later")(), await isDone(redlatch, "later", 1)], [true, true]);
+        assert.deepEqual([await isFree("later"), await isDone(redlatch, "later", 1)], [true, true]);
         await assert.rejects(redlatch.using("later", MINUTE, { releaseInBackground: true }, work), InvalidRequestError);
     });
 
@@ -332,7 +332,7 @@ describe("in workerd", () => {
     for (const route of ["using", "acquire"]) {
         test(`the lock of \`${route}\` is released when the caller goes away`, async () => {
             assert.equal(await call(`leave/${route}`), "gone");
-            await until("the lock is free", isFree(route));
+            await freed(fleet.servers, route);
         });
     }
 
@@ -392,7 +392,7 @@ describe("a lease", () => {
         assert.ok(second.fence === first.fence && second.remaining() < MINUTE && !first.isValid);
         await second.extend();
         await (await adopt(client(), handOver(second), patience)).release();
-        await until("it is free", isFree("handed"));
+        await freed(fleet.servers, "handed");
     });
 
     test("goes to the command and comes from it, in both forms", async () => {

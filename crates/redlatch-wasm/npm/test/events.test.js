@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { after, before, test } from "node:test";
-import { startFleet } from "./lib/fleet.js";
+import { freed, startFleet } from "./lib/fleet.js";
 import { until } from "./lib/processes.js";
 import { ask, startMiniflare, startWorkerd } from "./lib/worker.js";
 
@@ -97,6 +97,6 @@ test("a global client finishes the releases of each request after its response",
     t.after(worker.close);
     for (const name of ["/first", "/second"]) {
         assert.equal((await ask(worker.url + name)).status, 200);
-        await until("the keys are gone", async () => !(await all("EXISTS", name)).includes(1));
+        await freed(fleet.servers, name);
     }
 });

@@ -11,7 +11,7 @@ import { Cluster, Redis } from "ioredis";
 import { RESP_TYPES, createClient, createCluster } from "redis";
 import { Redlatch, bunRedis, glide, ioredis, nodeRedis, resp, upstash } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { startFleet } from "./lib/fleet.js";
+import { freed, startFleet, taken } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
@@ -71,6 +71,12 @@ const clients = {
     },
 };
 
+/** Takes the free lock with this client, and waits until all of its nodes have the key. */
+async function hold(client, nodes) {
+    assert.ok(await client(nodes));
+    await taken(nodes.map((node) => fleet.servers[node]), "job");
+}
+
 /** Runs `attempt` while the `late` node answers only after the `early` one has run a script. */
 async function inOrder(early, late, attempt) {
     const calls = async () => (await redis(early).info("commandstats")).match(/cmdstat_pttl:calls=\d+/)?.[0];
@@ -85,8 +91,7 @@ async function inOrder(early, late, attempt) {
 for (const [first, one] of Object.entries(clients)) {
     for (const [second, other] of Object.entries(clients)) {
         test(`${first} on nodes 1, 2, 3 keeps ${second} on 3, 4, 5 out`, async () => {
-            assert.ok(await one([0, 1, 2]));
-            await until("the common node has the key", () => redis(2).exists("job"));
+            await hold(one, [0, 1, 2]);
             // A client over HTTP waits for no node once it has a majority.
             const attempt = () => other([2, 3, 4]);
             assert.equal(await (second === "HTTP" ? inOrder(2, [3, 4], attempt) : attempt()), false);
@@ -95,7 +100,7 @@ for (const [first, one] of Object.entries(clients)) {
 }
 
 test("a client warns once of another list, and one with acceptOtherNodes takes the lock", async (t) => {
-    assert.ok(await clients.ioredis([0, 1, 2]));
+    await hold(clients.ioredis, [0, 1, 2]);
     const warn = t.mock.method(process, "emitWarning", () => {});
     const nodes = await nodesOf("custom", [2, 3, 4]);
     const redlatch = new Redlatch(nodes);
@@ -108,8 +113,8 @@ test("a client warns once of another list, and one with acceptOtherNodes takes t
 test("all clients over TCP mark their tokens alike", async () => {
     const marks = new Set();
     for (const client of [...Object.keys(kinds).filter((kind) => kind !== "HTTP").map(clientOf), clients["the drop-in"], clients["the command"]]) {
-        assert.ok(await client([0, 1, 2]));
-        for (const node of [0, 1, 2]) marks.add((await until("the node has the key", () => redis(node).getdel("job"))).slice(0, 8));
+        await hold(client, [0, 1, 2]);
+        for (const node of [0, 1, 2]) marks.add((await redis(node).getdel("job")).slice(0, 8));
     }
     assert.equal(marks.size, 1);
 });
@@ -135,9 +140,9 @@ test("one list is never refused while its servers restart empty", async () => {
     for (const node of [0, 1, 2]) {
         await fleet.actions.down({ node });
         await fleet.actions.up({ node });
-        for (const [name, client] of Object.entries(clients)) {
-            assert.ok(await client([0, 1, 2]), name);
-            for (const node of [0, 1, 2]) await until("the node has the key", () => redis(node).del("job"));
+        for (const client of Object.values(clients)) {
+            await hold(client, [0, 1, 2]);
+            for (const node of [0, 1, 2]) await redis(node).del("job");
         }
         for (const close of closers.splice(0)) close();
     }
@@ -189,7 +194,7 @@ test("one server under two names is refused, and keeps no lock", async () => {
         await client.ping();
         const redlatch = new Redlatch([ioredis(client, "a"), { ...ioredis(client, "b"), ...alias }, ioredis(redis(1))]);
         for (const _ of [1, 2]) await assert.rejects(redlatch.acquire("job", 60_000, patience), { name: "InvalidRequestError", message: /a is the same server as b/ });
-        await until("the lock is released", async () => !(await redis(0).exists("job")) && !(await redis(1).exists("job")));
+        await freed(fleet.servers, "job");
     }
     await assert.rejects(new Redlatch(await nodesOf("HTTP", [0, 0, 1])).acquire("job", 60_000, patience), /a is the same server as b/);
 });

@@ -10,7 +10,7 @@ import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis 
 import { createCluster } from "redis";
 import Redlock, { ExecutionError, Lock, ResourceLockedError } from "redlatch/redlock";
 import NodeRedlock, { ExecutionError as NodeExecutionError } from "redlock";
-import { startCluster, startRedis } from "./lib/fleet.js";
+import { freed, startCluster, startRedis, taken, untilAll } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
@@ -69,9 +69,8 @@ for (const count of [1, 3]) {
         test("the release of a lock that was deleted fails, as that of node-redlock", async () => {
             for (const library of [original(quick), redlock(quick)]) {
                 const name = resource();
-                const remove = () => Promise.all([...library.clients].map((redis) => redis.del(name)));
+                const remove = () => taken(servers.slice(0, count), name).then(() => Promise.all(servers.map(({ client }) => client.del(name))));
                 const lock = await library.acquire([name], 60_000);
-                await lock.attempts.at(-1);
                 await remove();
                 await assert.rejects(lock.release(), { name: "ExecutionError" });
                 await assert.rejects(library.using([name], 60_000, remove), { name: "ExecutionError" });
@@ -95,7 +94,7 @@ for (const count of [1, 3]) {
                 // When every client has voted, which may be later than the release.
                 await (await lock.release()).attempts[0];
             }
-            await until("nothing is left", async () => (await servers[0].client.exists("a")) === 0);
+            await freed(servers, "a");
         });
 
         test("a lock looks as one of node-redlock does", async () => {
@@ -130,8 +129,7 @@ for (const count of [1, 3]) {
             for (const [kind, ErrorClass] of [[redlock(quick), ExecutionError], [original(quick), NodeExecutionError]]) {
                 const name = resource();
                 const lock = await original().acquire([name], 60_000);
-                await until("all have it", async () =>
-                    (await Promise.all(servers.slice(0, count).map(({ client }) => client.exists(name)))).every((n) => n === 1));
+                await taken(servers.slice(0, count), name);
                 const told = [];
                 kind.on("error", (error) => told.push(error));
                 const error = await rejection(kind.acquire([name], 1000));
@@ -211,6 +209,7 @@ test("using extends the lock, and its signal aborts by the expiration if that fa
     assert.ok(alive);
     let seen;
     const error = await rejection(redlock.using([name], 400, settings, async (signal) => {
+        await taken(servers, name);
         for (const server of servers) await server.client.del(name);
         await new Promise((resolve) => signal.addEventListener("abort", resolve, { once: true }));
         seen = signal.error;
@@ -269,12 +268,12 @@ for (const { version, Redis } of versions) test(`a key prefix of ioredis ${versi
     const name = resource();
     const prefixed = () => servers.map((server) => client(server, { Redis, keyPrefix: "app:" }));
     const lock = await new Redlock(prefixed()).acquire([name, `${name} too`], 5000);
-    await until("it is there", async () => (await servers[0].client.get(`app:${name} too`)) === lock.value);
+    await untilAll(servers, ["GET", `app:${name} too`], lock.value);
     await rejection(new NodeRedlock(prefixed(), quick).acquire([name], 1000));
     const redlatch = new Redlatch(servers.map((server) => ioredis(client(server))), { keyPrefix: "app:" });
     assert.ok((await rejection(redlatch.tryAcquire(name, 1000, { nodeTimeout: 20_000 }))) instanceof ContendedError);
     await lock.release();
-    await until("nothing is left", async () => (await servers[0].client.exists(`app:${name}`, `app:${name} too`)) === 0);
+    await freed(servers, `app:${name}`, `app:${name} too`);
 });
 
 test("one text is one resource, and what is no name is refused", async () => {
@@ -297,7 +296,7 @@ suite("where node-redlock has defects", () => {
         await servers[0].client.set(name, "somebody", "PX", 60_000);
         const redlock = new Redlock(servers.slice(0, 2).map((server) => client(server)), quick);
         assert.ok((await rejection(redlock.acquire([name], 300_000))) instanceof ExecutionError);
-        await until("nothing is left", async () => (await servers[1].client.exists(name)) === 0);
+        await freed([servers[1]], name);
     });
 
     test("clients that never answer end in a decision, and in statistics", async () => {
@@ -380,7 +379,7 @@ suite("extensions at the same time", () => {
             }
             assert.ok(extended.every(({ value }) => value === lock.value));
             await extended[0].release();
-            await until("nothing is left", async () => (await servers[0].client.exists(name)) === 0);
+            await freed(servers, name);
         }
     });
 
@@ -401,7 +400,7 @@ suite("extensions at the same time", () => {
         await until("they are under way", () => asked >= 3);
         await lock.release();
         for (const error of await Promise.all(extensions)) assert.ok(error instanceof ExecutionError, `${error}`);
-        await until("nothing is left", async () => (await servers[0].client.exists(name)) === 0);
+        await freed(servers, name);
     });
 
     test("of a lock that was made elsewhere are of one lock", async () => {
@@ -410,7 +409,7 @@ suite("extensions at the same time", () => {
         const extended = await Promise.all([same.extend(90_000), same.extend(100_000)]);
         await Promise.all([extended[0].release(), extended[1].release()]);
         assert.ok((await rejection(extended[1].extend(90_000))) instanceof ExecutionError);
-        await until("nothing is left", async () => (await servers[0].client.exists(name)) === 0);
+        await freed(servers, name);
     });
 });
 
@@ -422,7 +421,7 @@ test("a lock can be put together in another process", async () => {
     const extended = await same.extend(10_000);
     assert.ok(extended.expiration > Date.now() + 5000);
     await extended.release();
-    await until("nothing is left", async () => (await servers[0].client.exists(name)) === 0);
+    await freed(servers, name);
 });
 
 test("a cluster is one client", async (t) => {

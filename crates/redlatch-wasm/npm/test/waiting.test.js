@@ -8,7 +8,7 @@ import { ContendedError, Redlatch, Semaphore, glide, ioredis, isDone, once, runO
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import NodeRedlock from "redlock";
-import { startRedis } from "./lib/fleet.js";
+import { startRedis, taken, untilAll } from "./lib/fleet.js";
 import { port, run, stop, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 import { bun } from "./lib/tools.js";
@@ -26,8 +26,7 @@ function connect(options = {}) {
 }
 
 const client = (redis = connect()) => new Redlatch(redis.map((one) => ioredis(one)));
-const isQueued = (name, count) => async () =>
-    (await servers[0].client.zcount(`redlatch:queue:{${name}}`, 0, "(inf")) === count;
+const queued = (nodes, name) => untilAll(nodes, ["ZCOUNT", `redlatch:queue:{${name}}`, 0, "(inf"], 1);
 
 before(async () => {
     const deaf = ["--user", "deaf", "on", ">secret", "~*", "+@all", "-subscribe"];
@@ -48,7 +47,7 @@ for (const kind of ["ioredis-4", "ioredis", "ioredis-6", "redis-4", "redis", "re
         const runtime = kind === "bun" ? bun() : process.execPath;
         const waiter = run(runtime, ["programs/waiter.js", kind, `${port}`]);
         const listens = async () => (await redis.pubsub("CHANNELS")).length === 1;
-        await until("it is in the queue", isQueued(kind, 1));
+        await queued([servers[0]], kind);
         await until("it listens", listens);
         assert.equal(await redis.client("KILL", "TYPE", "pubsub"), 1);
         await until("it listens again", listens);
@@ -133,11 +132,12 @@ test("nor does one follow if a slow node confirms a place in its queue only then
     const redlatch = client(redis);
     await (await redlatch.using("slow", DAY, patience, (_, lock) => lock)).settled;
     const holder = await client().acquire("slow", DAY, patience);
+    await taken(servers, "slow");
     // The slow node must reject each attempt, also if it runs the holder's release first.
     await servers[2].client.set("slow", "of another program", "PX", DAY);
     servers[2].process.kill("SIGSTOP");
     const waiting = redlatch.using("slow", DAY, patience, (_, lock) => lock);
-    await until("it waits", isQueued("slow", 1));
+    await queued(servers.slice(0, 2), "slow");
     await holder.release();
     const lock = await waiting;
     const late = [];

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use redlatch::{Error, Guard, Options, Redlatch, Vote};
 use redlatch_core::Token;
 use redlatch_core::wire::{ACQUIRE, RELEASE};
-use redlatch_tests::{Cluster, PATIENCE, eventually, in_virtual_time, unique_resource};
+use redlatch_tests::{Cluster, PATIENCE, in_virtual_time, unique_resource};
 
 use crate::support::{
-    FOREVER, Nodes, calls_of, client, count, eventually_free, holder, invalid, is_free, options,
-    take, total_connections,
+    FOREVER, Nodes, calls_of, client, count, holder, invalid, options, take, total_connections,
 };
 
 #[tokio::test]
@@ -21,9 +20,8 @@ async fn a_free_lock_is_acquired_on_every_node() {
     assert!(guard.is_valid());
     let token = holder(&cluster, &resource).expect("a majority");
     assert!(Token::from_hex(token.as_bytes()).is_ok(), "{token}");
-    eventually("all nodes have the token", async || cluster.holds(&resource, &token) == 3).await;
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, &resource).await;
+    assert_eq!(cluster.token(&resource).await, token);
+    cluster.release(guard).await;
 }
 
 #[tokio::test]
@@ -40,7 +38,7 @@ async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), client(&cluster));
     let resource = unique_resource("taken");
-    let guard = ours.acquire(&resource, options()).await.expect("a free lock");
+    let guard = cluster.granted(ours.acquire(&resource, options())).await;
     let holder_before = holder(&cluster, &resource);
     let error = theirs.try_acquire(&resource, options()).await.expect_err("it is taken");
     let Error::Contended { retry_after: Some(after), votes, .. } = &error else {
@@ -51,8 +49,7 @@ async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
     assert!(refused >= 2, "{votes}");
     assert!(error.to_string().contains(": no, for "), "{error}");
     assert_eq!(holder(&cluster, &resource), holder_before);
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, &resource).await;
+    cluster.release(guard).await;
     theirs
         .try_acquire(&resource, options())
         .await
@@ -83,8 +80,7 @@ async fn an_acquire_waits_until_the_lock_is_released() {
         let (redlatch, resource) = (redlatch.clone(), resource.clone());
         async move { redlatch.acquire(&resource, options()).await }
     });
-    let asked = || cluster.iter().all(|node| calls_of(node, "evalsha") >= 2);
-    eventually("the waiter has asked", async || asked()).await;
+    cluster.all("the waiter has asked", |node| calls_of(node, "evalsha") >= 2).await;
     assert!(!waiter.is_finished());
     guard.release().await.expect("a release");
     let next = waiter.await.expect("no panic").expect("the lock");
@@ -150,7 +146,7 @@ fn a_deadline_ends_the_wait_for_a_taken_lock() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = client(&cluster);
-        let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+        let guard = cluster.granted(redlatch.acquire("job", options())).await;
         let token = holder(&cluster, "job").expect("a majority");
         let deadline = Instant::now() + Duration::from_secs(5);
         let error = redlatch.acquire_by(deadline, "job", options().wait(FOREVER)).await;
@@ -194,7 +190,7 @@ fn a_deadline_ends_the_wait_for_silent_nodes() {
         // R4, R12: the client releases the third node's key, and the keys that the others set late.
         cluster[0].resume();
         cluster[1].resume();
-        eventually_free(&cluster, "job").await;
+        cluster.freed("job").await;
     });
 }
 
@@ -234,7 +230,7 @@ async fn a_client_that_is_shut_down_takes_no_locks() {
     let redlatch = client(&cluster);
     drop(redlatch.acquire("job", options()).await.expect("a free lock"));
     redlatch.shutdown().await;
-    assert!(is_free(&cluster, "job"), "shutdown waits for releases");
+    assert!(cluster.is_free("job"), "shutdown waits for releases");
     let error = redlatch.clone().acquire("job", options()).await.expect_err("it is shut down");
     assert_eq!(error, Error::Closed);
 }

@@ -9,9 +9,7 @@ use redlatch::blocking::Redlatch;
 use redlatch::{Error, LockState, Loss};
 use redlatch_tests::{Cluster, PATIENCE, eventually_blocking};
 
-use crate::support::{
-    FOREVER, block_on, builder, client, eager, eventually_free, eventually_taken, is_free, options,
-};
+use crate::support::{FOREVER, block_on, builder, client, eager, options};
 
 fn blocking_client(cluster: &Cluster) -> Redlatch {
     client(cluster).into()
@@ -42,7 +40,7 @@ fn a_lock_is_taken_extended_and_released() {
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
 
     guard.release().expect("a release");
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
     assert_eq!(redlatch.inspect("job").expect("a name").state, LockState::Free);
     redlatch.try_acquire("job", options()).expect("a free lock").release().expect("a release");
 }
@@ -61,13 +59,13 @@ fn work_is_done_under_a_lock_that_is_renewed_and_released() {
         lease.is_valid()
     });
     assert_eq!(output, Ok(true));
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
 
     let panics = || redlatch.using("job", options(), |_| panic!("this panic is part of the test"));
     let panicked: Result<Result<(), _>, _> =
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics));
     assert!(panicked.is_err());
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
 }
 
 /// R11: the client cannot stop a thread, so `using` reports the loss when the work returns.
@@ -85,7 +83,7 @@ fn work_that_outlasts_its_lock_is_told_so() {
     assert_eq!(error.loss(), Some(Loss::MaxHold));
     assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
     redlatch.shutdown();
-    assert!(is_free(&cluster, "job"), "shutdown waits for releases");
+    assert!(cluster.is_free("job"), "shutdown waits for releases");
 }
 
 #[test]
@@ -95,7 +93,7 @@ fn a_client_is_made_from_urls_alone() {
     let guard = redlatch.acquire(["{a}1", "{a}2"], FOREVER).expect("free locks");
     drop(guard);
     redlatch.shutdown_within(PATIENCE);
-    assert!(is_free(&cluster, "{a}1"));
+    assert!(cluster.is_free("{a}1"));
     assert_eq!(redlatch.acquire("job", FOREVER).map(drop), Err(Error::Closed));
     let nobody: [&str; 0] = [];
     assert!(Redlatch::new(nobody).is_err());
@@ -122,7 +120,7 @@ fn a_thread_waits_for_the_loss() {
     let redlatch = blocking_client(&cluster);
     let lost = |resource| {
         let guard = redlatch.acquire(resource, options()).expect("a free lock");
-        block_on(eventually_taken(&cluster, resource));
+        block_on(cluster.taken(resource));
         thread::scope(|scope| {
             let waiting = scope.spawn(|| guard.wait_until_lost());
             cluster.iter().for_each(|node| drop(node.command(&["DEL", resource])));
@@ -143,7 +141,7 @@ fn a_lease_is_handed_over() {
     let (giver, taker) = (blocking_client(&cluster), blocking_client(&cluster));
     let guard = giver.acquire("job", options()).expect("a free lock");
     let fence = guard.fence();
-    block_on(eventually_taken(&cluster, "job"));
+    block_on(cluster.taken("job"));
     let parts = guard.into_parts().expect("a lease");
     drop(giver);
     let guard = taker.adopt(&parts, &options()).expect("a lease");
@@ -151,7 +149,7 @@ fn a_lease_is_handed_over() {
     guard.extend().expect("an extension");
     let parts = guard.into_parts().expect("a lease");
     taker.release(&parts).expect("a release");
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
     let ended = redlatch::LeaseParts { valid_until: std::time::SystemTime::now(), ..parts };
     let error = taker.adopt(&ended, &options()).expect_err("it has ended");
     assert_eq!(error.loss(), Some(Loss::Expired));
@@ -190,7 +188,7 @@ fn threads_exclude_each_other() {
             });
         }
     });
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
 }
 
 #[test]
@@ -202,6 +200,6 @@ fn a_guard_moves_between_threads_and_is_released_where_it_is_dropped() {
     drop(redlatch);
     let told = thread::spawn(move || guard.is_valid()).join().expect("no panic");
     assert!(told);
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
     assert!(!view.is_valid());
 }

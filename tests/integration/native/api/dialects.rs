@@ -6,10 +6,7 @@ use std::path::Path;
 use redlatch::{Error, InvalidInput, LockState, Loss, Outcome, Redlatch};
 use redlatch_tests::{Cluster, Owner, RedisServer, RedisServerBuilder, client_builder, eventually};
 
-use crate::support::{
-    FOREVER, PASSWORD, as_locker, builder, calls_of, client, eventually_free, eventually_taken,
-    grant, options,
-};
+use crate::support::{FOREVER, PASSWORD, as_locker, builder, calls_of, client, grant, options};
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,8 +68,7 @@ fn scripts_run(cluster: &Cluster) -> u64 {
 
 /// Checks the behaviour that all dialects share on all servers.
 async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    eventually_taken(cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let owners = cluster.owner_of("job");
     assert!(owners.iter().all(|owner| *owner == owners[0]), "{owners:?}");
     let error = rival.try_acquire("job", options()).await.expect_err("it is taken");
@@ -86,8 +82,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
         node.command(&["PEXPIRE", "job", "60000"]);
     }
     guard.extend().await.expect("an extension");
-    let extended = || cluster.pttl_ms("job").iter().all(|left| *left > Some(60_000));
-    eventually("every node is extended", async || extended()).await;
+    cluster.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
     assert_eq!(cluster.owner_of("job"), owners);
     cluster[0].command(&["DEL", "job"]);
     cluster[1].command(&["SET", "job", "somebody", "PX", "60000"]);
@@ -117,7 +112,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     drop(guard);
     let output = redlatch.using("job", options(), async |lease| lease.is_valid()).await;
     assert_eq!(output, Ok(true));
-    eventually_free(cluster, "job").await;
+    cluster.freed("job").await;
     assert_eq!(redlatch.inspect("job").await.expect("a name").state, LockState::Free);
 }
 
@@ -148,7 +143,7 @@ async fn the_restart_guard_works_on_every_kind_of_server() {
         let cluster = kind.cluster();
         let redlatch = builder(&cluster).restart_guard(FOREVER).build().expect("a client");
         assert_eq!(redlatch.declare_fresh().await.len(), 3, "{kind:?}");
-        let guard = redlatch.acquire("job", options()).await.expect("the nodes vote");
+        let guard = cluster.granted(redlatch.acquire("job", options())).await;
         for node in cluster.iter().take(2) {
             node.restart();
         }
@@ -188,13 +183,10 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let cluster = Kind::Usual.cluster();
     let version = cluster[0].query::<String>(&["INFO", "server"]);
     let redlatch = builder(&cluster).plain().accept_other_nodes().build().expect("a client");
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    eventually_taken(&cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     assert_eq!(scripts_run(&cluster), 6, "each connection tries EVALSHA and EVAL once");
-    eventually("each node got one SET for the lock and one for the client's name", async || {
-        cluster.iter().all(|node| calls_of(node, "set") == 2)
-    })
-    .await;
+    // One for the lock, and one for the client's name.
+    cluster.all("it got two SETs", |node| calls_of(node, "set") == 2).await;
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");
     if version.contains("redis_version:7.") {
@@ -281,7 +273,7 @@ async fn the_dialects_exclude_each_other() {
 async fn the_plain_dialect_has_no_fence_and_locks_one_resource_at_a_time() {
     let cluster = Kind::Usual.cluster();
     let redlatch = plain(&cluster);
-    let guard = redlatch.acquire("open}brace", options()).await.expect("it needs no fence key");
+    let guard = cluster.granted(redlatch.acquire("open}brace", options())).await;
     assert_eq!(guard.fence(), None);
     for node in &cluster {
         assert_eq!(node.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]), Vec::<String>::new());

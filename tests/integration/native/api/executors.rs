@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch::{Error, Guard, LeaseParts, LeaseView, Redlatch};
 use redlatch_tests::{Cluster, new_client};
 
-use crate::support::{block_on, client, eager, eventually_free, is_free, new_runtime, options};
+use crate::support::{block_on, client, eager, new_runtime, options};
 
 /// Calls each async operation once.
 async fn round_trip(redlatch: &Redlatch, resource: &str) {
@@ -34,7 +34,7 @@ fn no_executor_is_needed() {
         round_trip(&redlatch, "job").await;
         redlatch.shutdown().await;
     });
-    assert!(is_free(&cluster, "job"));
+    assert!(cluster.is_free("job"));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
         assert!(redlatch.try_acquire("job", options()).await.is_err());
     });
     drop(guard);
-    block_on(eventually_free(&cluster, "job"));
+    block_on(cluster.freed("job"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

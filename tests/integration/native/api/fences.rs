@@ -6,7 +6,7 @@ use std::time::Duration;
 use redlatch::{Error, LockState, NodeState};
 use redlatch_tests::Cluster;
 
-use crate::support::{builder, client, eventually_free, holder, invalid, options};
+use crate::support::{builder, client, holder, invalid, options};
 
 /// How many grants a run has, and how many contenders share them.
 const GRANTS: usize = 200;
@@ -69,10 +69,9 @@ async fn nodes_whose_numbers_differ_are_brought_to_one_fence() {
 async fn a_fence_survives_the_loss_of_a_minority() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let fence = guard.fence();
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.release(guard).await;
     cluster[1].command(&["FLUSHALL"]);
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     assert!(guard.fence() > fence);
@@ -82,7 +81,7 @@ async fn a_fence_survives_the_loss_of_a_minority() {
 async fn who_asks_for_no_fence_gets_none_and_leaves_none() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let guard = redlatch.acquire("job", options().without_fence()).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("job", options().without_fence())).await;
     assert_eq!(guard.fence(), None);
     assert_eq!(guard.view().fence(), None);
     guard.extend().await.expect("an extension");
@@ -92,8 +91,7 @@ async fn who_asks_for_no_fence_gets_none_and_leaves_none() {
     }
     let error = redlatch.try_acquire("job", options()).await.expect_err("fences or not");
     assert!(matches!(error, Error::Contended { .. }), "{error:?}");
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.release(guard).await;
 }
 
 #[tokio::test]
@@ -103,7 +101,7 @@ async fn a_name_that_can_have_no_fence_can_be_locked_without() {
     let error = invalid(redlatch.acquire("open}brace", options()).await);
     assert!(error.to_string().contains("lock it without a fence"), "{error}");
     let unfenced = options().without_fence();
-    let guard = redlatch.acquire("open}brace", unfenced).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("open}brace", unfenced)).await;
     assert!(holder(&cluster, "open}brace").is_some());
     guard.release().await.expect("a release");
 }

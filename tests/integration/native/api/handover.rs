@@ -6,12 +6,11 @@ use redlatch::{Error, LeaseParts, Loss, Redlatch};
 use redlatch_core::Token;
 use redlatch_tests::{Cluster, PATIENCE, eventually, in_virtual_time};
 
-use crate::support::{FOREVER, client, eventually_free, eventually_taken, hex, holder, options};
+use crate::support::{FOREVER, client, hex, holder, options};
 
 /// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {
-    let guard = redlatch.acquire(resource, options()).await.expect("a free lock");
-    eventually_taken(cluster, resource).await;
+    let guard = cluster.granted(redlatch.acquire(resource, options())).await;
     guard.into_parts().expect("a lease")
 }
 
@@ -19,8 +18,7 @@ async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> Lea
 async fn a_lease_is_handed_over_and_held_on() {
     let cluster = Cluster::start(3);
     let (giver, taker) = (client(&cluster), client(&cluster));
-    let guard = giver.acquire("job", options()).await.expect("a free lock");
-    eventually_taken(&cluster, "job").await;
+    let guard = cluster.granted(giver.acquire("job", options())).await;
     let token = holder(&cluster, "job").expect("a majority");
     let (fence, view) = (guard.fence(), guard.view());
     let parts = guard.into_parts().expect("a lease");
@@ -53,11 +51,9 @@ async fn a_lease_is_handed_over_and_held_on() {
         node.command(&["PEXPIRE", "job", "60000"]);
     }
     adopted.extend().await.expect("an extension");
-    let extended = || cluster.pttl_ms("job").iter().all(|left| *left > Some(60_000));
-    eventually("every node is extended", async || extended()).await;
+    cluster.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
     assert_eq!(holder(&cluster, "job"), Some(token));
-    adopted.release().await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.release(adopted).await;
 }
 
 /// `into_parts` consumes the guard. That must not release the lock, whether the client's thread
@@ -87,7 +83,7 @@ async fn an_adopted_lease_is_a_guard_like_any_other() {
     let again = again.expect("a lease");
     assert_eq!((again.token, again.fence), (parts.token, parts.fence));
     drop(redlatch.adopt(&again, &options()).expect("a lease"));
-    eventually_free(&cluster, "job").await;
+    cluster.freed("job").await;
     // R15.
     let next = redlatch.acquire("job", options()).await.expect("a free lock");
     assert!(next.fence() > parts.fence);
@@ -142,7 +138,7 @@ async fn parts_are_released_without_adopting_them() {
     let (giver, taker) = (client(&cluster), client(&cluster));
     let parts = parts_of(&cluster, &giver, "job").await;
     taker.release(&parts).await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.freed("job").await;
     // A second release leaves the next holder's lock alone.
     let other = giver.acquire("job", options()).await.expect("a free lock");
     let token = holder(&cluster, "job");
@@ -161,7 +157,7 @@ async fn parts_of_a_lease_that_has_ended_are_released_as_well() {
     let ended = LeaseParts { valid_until: SystemTime::now(), ..parts };
     let error = redlatch.release(&ended).await.expect_err("it has ended");
     assert_eq!(error.loss(), Some(Loss::Expired));
-    eventually_free(&cluster, "job").await;
+    cluster.freed("job").await;
 }
 
 #[tokio::test]
@@ -199,14 +195,11 @@ async fn several_resources_and_a_lock_without_a_fence_are_handed_over() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
     let unfenced = options().without_fence();
-    let guard = redlatch.acquire(["{a}1", "{a}2"], unfenced.clone()).await.expect("free locks");
-    eventually_taken(&cluster, "{a}2").await;
+    let guard = cluster.granted(redlatch.acquire(["{a}1", "{a}2"], unfenced.clone())).await;
     let parts = guard.into_parts().expect("a lease");
     assert_eq!(parts.fence, None);
     let guard = redlatch.adopt(&parts, &unfenced).expect("a lease");
     assert_eq!(guard.fence(), None);
     guard.extend().await.expect("an extension");
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, "{a}1").await;
-    eventually_free(&cluster, "{a}2").await;
+    cluster.release(guard).await;
 }

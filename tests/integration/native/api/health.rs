@@ -231,9 +231,7 @@ async fn a_health_check_leaves_no_key() {
     let cluster = safe_cluster(3);
     let redlatch = builder(&cluster).restart_guard(FOREVER).build().expect("a client");
     assert_eq!(check(&redlatch).await.diagnostics, []);
-    for server in &cluster {
-        eventually("no key is left", async || server.query::<u64>(&["DBSIZE"]) == 0).await;
-    }
+    cluster.all("no key is left", |server| server.query::<u64>(&["DBSIZE"]) == 0).await;
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn a_lock_that_is_not_extended_is_lost_for_good() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = client(&cluster);
-        let guard = redlatch.acquire("job", options().ttl(SHORT)).await.expect("a free lock");
+        let guard = cluster.granted(redlatch.acquire("job", options().ttl(SHORT))).await;
         let (fence, view) = (guard.fence(), guard.view());
         for node in &cluster {
             node.pause();
@@ -88,12 +88,11 @@ async fn a_guard_that_is_dropped_is_released() {
     drop(redlatch);
     assert!(guard.is_valid());
     guard.extend().await.expect("an extension");
-    guard.release().await.expect("a release");
-    nodes.freed("job").await;
+    nodes.release(guard).await;
 
     // A shutdown waits for the release on all nodes.
     let redlatch = nodes.connect().await;
     drop(ends(redlatch.try_acquire("other", endless())).await.expect("a free lock"));
     settled(&redlatch).await;
-    assert!(nodes.are_free("other"));
+    assert!(nodes.is_free("other"));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redlatch::{LockState, NodeState};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
-use crate::support::{FOREVER, builder, client, eventually_free, options};
+use crate::support::{FOREVER, builder, client, options};
 
 #[tokio::test]
 async fn a_look_tells_a_free_lock_from_a_held_one() {
@@ -17,7 +17,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
     assert_eq!(names, cluster.iter().map(|node| node.addr().to_string()).collect::<Vec<_>>());
     assert!(inspection.nodes.iter().all(|node| node.state == Ok(NodeState::Free { fence: None })));
 
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let inspection = redlatch.inspect("job").await.expect("a name");
     let LockState::Held { remaining: Some(remaining) } = inspection.state else {
         panic!("{inspection:?}")
@@ -32,8 +32,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
     // The inspection did not affect the lock.
     assert!(guard.is_valid());
     guard.extend().await.expect("an extension");
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.release(guard).await;
     let inspection = redlatch.inspect("job").await.expect("a name");
     assert_eq!(inspection.state, LockState::Free);
 }
@@ -43,7 +42,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
 async fn a_look_names_the_node_that_is_down() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let _guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let _guard = cluster.granted(redlatch.acquire("job", options())).await;
     cluster[1].kill();
     let inspection = redlatch.inspect("job").await.expect("a name");
     let down = inspection.nodes.iter().filter(|node| node.state.is_err());
@@ -137,7 +136,7 @@ async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
 async fn a_look_at_several_resources_sees_one_that_is_taken() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let _guard = redlatch.acquire("{a}2", options()).await.expect("a free lock");
+    let _guard = cluster.granted(redlatch.acquire("{a}2", options())).await;
     let inspection = redlatch.inspect(["{a}1", "{a}2"]).await.expect("names");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
     assert!(redlatch.inspect(["one", "two"]).await.is_err());
@@ -149,7 +148,7 @@ async fn a_lock_without_a_fence_can_be_looked_at_whatever_its_name() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
     let unfenced = options().without_fence();
-    let _guard = redlatch.acquire("open}brace", unfenced).await.expect("a free lock");
+    let _guard = cluster.granted(redlatch.acquire("open}brace", unfenced)).await;
     let inspection = redlatch.inspect("open}brace").await.expect("a name that was locked");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
 use redlatch::{Builder, Error, InvalidInput, Redlatch, Vote};
-use redlatch_tests::{Cluster, PATIENCE, RedisServer, client_builder, connect, eventually};
+use redlatch_tests::{Cluster, PATIENCE, RedisServer, client_builder, connect};
 
-use crate::support::{FOREVER, client, eventually_free, holder, options};
+use crate::support::{FOREVER, client, options};
 
 fn redis_client(server: &RedisServer) -> redis::Client {
     redis::Client::open(server.url()).expect("a URL")
@@ -42,16 +42,14 @@ async fn nodes_are_given_as_urls_as_clients_and_as_connections() {
     assert!(names.iter().all(|name| shown.contains(name)), "{shown}");
 
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let token = holder(&cluster, "job").expect("a majority");
-    eventually("every node has the token", async || cluster.holds("job", &token) == 5).await;
+    cluster.token("job").await;
     guard.extend().await.expect("an extension");
 
     let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
     let told: Vec<_> = error.votes().expect("votes").iter().map(|(name, _)| name).collect();
     assert_eq!(told, names, "in the order in which they were given");
 
-    guard.release().await.expect("a release");
-    eventually_free(&cluster, "job").await;
+    cluster.release(guard).await;
 }
 
 #[tokio::test]
@@ -108,7 +106,7 @@ async fn one_server_under_two_names_counts_once_and_is_told() {
         let text = error.to_string();
         assert!(text.contains("is the same server as "), "{text}");
         assert!(text.contains("nodes must be independent servers"), "{text}");
-        eventually_free(&cluster, "job").await;
+        cluster.freed("job").await;
     }
 
     // With a third node, two distinct servers form a majority. The alias adds no vote.

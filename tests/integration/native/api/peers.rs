@@ -9,9 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redlatch::{Error, LockState, Loss, Redlatch};
-use redlatch_tests::{Cluster, Owner, PATIENCE, eventually, unique_resource};
+use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
 
-use crate::support::{FOREVER, block_on, builder, eager, eventually_taken, options};
+use crate::support::{FOREVER, block_on, builder, eager, options};
 
 /// Creates a Redlatch client for each dialect.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
@@ -203,10 +203,7 @@ async fn a_lock_of_ours_keeps_them_out_until_we_release_it() {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("ours");
             let guard = redlatch.acquire(&resource, options()).await.expect("a free lock");
-            let token = cluster.owner_of(&resource).into_iter().find(|o| *o != Owner::Nobody);
-            let token = token.expect("a holder");
-            let Owner::Token(token) = token else { panic!("{token:?}") };
-            eventually("all have it", async || cluster.holds(&resource, &token) == 3).await;
+            let token = cluster.token(&resource).await;
             for _ in 0..3 {
                 assert!(peer.try_lock(&resource, FOREVER).await.is_none());
             }
@@ -226,8 +223,7 @@ async fn our_late_release_and_extension_leave_their_lock_alone() {
     for redlatch in ours(&cluster) {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("late");
-            let guard = redlatch.acquire(&resource, options()).await.expect("a free lock");
-            eventually_taken(&cluster, &resource).await;
+            let guard = cluster.granted(redlatch.acquire(&resource, options())).await;
             // As if our keys had expired early.
             for node in &cluster {
                 node.command(&["DEL", &resource]);
@@ -255,8 +251,7 @@ async fn their_late_release_leaves_our_lock_alone() {
             for node in &cluster {
                 node.command(&["DEL", &resource]);
             }
-            let guard = redlatch.acquire(&resource, options()).await.expect("it expired");
-            eventually_taken(&cluster, &resource).await;
+            let guard = cluster.granted(redlatch.acquire(&resource, options())).await;
             let before = cluster.owner_of(&resource);
             peer.unlock_once(&lock).await;
             assert_eq!(cluster.owner_of(&resource), before);

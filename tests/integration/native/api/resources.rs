@@ -3,10 +3,7 @@
 use redlatch::{Error, InvalidInput, LockState, Resources};
 use redlatch_tests::{Cluster, Owner, eventually};
 
-use crate::support::{
-    builder, client, eventually_free, eventually_taken, holder, invalid, is_free, options,
-    total_connections,
-};
+use crate::support::{builder, client, holder, invalid, options, total_connections};
 
 const PAIR: [&str; 2] = ["{order:7}:stock", "{order:7}:invoice"];
 
@@ -20,23 +17,20 @@ async fn several_resources_are_locked_and_released_together() {
     assert!(guard.fence().is_some());
     assert_eq!(guard.resources(), &Resources::from(PAIR));
     guard.extend().await.expect("an extension");
-    guard.release().await.expect("a release");
-    for resource in PAIR {
-        eventually_free(&cluster, resource).await;
-    }
+    cluster.release(guard).await;
 }
 
 #[tokio::test]
 async fn sets_that_share_a_resource_exclude_each_other() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let first = redlatch.acquire(["{a:b}1", "{a:b}2"], options()).await.expect("free locks");
+    let first = cluster.granted(redlatch.acquire(["{a:b}1", "{a:b}2"], options())).await;
     for overlap in [vec!["{a:b}2", "{a:b}3"], vec!["{a:b}0", "{a:b}1"], vec!["{a:b}2"]] {
         let error = redlatch.try_acquire(overlap, options()).await.expect_err("they overlap");
         assert!(matches!(error, Error::Contended { .. }), "{error:?}");
     }
-    eventually_free(&cluster, "{a:b}3").await;
-    eventually_free(&cluster, "{a:b}0").await;
+    cluster.freed("{a:b}3").await;
+    cluster.freed("{a:b}0").await;
     let apart = redlatch.try_acquire(["{a:b}3", "{a:b}4"], options()).await.expect("free locks");
     let fence = first.fence();
     first.release().await.expect("a release");
@@ -122,7 +116,7 @@ async fn a_prefix_is_put_before_every_key_and_shown_nowhere() {
     let plain = client(&cluster);
     let guard = prefixed.acquire("job", options()).await.expect("a free lock");
     assert!(holder(&cluster, "app:job").is_some());
-    assert!(is_free(&cluster, "job"));
+    assert!(cluster.is_free("job"));
     assert_eq!(guard.resources().to_string(), "job");
     let other = plain.acquire("job", options()).await.expect("another key");
     let error = plain.try_acquire("app:job", options()).await.expect_err("the same key");
@@ -130,7 +124,7 @@ async fn a_prefix_is_put_before_every_key_and_shown_nowhere() {
     let inspection = prefixed.inspect("job").await.expect("a name");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
     guard.release().await.expect("a release");
-    eventually_free(&cluster, "app:job").await;
+    cluster.freed("app:job").await;
     assert!(holder(&cluster, "job").is_some());
     drop(other);
 
@@ -145,11 +139,11 @@ async fn a_prefix_may_give_all_names_one_hash_tag() {
     let redlatch = builder(&cluster).key_prefix("{app}:").build().expect("a client");
     let guard = redlatch.acquire(["stock", "invoice"], options()).await.expect("free locks");
     assert!(holder(&cluster, "{app}:invoice").is_some());
-    eventually_taken(&cluster, "{app}:invoice").await;
+    cluster.taken("{app}:invoice").await;
     let parts = guard.into_parts().expect("a lease");
     assert_eq!(parts.resources.to_string(), "stock, invoice");
     redlatch.release(&parts).await.expect("a release");
-    eventually_free(&cluster, "{app}:invoice").await;
+    cluster.freed("{app}:invoice").await;
 }
 
 #[tokio::test]
@@ -157,8 +151,5 @@ async fn several_names_of_which_one_has_no_queue_are_released() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
     let guard = redlatch.acquire(["{b}", "{b}job"], options().without_fence()).await;
-    guard.expect("free locks").release().await.expect("a release");
-    for name in ["{b}", "{b}job"] {
-        eventually_free(&cluster, name).await;
-    }
+    cluster.release(guard.expect("free locks")).await;
 }

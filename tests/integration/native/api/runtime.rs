@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use redlatch::{Error, Redlatch};
-use redlatch_tests::{Cluster, client_builder, connect, eventually, unique_resource};
+use redlatch_tests::{Cluster, client_builder, connect, unique_resource};
 use tokio::runtime::{Handle, Runtime};
 
-use crate::support::{FOREVER, builder, endless, is_free};
+use crate::support::{FOREVER, builder, endless};
 
 /// A runtime whose tasks run on one thread, beside that of the test.
 fn runtime() -> Runtime {
@@ -46,9 +46,9 @@ async fn a_guard_that_is_dropped_is_released_by_the_runtime() {
     let redlatch = client_on(runtime.handle(), &cluster);
     let resource = unique_resource("dropped");
     let guard = redlatch.acquire(&resource, endless()).await.expect("a lock");
-    assert!(!is_free(&cluster, &resource));
+    assert!(!cluster.is_free(&resource));
     drop(guard);
-    eventually("all nodes are free", async || is_free(&cluster, &resource)).await;
+    cluster.freed(&resource).await;
     runtime.shutdown_background();
 }
 
@@ -60,7 +60,7 @@ fn shutdown_waits_for_what_the_runtime_has_to_release() {
     // The caller is on no runtime at all.
     drop(pollster::block_on(redlatch.acquire(&resource, endless())).expect("a lock"));
     pollster::block_on(redlatch.shutdown());
-    assert!(is_free(&cluster, &resource));
+    assert!(cluster.is_free(&resource));
 }
 
 #[test]
@@ -76,6 +76,6 @@ fn no_lock_is_got_and_none_is_kept_after_the_runtime_has_ended() {
     let other = unique_resource("after");
     let late = pollster::block_on(redlatch.acquire(&other, endless()));
     assert!(matches!(late, Err(Error::Closed)), "{late:?}");
-    assert!(is_free(&cluster, &other));
+    assert!(cluster.is_free(&other));
     pollster::block_on(redlatch.shutdown());
 }

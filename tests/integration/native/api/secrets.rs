@@ -60,7 +60,7 @@ async fn nothing_that_is_printed_shows_a_token_or_a_password() {
     paper.debug(&redlatch::blocking::Redlatch::from(redlatch.clone()));
     paper.debug(&options());
 
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let token = holder(&cluster, "job").expect("a majority");
     paper.debug(&guard);
     paper.debug(&guard.view());

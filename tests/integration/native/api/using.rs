@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch::{Error, LeaseView, Loss};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
-use crate::support::{FOREVER, Stopped, client, eventually_free, holder, ms, options};
+use crate::support::{FOREVER, Stopped, client, holder, ms, options};
 
 #[tokio::test]
 async fn the_work_is_done_under_the_lock_and_its_output_returned() {
@@ -26,7 +26,7 @@ async fn the_work_is_done_under_the_lock_and_its_output_returned() {
     assert_eq!(output, Ok("done".to_owned()));
     // A majority has released the lock before `using` returns.
     assert_eq!(holder(&cluster, "job"), None);
-    eventually_free(&cluster, "job").await;
+    cluster.freed("job").await;
 }
 
 #[tokio::test]
@@ -36,7 +36,7 @@ async fn work_that_fails_releases_the_lock_and_keeps_its_own_error() {
     let output: Result<Result<(), String>, Error> =
         redlatch.using("job", options(), async |_| Err("no paper".to_owned())).await;
     assert_eq!(output, Ok(Err("no paper".to_owned())));
-    eventually_free(&cluster, "job").await;
+    cluster.freed("job").await;
 }
 
 #[tokio::test]

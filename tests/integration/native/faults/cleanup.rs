@@ -174,8 +174,7 @@ fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
         held.wait_answered(1).await;
         assert_eq!(server.owner_of(&resource), granted);
         ends(guard.extend()).await.expect("two nodes");
-        ends(guard.release()).await.expect("two nodes");
-        nodes.freed(&resource).await;
+        nodes.release(guard).await;
     });
 }
 
@@ -201,8 +200,7 @@ fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
 
         let other = nodes.bystander();
         let guard = ends(other.try_acquire(&resource, endless())).await.expect("two nodes");
-        ends(guard.release()).await.expect("two nodes");
-        nodes.freed(&resource).await;
+        nodes.release(guard).await;
     });
 }
 
@@ -232,8 +230,7 @@ fn a_key_whose_reply_was_lost_is_released() {
                 rule.wait_answered(1).await;
             }
             assert!(matches!(nodes.servers[2].owner_of(&resource), Owner::Token(_)));
-            ends(guard.release()).await.expect("two nodes");
-            nodes.freed(&resource).await;
+            nodes.release(guard).await;
 
             // A majority: no quorum, although two nodes have the token.
             let lost = [lose(&nodes.proxies[1]), lose(&nodes.proxies[2])];
@@ -243,7 +240,7 @@ fn a_key_whose_reply_was_lost_is_released() {
             assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
             assert!(lost.iter().flatten().all(|rule| rule.struck() == 1));
             settled(&redlatch).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     });
 }
@@ -310,7 +307,7 @@ fn stalled_nodes_keep_nothing_when_they_go_on() {
         ends(guard.release()).await.expect("three nodes");
         settled(&redlatch).await;
         settled(&other).await;
-        assert!(nodes.are_free(&resource));
+        assert!(nodes.is_free(&resource));
     });
 }
 
@@ -410,7 +407,7 @@ async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
 
     settled(&redlatch).await;
     for resource in [unpolled, asked, applied, granted] {
-        assert!(nodes.are_free(&resource), "{resource}");
+        assert!(nodes.is_free(&resource), "{resource}");
     }
     assert_eq!(nodes.servers[2].owner_of(&waiting), Owner::Nobody);
     assert_eq!(nodes.servers.holds(&waiting, STRANGER), 2);
@@ -436,11 +433,9 @@ fn places(server: &RedisServer, resource: &str) -> usize {
 /// Waits for a locked `resource` until all servers have queued the waiter, and then gives up.
 async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     let options = endless().retry_delay(ms(1), ms(20)).wait(FOREVER);
-    let queued = eventually("it is queued", async || {
-        servers.iter().all(|server| places(server, resource) == 1)
-    });
+    let queued = servers.all("it is queued", |server| places(server, resource) == 1);
     drop_when(redlatch.acquire(resource, options), queued).await;
-    eventually("it left", async || servers.iter().all(|it| places(it, resource) == 0)).await;
+    servers.all("it left", |it| places(it, resource) == 0).await;
 }
 
 /// Matches the next run of `script` for `resource`. Commands of an earlier wait may still arrive.
@@ -581,7 +576,7 @@ async fn a_dropped_using_releases() {
     });
     drop_when(work, async { is_working.await.expect("it works") }).await;
     settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
+    assert!(nodes.is_free(&resource));
 }
 
 #[tokio::test]
@@ -595,7 +590,7 @@ async fn work_that_panics_releases() {
     });
     assert!(ends(work).await.is_err_and(|error| error.is_panic()));
     settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
+    assert!(nodes.is_free(&resource));
 }
 
 /// The client has a thread of its own, so that locks do not depend on the application's runtime.
@@ -666,7 +661,7 @@ async fn a_lock_is_not_held_while_it_is_released() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("releasing");
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+        let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
         let view = guard.view();
         // All nodes free the lock, but the client gets no reply.
         let rules = nodes.inject(|| runs(RELEASE), Fault::HoldReply);
@@ -699,14 +694,10 @@ fn a_node_that_hangs_at_the_release_is_freed_when_it_goes_on() {
         let redlatch = nodes.connect().await;
         for options in [endless(), impatient()] {
             let resource = unique_resource("hangs");
-            let guard =
-                ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-            nodes.taken(&resource).await;
-            ends(guard.release()).await.expect("three nodes");
-            nodes.freed(&resource).await;
+            let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
+            nodes.release(guard).await;
 
-            let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
-            nodes.taken(&resource).await;
+            let guard = nodes.granted(redlatch.try_acquire(&resource, options)).await;
             nodes.servers[2].pause();
             ends(guard.release()).await.expect("two nodes");
             nodes.servers[2].resume();
@@ -723,8 +714,7 @@ fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("unreachable");
-        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
-        nodes.taken(&resource).await;
+        let guard = nodes.granted(redlatch.try_acquire(&resource, impatient())).await;
         nodes.proxies[2].connections(Connections::Refuse);
         nodes.proxies[2].reset_all();
         ends(guard.release()).await.expect("two nodes");
@@ -742,7 +732,7 @@ fn an_unconfirmed_release_is_told_and_finished() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let resource = unique_resource("unconfirmed");
-        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("three nodes");
+        let guard = nodes.granted(redlatch.try_acquire(&resource, impatient())).await;
         let view = guard.view();
         for proxy in nodes.proxies.iter().take(2) {
             proxy.connections(Connections::Refuse);
@@ -844,18 +834,14 @@ fn a_shutdown_releases_what_is_still_held() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.connect().await;
         let (held, waited_for) = (unique_resource("held"), unique_resource("taken"));
-        let guard = ends(redlatch.try_acquire(&held, endless())).await.expect("three nodes");
-        nodes.taken(&held).await;
+        let guard = nodes.granted(redlatch.try_acquire(&held, endless())).await;
         let other = nodes.connect().await;
         let _other = ends(other.try_acquire(&waited_for, endless())).await.expect("three nodes");
         let waiter = tokio::spawn({
             let (redlatch, resource) = (redlatch.clone(), waited_for.clone());
             async move { redlatch.acquire(&resource, endless()).await }
         });
-        eventually("it waits", async || {
-            nodes.servers.iter().all(|server| !keys(server, "redlatch:queue:").is_empty())
-        })
-        .await;
+        nodes.all("it waits", |server| !keys(server, "redlatch:queue:").is_empty()).await;
         let mut left = ends(redlatch.shutdown_within(ms(100))).await;
         left.sort_by_key(ToString::to_string);
         let mut expected = [held.as_str(), waited_for.as_str()].map(redlatch::Resources::from);
@@ -885,7 +871,7 @@ async fn no_connection_outlives_its_client() {
         ends(guard.extend()).await.expect("three nodes");
         drop(guard);
         eventually("all connections are closed", none).await;
-        assert!(nodes.are_free(&resource));
+        assert!(nodes.is_free(&resource));
     }
     // The keys are also released if a node hangs and an acquire is dropped half-way.
     let redlatch = nodes.bystander();
@@ -1025,7 +1011,7 @@ fn waiting_for_a_silent_node_costs_nothing() {
         let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("two nodes");
         late.wait_answered(1).await;
         ends(guard.release()).await.expect("two nodes");
-        let gone = async || nodes.are_free(&resource);
+        let gone = async || nodes.is_free(&resource);
         eventually("it is freed by another connection", gone).await;
 
         tokio::time::sleep(ms(3_500)).await;

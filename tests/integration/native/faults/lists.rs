@@ -11,7 +11,7 @@ use redlatch_tests::{
     in_virtual_time,
 };
 
-use crate::support::{Nodes, count, endless, ends, eventually_free, is_run, ready, runs};
+use crate::support::{Nodes, count, endless, ends, is_run, ready, runs};
 
 const KEY: &str = "redlatch:settings";
 
@@ -149,7 +149,7 @@ fn one_server_that_is_listed_twice_is_refused() {
                     "{user}: {error}"
                 );
             }
-            eventually_free(&cluster, "job").await;
+            cluster.freed("job").await;
             let once = client(&[twin.addr(), cluster[1].addr()]);
             assert_eq!(once.using("job", endless(), async |_| {}).await, Ok(()), "{user}");
         }

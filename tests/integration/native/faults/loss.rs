@@ -17,8 +17,8 @@ use redlatch_tests::{
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    FOREVER, Nodes, STRANGER, Stopped, count, endless, ends, holder, impatient, is_run, ms, runs,
-    settled, take,
+    FOREVER, Nodes, STRANGER, Stopped, connections, count, endless, ends, holder, impatient,
+    is_run, ms, runs, settled, take,
 };
 
 /// Waits until the log of `proxy` has `n` extensions.
@@ -34,8 +34,7 @@ async fn an_extension_holds_for_the_ttl_again() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
     let resource = unique_resource("extend");
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
-    nodes.taken(&resource).await;
+    let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
     for server in &nodes.servers {
         // As if most of the ttl had passed.
         server.command(&["PEXPIRE", &resource, "60000"]);
@@ -44,12 +43,10 @@ async fn an_extension_holds_for_the_ttl_again() {
     let (before, fence) = (guard.valid_until(), guard.fence());
     ends(guard.extend()).await.expect("three nodes");
     assert!(guard.valid_until() > before);
-    let extended = || nodes.servers.pttl_ms(&resource).iter().all(|left| *left > Some(60_000));
-    eventually("every node is extended", async || extended()).await;
+    nodes.all("it is extended", |node| node.pttl_ms(&resource) > Some(60_000)).await;
     assert_eq!(nodes.servers.holds(&resource, &token), 3);
     assert_eq!(guard.fence(), fence);
-    ends(guard.release()).await.expect("three nodes");
-    nodes.freed(&resource).await;
+    nodes.release(guard).await;
 }
 
 /// R10.
@@ -59,8 +56,7 @@ async fn an_extension_never_shortens_a_key() {
     let redlatch = nodes.connect().await;
     let resource = unique_resource("longer");
     let options = Options::new(Duration::from_secs(60)).node_timeout(FOREVER);
-    let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
-    nodes.taken(&resource).await;
+    let guard = nodes.granted(redlatch.try_acquire(&resource, options)).await;
     nodes.servers[0].command(&["PEXPIRE", &resource, "3600000"]);
     nodes.servers[1].command(&["PERSIST", &resource]);
     ends(guard.extend()).await.expect("three nodes");
@@ -81,9 +77,8 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
         let redlatch = nodes.connect().await;
         let resource = unique_resource("at-risk");
         let options = impatient();
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
-        nodes.taken(&resource).await;
-        let Owner::Token(token) = nodes.servers[0].owner_of(&resource) else { panic!("not there") };
+        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
+        let token = nodes.token(&resource).await;
         // Two nodes become unreachable, but keep their data.
         for proxy in nodes.proxies.iter().skip(1) {
             proxy.connections(Connections::Refuse);
@@ -143,7 +138,7 @@ fn an_error_tells_the_votes_of_its_own_round() {
         let redlatch = nodes.connect().await;
         let resource = unique_resource("votes");
         let options = impatient();
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
         ends(guard.extend()).await.expect("three nodes");
         eventually("all are asked", async || nodes.proxies.iter().all(|p| count(p, EXTEND) > 0))
             .await;
@@ -194,7 +189,7 @@ fn an_extension_that_comes_too_late_revives_nothing() {
             drop(guard);
             settled(&redlatch).await;
             settled(&rival).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     });
 }
@@ -238,11 +233,11 @@ fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
             let resource = unique_resource("short");
             let using = redlatch.using(&resource, Options::new(ttl), async |lease| {
                 sleep(3 * ttl).await;
-                lease.is_valid() && !nodes.are_free(&resource)
+                lease.is_valid() && !nodes.is_free(&resource)
             });
             assert_eq!(ends(using).await, Ok(true), "{ttl:?}");
             settled(&redlatch).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     });
 }
@@ -271,7 +266,7 @@ fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
             let last = |script| log.iter().rposition(|command| is_run(command, script));
             assert!(last(EXTEND) < last(RELEASE), "{log:?}");
         }
-        assert!(nodes.are_free(&resource));
+        assert!(nodes.is_free(&resource));
     });
 }
 
@@ -542,7 +537,7 @@ fn a_stolen_lock_is_lost_with_the_next_renewal() {
         let redlatch = nodes.connect().await;
         let resource = unique_resource("stolen");
         let options = Options::new(ms(1_500)).renew_up_to(FOREVER);
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
         nodes.servers.iter().for_each(|server| take(server, &resource));
         assert_eq!(ends(guard.lost()).await, Loss::Rejected);
         assert!(!guard.is_valid());
@@ -581,11 +576,7 @@ fn lost_pends_for_ever_after_a_release() {
         drop(over);
         settled(&redlatch).await;
         drop(redlatch);
-        let gone = async || {
-            let list: String = nodes.servers[0].query(&["CLIENT", "LIST"]);
-            !list.contains("user=default")
-        };
-        eventually("the client is gone", gone).await;
+        nodes.all("the client is gone", |server| connections(server) == 0).await;
         for lost in &mut futures {
             assert_eq!(lost.now_or_never(), None);
         }

@@ -81,7 +81,7 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
     assert!(text.contains(" 1 of 3 nodes is reachable (2 needed): "), "{text}");
     assert!(!text.contains(&nodes.servers[1].addr().to_string()), "a healthy node: {text}");
     settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
+    assert!(nodes.is_free(&resource));
 }
 
 /// R13. node-redlock gives a lone client nothing in eleven tries, because the keys of its first try
@@ -103,7 +103,7 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     let guard = ends(acquired).await.expect("no panic").expect("two of three nodes");
     ends(guard.release()).await.expect("two of three nodes");
     settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
+    assert!(nodes.is_free(&resource));
 }
 
 #[tokio::test]
@@ -195,7 +195,7 @@ async fn a_hung_minority_is_not_waited_for() {
             nodes.servers.iter().take(hung).for_each(RedisServer::resume);
             nodes.freed(&resource).await;
             settled(&redlatch).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     }
 }
@@ -206,13 +206,13 @@ async fn a_node_that_hangs_while_it_holds_a_key_is_not_waited_for() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
     let resource = unique_resource("hangs");
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+    let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
     nodes.servers[0].pause();
     ends(guard.extend()).await.expect("two nodes");
     ends(guard.release()).await.expect("two nodes");
     nodes.servers[0].resume();
     settled(&redlatch).await;
-    assert!(nodes.are_free(&resource));
+    assert!(nodes.is_free(&resource));
 }
 
 /// R4, R5, R8.
@@ -241,7 +241,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
             nodes.freed(&resource).await;
             recovers(&redlatch, endless()).await;
             settled(&redlatch).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     });
 }
@@ -383,7 +383,7 @@ async fn an_even_split_is_lost_and_ends() {
         let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("a tie");
         assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
         settled(&redlatch).await;
-        assert!(nodes.are_free(&resource));
+        assert!(nodes.is_free(&resource));
     }
 }
 
@@ -532,7 +532,7 @@ fn replies_after_the_ttl_are_no_success() {
             let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
             assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
             settled(&redlatch).await;
-            assert!(nodes.are_free(&resource));
+            assert!(nodes.is_free(&resource));
         }
     });
 }
@@ -641,7 +641,7 @@ async fn a_command_whose_connection_breaks_is_repeated() {
         let resource = unique_resource("breaks");
         live(&redlatch, &resource, endless()).await;
         assert!(rules.iter().all(|rule| rule.struck() == 1), "{fault:?}: {rules:?}");
-        assert!(nodes.are_free(&resource), "{fault:?}");
+        assert!(nodes.is_free(&resource), "{fault:?}");
     }
 }
 
@@ -692,7 +692,7 @@ async fn flushed_scripts_are_sent_again() {
         ends(guard.extend()).await.expect("the node");
         flush();
         ends(guard.release()).await.expect("the node");
-        assert!(nodes.are_free(&resource));
+        assert!(nodes.is_free(&resource));
     }
 }
 
@@ -702,17 +702,15 @@ async fn a_flushed_lock_is_lost_with_the_next_extension() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.connect().await;
     let resource = unique_resource("flushed");
-    let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
+    let guard = nodes.granted(redlatch.acquire(&resource, endless())).await;
     let lost = guard.lost();
-    // An acquire that is still on its way would not be flushed.
-    nodes.taken(&resource).await;
     for server in &nodes.servers {
         server.command(&["FLUSHALL"]);
     }
     assert_eq!(ends(guard.extend()).await.unwrap_err().loss(), Some(Loss::Rejected));
     assert_eq!(ends(lost).await, Loss::Rejected);
     assert!(!guard.is_valid());
-    assert!(nodes.are_free(&resource), "an extension created a key");
+    assert!(nodes.is_free(&resource), "an extension created a key");
 }
 
 /// R15: the largest counter of a majority would not be enough when counters differ and majorities

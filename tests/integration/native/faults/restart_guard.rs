@@ -7,7 +7,7 @@ use redlatch::{Error, Guard, Redlatch, Vote};
 use redlatch_core::wire::{MARKER, QUARANTINE};
 use redlatch_tests::{Cluster, Owner, RedisServer, in_virtual_time};
 
-use crate::support::{FOREVER, builder, client, eventually_taken, is_taken, options};
+use crate::support::{FOREVER, builder, client, options};
 
 /// The longest ttl in use, where a test waits for it in virtual time.
 const MAX_TTL: Duration = Duration::from_secs(2);
@@ -100,7 +100,7 @@ async fn a_node_that_waits_already_does_not_believe_that_it_is_fresh() {
 async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let first = redlatch.acquire("job", options()).await.expect("a free lock");
+    let first = cluster.granted(redlatch.acquire("job", options())).await;
     for node in cluster.iter().take(2) {
         node.kill();
         node.restart();
@@ -117,7 +117,7 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let redlatch = fresh(&cluster, MAX_TTL).await;
-        let first = redlatch.acquire("job", options().ttl(MAX_TTL)).await.expect("a free lock");
+        let first = cluster.granted(redlatch.acquire("job", options().ttl(MAX_TTL))).await;
         for node in cluster.iter().take(2) {
             node.kill();
             node.restart();
@@ -177,14 +177,12 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
     let always = ["--appendfsync", "always"];
     let cluster = Cluster::start_with(3, |_, builder| builder.append_only().args(&always));
     let redlatch = fresh(&cluster, FOREVER).await;
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    // The client may back off from a node that is killed while it still connects.
-    eventually_taken(&cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     for node in cluster.iter().take(2) {
         node.kill();
         node.restart();
     }
-    assert!(is_taken(&cluster, "job"));
+    assert!(!cluster.owner_of("job").contains(&Owner::Nobody));
     assert_nobody_gets_in(&redlatch).await;
     // The holder's key survived, so it can still extend the lock.
     guard.extend().await.expect("an extension");
@@ -196,7 +194,7 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
 async fn a_node_that_was_flushed_is_quarantined() {
     let cluster = Cluster::start(3);
     let redlatch = fresh(&cluster, FOREVER).await;
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let guard = cluster.granted(redlatch.acquire("job", options())).await;
     for node in cluster.iter().take(2) {
         node.command(&["FLUSHALL"]);
     }
@@ -224,9 +222,7 @@ async fn a_node_that_was_restored_from_an_old_snapshot_is_quarantined() {
         assert_ne!(node.owner_of(text(MARKER)), Owner::Nobody, "the snapshot has a marker");
     };
     let redlatch = guarded(&cluster, FOREVER);
-    let first = redlatch.acquire("job", options()).await.expect("the nodes vote");
-    // The client may back off from a node that is killed while it still connects.
-    eventually_taken(&cluster, "job").await;
+    let first = cluster.granted(redlatch.acquire("job", options())).await;
     cluster.iter().take(2).for_each(restore);
     assert_eq!(cluster[0].owner_of("job"), Owner::Nobody, "the snapshot has no lock");
     assert_nobody_gets_in(&redlatch).await;

@@ -264,7 +264,7 @@ async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {
     let resource = unique_resource("report");
     assert!(!operator.revoke(&*resource).await.expect("a majority"), "there is nothing to revoke");
 
-    let guard = holder.acquire(&*resource, endless()).await.expect("a free lock");
+    let guard = cluster.granted(holder.acquire(&*resource, endless())).await;
     assert!(operator.revoke(&*resource).await.expect("a majority"));
     let state = inspect(&operator, &resource).await.state;
     assert!(matches!(state, LockState::Revoked { remaining: Some(_) }), "{state:?}");
@@ -282,7 +282,7 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
     let (holder, waiter) = (named_client(&cluster, "holder"), named_client(&cluster, "waiter"));
     let operator = named_client(&cluster, "operator");
     let resource = unique_resource("report");
-    let old = holder.acquire(&*resource, endless()).await.expect("a free lock");
+    let old = cluster.granted(holder.acquire(&*resource, endless())).await;
     let revoke = async {
         waiting(&operator, &resource, 1).await;
         assert!(operator.revoke_now(&*resource).await.expect("a majority"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use redlatch::{Credentials, Error, Guard, Options, Redlatch};
 use redlatch_tests::{
-    ClientAuth, Cluster, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Then,
+    ClientAuth, Cluster, Connections, Fault, FaultProxy, Match, PATIENCE, RedisServer, Then,
     client_builder, connect, eventually, in_virtual_time, new_client,
 };
 use tokio::task::JoinHandle;
@@ -34,22 +34,6 @@ type Waiting = JoinHandle<Result<Guard, Error>>;
 fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
     let (redlatch, resource) = (redlatch.clone(), resource.to_owned());
     tokio::spawn(async move { redlatch.acquire(resource, options).await })
-}
-
-/// Acquires the lock and waits until every node has its key. A waiter would not queue on a node
-/// without the key, because that node would reserve the lock for it.
-async fn hold<'a>(
-    redlatch: &Redlatch,
-    nodes: impl IntoIterator<Item = &'a RedisServer>,
-    resource: &str,
-) -> Guard {
-    let options = patient();
-    let guard = redlatch.acquire(resource, options).await.expect("a free lock");
-    for node in nodes {
-        let is_taken = || node.owner_of(resource) != Owner::Nobody;
-        eventually("the node has a key", async || is_taken()).await;
-    }
-    guard
 }
 
 async fn granted(waiting: Waiting) -> Guard {
@@ -116,7 +100,7 @@ async fn queued_by_majority(cluster: &Cluster, resource: &str) {
 async fn who_waits_is_called_when_the_lock_is_released() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued(&cluster, "job", 1).await;
     guard.release().await.expect("a release");
@@ -131,7 +115,7 @@ async fn who_waits_is_called_when_the_lock_is_released() {
 async fn who_waits_at_the_first_time_is_called_as_well() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), client(&cluster));
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued_by_majority(&cluster, "job").await;
     guard.release().await.expect("a release");
@@ -142,7 +126,7 @@ async fn who_waits_at_the_first_time_is_called_as_well() {
 async fn a_waiter_of_the_holders_own_client_is_called() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = hold(&redlatch, &cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
     let waiting = wait(&redlatch, "job", hourly());
     queued(&cluster, "job", 1).await;
     drop(guard);
@@ -155,7 +139,7 @@ async fn a_node_that_is_down_calls_nobody_and_delays_nobody() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
     cluster[2].kill();
-    let guard = hold(&ours, cluster.iter().take(2), "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued(cluster.iter().take(2), "job", 1).await;
     guard.release().await.expect("a release");
@@ -168,7 +152,7 @@ fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
     in_virtual_time(async {
         const WAITERS: usize = 6;
         let cluster = Cluster::start(3);
-        let guard = hold(&client(&cluster), &cluster, "job").await;
+        let guard = cluster.granted(client(&cluster).acquire("job", patient())).await;
         let clients =
             [listener(&cluster).await, listener(&cluster).await, listener(&cluster).await];
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -199,7 +183,7 @@ fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
 async fn a_waiter_whose_client_is_gone_is_passed_over() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     for node in &cluster {
         node.command(&["ZADD", &queue_of("job"), "1", NONCE]);
     }
@@ -216,7 +200,7 @@ fn a_key_is_not_kept_for_long_for_a_waiter_that_does_not_come() {
     in_virtual_time(async {
         let server = RedisServer::start();
         let redlatch = new_client([server.url()]);
-        let guard = hold(&redlatch, [&server], "job").await;
+        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
         let subscriber = redis::Client::open(server.url()).expect("a client");
         let mut subscriber = subscriber.get_async_pubsub().await.expect("a connection");
         let channel = format!("redlatch:notify:{}", &NONCE[..16]);
@@ -235,7 +219,7 @@ fn messages_that_are_no_calls_are_ignored() {
     in_virtual_time(async {
         let cluster = Cluster::start(1);
         let redlatch = listener(&cluster).await;
-        let guard = hold(&redlatch, &cluster, "job").await;
+        let guard = cluster.granted(redlatch.acquire("job", patient())).await;
         let waiting = wait(&redlatch, "job", hourly());
         queued(&cluster, "job", 1).await;
         let [channel] = &*channels(&cluster[0]) else { panic!("one client listens") };
@@ -261,7 +245,7 @@ fn messages_that_are_no_calls_are_ignored() {
 async fn a_client_that_was_cut_off_listens_again() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued(&cluster, "job", 1).await;
     for node in &cluster {
@@ -280,7 +264,7 @@ async fn a_node_that_was_away_queues_waiters_again() {
     let ours = new_client([server.url()]);
     let theirs = new_client([proxy.url()]);
     listening(&theirs, [&server]).await;
-    let guard = hold(&ours, [&server], "job").await;
+    let guard = ours.acquire("job", patient()).await.expect("a free lock");
     let early = wait(&theirs, "job", hourly());
     queued([&server], "job", 1).await;
     proxy.connections(Connections::Refuse);
@@ -322,7 +306,7 @@ async fn who_misses_its_call_polls() {
     let ours = client(&cluster);
     let theirs = new_client(cluster.iter().map(|node| node.url_as("locker")));
     listening(&theirs, &cluster).await;
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", often());
     queued(&cluster, "job", 1).await;
     for node in &cluster {
@@ -339,7 +323,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
         builder.user("locker", PASSWORD, &["~*", "resetchannels", "+@all"])
     });
     let locker = new_client(cluster.iter().map(|node| node.url_as("locker")));
-    let guard = hold(&locker, &cluster, "job").await;
+    let guard = cluster.granted(locker.acquire("job", patient())).await;
     // The holder has a waiter, but no right to notify it.
     let other = listener(&cluster).await;
     let waiting = wait(&other, "job", often());
@@ -360,7 +344,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
 /// Checks that `server` notifies a waiter of this client.
 async fn assert_called(redlatch: &Redlatch, server: &RedisServer) {
     listening(redlatch, [server]).await;
-    let guard = hold(redlatch, [server], "job").await;
+    let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
     let waiting = wait(redlatch, "job", hourly());
     queued([server], "job", 1).await;
     guard.release().await.expect("a release");
@@ -414,7 +398,7 @@ async fn connections_of_the_application_are_polled() {
     let url = server.url();
     let connect = move || connect(url.clone());
     let redlatch = client_builder().connector("mine", connect).build().expect("a client");
-    let guard = hold(&redlatch, [&server], "job").await;
+    let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
     let waiting = wait(&redlatch, "job", often());
     let asked = calls_of(&server, "evalsha");
     eventually("it polls", async || calls_of(&server, "evalsha") > asked + 20).await;
@@ -429,7 +413,7 @@ async fn who_waits_for_several_resources_polls() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
     let before: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
-    let guard = hold(&redlatch, &cluster, "{a}:1").await;
+    let guard = cluster.granted(redlatch.acquire("{a}:1", patient())).await;
     let both = {
         let redlatch = redlatch.clone();
         tokio::spawn(async move { redlatch.acquire(["{a}:1", "{a}:2"], often()).await })
@@ -447,18 +431,11 @@ async fn who_waits_for_several_resources_polls() {
 async fn whoever_released_several_resources_calls_those_who_wait_for_one() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = redlatch.acquire(["{a}:1", "{a}:2"], often()).await.expect("free locks");
-    for node in &cluster {
-        let is_taken = || node.owner_of("{a}:1") != Owner::Nobody;
-        eventually("the node has the keys", async || is_taken()).await;
-    }
+    let guard = cluster.granted(redlatch.acquire(["{a}:1", "{a}:2"], often())).await;
     let waiting = ["{a}:1", "{a}:2"].map(|resource| wait(&redlatch, resource, hourly()));
-    for node in &cluster {
-        // The queue's key reuses the hash tag of the name.
-        for queue in ["redlatch:queue:{a}:1", "redlatch:queue:{a}:2"] {
-            let is_queued = || node.query::<usize>(&["ZCARD", queue]) == 1;
-            eventually("both wait", async || is_queued()).await;
-        }
+    // The queue's key reuses the hash tag of the name.
+    for queue in ["redlatch:queue:{a}:1", "redlatch:queue:{a}:2"] {
+        cluster.all("both wait", |node| node.query::<usize>(&["ZCARD", queue]) == 1).await;
     }
     guard.release().await.expect("a release");
     for waiting in waiting {
@@ -498,7 +475,7 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
 async fn who_gives_up_leaves_the_queues() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = hold(&redlatch, &cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
     let waiting = wait(&redlatch, "job", hourly());
     queued(&cluster, "job", 1).await;
     give_up(waiting).await;
@@ -512,7 +489,7 @@ fn whose_wait_has_passed_leaves_the_queues() {
         let cluster = Cluster::start(3);
         let redlatch = listener(&cluster).await;
         let before: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
-        let _guard = hold(&redlatch, &cluster, "job").await;
+        let _guard = cluster.granted(redlatch.acquire("job", patient())).await;
         let few = often().max_attempts(3.try_into().expect("not zero"));
         let error = redlatch.acquire("job", few).await.expect_err("it is taken");
         assert!(matches!(error, Error::Contended { .. }), "{error:?}");
@@ -527,37 +504,31 @@ fn whose_wait_has_passed_leaves_the_queues() {
 async fn a_shutdown_leaves_neither_places_nor_connections() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = hold(&redlatch, &cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
     let waiting = wait(&redlatch, "job", hourly());
     queued(&cluster, "job", 1).await;
     give_up(waiting).await;
     drop(guard);
     redlatch.shutdown().await;
     assert!(cluster.iter().all(|node| queue(node, "job").is_empty()));
-    for node in &cluster {
-        assert_eq!(node.owner_of("job"), Owner::Nobody);
-        eventually("nothing listens any more", async || channels(node).is_empty()).await;
-    }
+    assert!(cluster.is_free("job"));
+    cluster.all("nothing listens any more", |node| channels(node).is_empty()).await;
     drop(redlatch);
-    for node in &cluster {
-        eventually("no connection is left", async || connections(node) == 0).await;
-    }
+    cluster.all("no connection is left", |node| connections(node) == 0).await;
 }
 
 #[tokio::test]
 async fn a_client_that_is_dropped_while_it_waits_leaves_nothing() {
     let cluster = Cluster::start(3);
     let ours = client(&cluster);
-    let guard = hold(&ours, &cluster, "job").await;
+    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let theirs = listener(&cluster).await;
     let waiting = wait(&theirs, "job", hourly());
     queued(&cluster, "job", 1).await;
     drop(theirs);
     give_up(waiting).await;
     queued(&cluster, "job", 0).await;
-    for node in &cluster {
-        eventually("nothing listens any more", async || channels(node).is_empty()).await;
-    }
+    cluster.all("nothing listens any more", |node| channels(node).is_empty()).await;
     guard.release().await.expect("a release");
 }
 
@@ -566,7 +537,7 @@ async fn a_client_that_is_dropped_while_it_waits_leaves_nothing() {
 async fn who_does_not_wait_is_not_listened_for() {
     let cluster = Cluster::start(3);
     let redlatch = client(&cluster);
-    let guard = hold(&redlatch, &cluster, "job").await;
+    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
     for _ in 0..20 {
         redlatch.try_acquire("job", often()).await.expect_err("it is taken");
     }

@@ -9,7 +9,7 @@ use redlatch_core::wire::{RELEASE, Script, VERSIONS, all_scripts};
 use redlatch_tests::{Cluster, RedisServer, client_builder, connect, eventually, in_virtual_time};
 use tokio::task::JoinHandle;
 
-use crate::support::{FOREVER, builder, endless, ends, eventually_taken, load_scripts, ready};
+use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
@@ -56,7 +56,7 @@ impl Line {
             let work = async |_| turns.lock().expect("a list").push(number);
             redlatch.using("db", options.wait(FOREVER), work).await.expect("its turn");
         }));
-        eventually("it has a place", async || cluster.iter().all(|it| waiters(it) > number)).await;
+        cluster.all("it has a place", |it| waiters(it) > number).await;
         // Clients know the nodes' time only to within a round trip.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -80,7 +80,7 @@ fn pollers_and_listeners_take_turns_in_the_order_in_which_they_came() {
         assert_eq!(listener.inspect("db").await.expect("a name").waiters.len(), 5);
         held.release().await.expect("a release");
         assert_eq!(line.turns().await, [0, 1, 2, 3, 4]);
-        eventually("no place is left", async || cluster.iter().all(|it| waiters(it) == 0)).await;
+        cluster.all("no place is left", |it| waiters(it) == 0).await;
     });
 }
 
@@ -136,7 +136,7 @@ fn only_writers_that_still_wait_keep_readers_out() {
         let read = async || other.try_acquire("db", endless().shared()).await;
         let first = read().await.expect("a free lock");
         // One node is free, so a writer that tries once repeats its attempt.
-        eventually_taken(&cluster, "db").await;
+        cluster.taken("db").await;
         cluster[0].command(&["FLUSHALL"]);
         assert!(other.try_acquire("db", endless()).await.expect_err("a reader").is_contended());
         read().await.expect("no writer waits").release().await.expect("a release");
@@ -160,7 +160,7 @@ async fn readers_share_a_fence_between_those_of_writers() {
     let read = async || redlatch.acquire("db", endless().shared()).await.expect("no writer");
     let before = write().await;
     let first = read().await;
-    eventually_taken(&cluster, "db").await;
+    cluster.taken("db").await;
     let second = read().await;
     let fence = first.fence();
     assert!(before < fence && second.fence() == fence);

@@ -22,6 +22,18 @@ export async function startRedis(redisPort, args = []) {
     return { process, client, port: redisPort };
 }
 
+/**
+ * Waits until each of the servers gives this answer to the command. A call returns when a majority
+ * has answered, so a test that asks a node right afterwards has a race.
+ */
+export function untilAll(servers, command, expected) {
+    const answers = () => Promise.all(servers.map(({ client }) => client.call(...command)));
+    return until(`all nodes answer ${command.join(" ")} with ${expected}`, async () => (await answers()).every((answer) => answer === expected));
+}
+
+export const taken = (servers, ...names) => untilAll(servers, ["EXISTS", ...names], names.length);
+export const freed = (servers, ...names) => untilAll(servers, ["EXISTS", ...names], 0);
+
 /** Starts a cluster of so many primaries, and waits until they know each other. */
 export async function startCluster(count) {
     const [shards, firstSlot] = [[], (index) => Math.round((16_384 * index) / count)];
@@ -142,6 +154,9 @@ export async function startFleet(kinds) {
     });
     return {
         nodes,
+        get servers() {
+            return nodes.map(({ redis }) => redis);
+        },
         actions,
         faults,
         /** What a program needs to know, as JSON. */

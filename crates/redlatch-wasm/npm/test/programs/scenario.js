@@ -107,9 +107,25 @@ export class Stage {
         return this.config.nodes.map((_, index) => index);
     }
 
-    /** Nothing of the lock is left anywhere. */
-    async isGone(resource, nodes = this.all) {
-        return (await this.redis(nodes, "EXISTS", resource)).every((count) => count === 0);
+    /** Whether nothing of the lock is left anywhere at this moment. */
+    async isGone(resource) {
+        return (await this.redis(this.all, "EXISTS", resource)).every((count) => count === 0);
+    }
+
+    /** A call returns when a majority has answered. These three wait for all nodes. */
+    freed(resource) {
+        return until(`nothing is left of ${resource}`, () => this.isGone(resource));
+    }
+
+    taken(resource) {
+        return until(`all nodes have ${resource}`, async () => !(await this.redis(this.all, "EXISTS", resource)).includes(0));
+    }
+
+    async hold(ttl = 10_000, options = {}) {
+        const resource = this.resource();
+        const lock = await this.client().acquire(resource, ttl, options);
+        await this.taken(resource);
+        return { resource, lock };
     }
 }
 
@@ -139,8 +155,7 @@ export const steps = {
     },
 
     async "a lock that is taken is refused, and the error has the votes"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         const error = await rejects(stage.client().tryAcquire(resource, 10_000), ContendedError, "it is taken");
         assert(error instanceof AcquireError && error instanceof RedlatchError && error instanceof Error, "classes");
         assert(error.retryAfter > 0 && error.retryAfter <= 10_000, "it tells when it may be free");
@@ -157,8 +172,7 @@ export const steps = {
     },
 
     async "whoever waits gets the lock when it is released"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         const waiting = stage.client().acquire(resource, 10_000, { wait: 30_000, retryDelay: [5, 20] });
         await lock.release();
         const next = await waiting;
@@ -167,8 +181,7 @@ export const steps = {
     },
 
     async "waiting ends when its time does"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         await rejects(stage.client().acquire(resource, 10_000, { wait: 100, retryDelay: [5, 20] }), AcquireError, "wait");
         const error = await rejects(
             stage.client().acquire(resource, 10_000, { maxAttempts: 2, retryDelay: [5, 20] }), ContendedError, "attempts",
@@ -178,8 +191,7 @@ export const steps = {
     },
 
     async "an extension lengthens what is left"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         const before = lock.validUntil;
         await stage.redis(stage.all, "PEXPIRE", resource, 5000);
         await until("a millisecond has passed", () => Date.now() > before - 9890);
@@ -202,11 +214,11 @@ export const steps = {
             return "done";
         });
         equal(output, "done", "what the work returned");
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
         const thrown = new TypeError("of the work");
         const error = await rejects(stage.client().using(resource, 10_000, () => Promise.reject(thrown)), TypeError, "work throws");
         equal(error, thrown, "its error is not masked");
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "a lock whose keys are deleted is lost, and the signal aborts"(stage) {
@@ -214,6 +226,7 @@ export const steps = {
         let seen;
         const error = await rejects(
             stage.client().using(resource, 10_000, async (signal, lock) => {
+                await stage.taken(resource);
                 await stage.redis(stage.all, "DEL", resource);
                 await aborted(signal);
                 seen = { reason: signal.reason, isValid: lock.isValid, remaining: lock.remaining() };
@@ -228,12 +241,11 @@ export const steps = {
         equal((await lock.lost).loss, "maxHold", "a hold has a longest time");
         await rejects(lock.release(), LostError, "it was lost before");
         await rejects(lock[Symbol.asyncDispose](), LostError, "await using tells");
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "a check asks the nodes"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         assert((await lock.check()) > 0, "they have it");
         await stage.redis(stage.all, "SET", resource, "somebody else");
         equal(await lock.check(), 0, "they do not have it any more");
@@ -243,8 +255,7 @@ export const steps = {
     },
 
     async "a lock is at risk if most nodes do not answer, and lost if they do not have it"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 60_000);
+        const { resource, lock } = await stage.hold(60_000);
         const most = stage.all.slice(0, Math.floor(stage.all.length / 2) + 1);
         for (const node of most) await stage.control("down", { node });
         const error = await rejects(lock.extend(), AtRiskError, "too few answer");
@@ -253,12 +264,11 @@ export const steps = {
         for (const node of most) await stage.control("up", { node });
         equal((await rejects(lock.extend(), LostError, "too few have it")).loss, "gone", "why");
         assert(!lock.isValid, "it is not held any more");
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "a release can be repeated, and await using releases"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         const first = lock.release();
         equal(lock.remaining(), 0, "it is given up before any node is told");
         const second = lock.release();
@@ -271,8 +281,7 @@ export const steps = {
     },
 
     async "an abort while waiting rejects with its reason, and leaves nothing"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000);
+        const { resource, lock } = await stage.hold();
         const controller = new AbortController();
         const reason = { any: "thing" };
         const background = [];
@@ -352,7 +361,7 @@ export const steps = {
         assert(["failed", "silent"].includes(error.votes[last].vote), `the node failed: ${error.message}`);
         await lock.release();
         await stage.control("up", { node: last });
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "one node that hangs is not waited for, and is cleaned up later"(stage) {
@@ -370,7 +379,7 @@ export const steps = {
         equal(await rejects(waiting, undefined, "it gives up"), "enough", "although one node hangs");
         await other.release();
         await stage.control("resume", { node: last });
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "wrong credentials are no vote, and are not told"(stage) {
@@ -379,7 +388,7 @@ export const steps = {
         const one = stage.client({ others: { 0: stage.node(0, wrong) } });
         const lock = await one.acquire(`${resource} with one`, 10_000);
         await lock.release();
-        await until("nothing is left", () => stage.isGone(`${resource} with one`));
+        await stage.freed(`${resource} with one`);
         const all = Object.fromEntries(stage.all.map((index) => [index, stage.node(index, wrong)]));
         const error = await rejects(stage.client({ others: all }).tryAcquire(resource, 10_000), NoQuorumError, "no votes");
         const failed = error.votes.filter(({ vote }) => vote === "failed");
@@ -411,13 +420,12 @@ export const steps = {
             }
             assert(!error.message.includes("token-of-the-faulty"), `${fault}: no secret is told`);
             assert(!/[0-9a-f]{32}/.test(error.message), `${fault}: no token is told: ${error.message}`);
-            await until(`${fault}: nothing is left`, () => stage.isGone(resource));
+            await stage.freed(resource);
         }
     },
 
     async "a release that a majority does not confirm says so"(stage) {
-        const resource = stage.resource();
-        const lock = await stage.client().acquire(resource, 10_000, { nodeTimeout: 2000, wait: 60_000 });
+        const { resource, lock } = await stage.hold(10_000, { nodeTimeout: 2000, wait: 60_000 });
         const most = stage.all.slice(0, Math.floor(stage.all.length / 2) + 1);
         for (const node of most) await stage.control("hang", { node });
         const error = await rejects(lock.release(), UnconfirmedError, "too few answered").finally(async () => {
@@ -425,7 +433,7 @@ export const steps = {
         });
         assert(error.expiresIn <= 10_000, "it tells when it is free");
         equal(lock.remaining(), 0, "it is not held");
-        await until("nothing is left", () => stage.isGone(resource));
+        await stage.freed(resource);
     },
 
     async "what cannot be asked for is said before any node is asked"(stage) {
@@ -474,7 +482,7 @@ export function socketSteps(name, nodeOf) {
             await lock.release();
             await lock.settled;
             // The attempt that failed is cleaned up in the background.
-            await until("nothing is left", () => stage.isGone(resource));
+            await stage.freed(resource);
             const last = stage.all.length - 1;
             await stage.control("hang", { node: last });
             const other = await redlatch.acquire(resource, 10_000);
@@ -484,7 +492,7 @@ export function socketSteps(name, nodeOf) {
             const third = await redlatch.acquire(resource, 10_000);
             await third.release();
             await stage.control("up", { node: last });
-            await until("nothing is left", () => stage.isGone(resource));
+            await stage.freed(resource);
         },
     };
 }
