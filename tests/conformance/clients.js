@@ -1,5 +1,7 @@
 // The four clients. Each runs one call of the table on these nodes, and resolves to its outcome and
-// message. `work` resolves to whether it has succeeded.
+// message. `work` gets the fence, and resolves to its ending: "ran", "failed", or for a leader
+// "hang" (it works until the lock is lost) or "stop" (it works, and its caller stops it).
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
@@ -36,7 +38,7 @@ export const clients = {
         try {
             const all = nodes.map(({ url, token }) => npm.upstash({ url, token, insecure: true }));
             const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix, wait: defaultWait, renewUpTo: defaultHold });
-            return { outcome: await inJavaScript(redlatch, call, async () => ((await work()) ? "ran" : "failed")) };
+            return { outcome: await inJavaScript(redlatch, call, work) };
         } catch (error) {
             return { outcome: error.isDenied ? "denied" : (errors[error.name] ?? error.name), message: error.message };
         }
@@ -47,16 +49,19 @@ export const clients = {
         const lease = call.op === "extend" && (await runProgram("redlatch", commandLine({ ...call, op: "acquire" }), work, environment)).lines[0];
         const { code, lines, message } = await runProgram("redlatch", commandLine(call), work, environment, lease);
         if (lease && code === 0) await work();
-        if (call.op === "inspect" && lines.length > 0) {
+        if (["inspect", "isDone"].includes(call.op) && lines.length > 0) {
             const { state, done, shared } = JSON.parse(lines.join("\n"));
+            if (call.op === "isDone" && !done) return { outcome: "undone" };
             return { outcome: done ? "done" : shared ? "shared" : state };
         }
         // It shares its exit codes with other failures.
         if (/^redlatch: job .* was not run/.test(message) && [65, 75].includes(code)) return { outcome: "blocked", message };
-        const outcomes = call.op === "revoke" ? { ...exitCodes, 0: "revoked", 1: "free" } : exitCodes;
-        return { outcome: outcomes[code] ?? `exit code ${code}`, message };
+        const outcomes = { revoke: { 0: "revoked", 1: "free" }, onceOrSkip: { 10: "skipped", 11: "skipped" }, lead: { SIGTERM: "stopped" } }[call.op];
+        return { outcome: outcomes?.[code] ?? exitCodes[code] ?? `exit code ${code}`, message };
     },
 };
+
+const failure = Object.assign(new Error(), { name: "WorkError" });
 
 const errors = {
     BlockedError: "blocked",
@@ -70,7 +75,16 @@ const errors = {
 
 const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 12: "denied", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
 
-async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, ...options }, work) {
+async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, ...options }, steps) {
+    const [work, controller] = [() => steps(), new AbortController()];
+    const fencedWork = async (signal, lock) => {
+        const ending = await steps(lock.fence);
+        if (ending === "failed") throw failure;
+        if (ending === "ran") return ending;
+        if (ending === "stop") controller.abort();
+        if (!signal.aborted) await once(signal, "abort");
+        throw signal.reason;
+    };
     switch (op) {
         case "lock":
             return redlatch.using(name, ttl, options, work);
@@ -82,15 +96,16 @@ async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now
         }
         case "nested":
             return redlatch.using(name, ttl, { shared: outerShared, nodeTimeout: ttl }, () => redlatch.using(name, ttl, options, work));
-        case "once": {
-            const failure = Object.assign(new Error(), { name: "WorkError" });
-            const job = async () => (await work()) === "ran" || Promise.reject(failure);
-            return (await npm.runOnce(redlatch, ...name.split("@"), ttl, options, job)).state;
-        }
+        case "once":
+            return (await npm.runOnce(redlatch, ...name.split("@"), ttl, options, async () => (await work()) === "ran" || Promise.reject(failure))).state;
+        case "onceOrSkip":
+            return npm.once(redlatch, ...name.split("@"), ttl, options, fencedWork).then((output) => (output === null ? "skipped" : output));
+        case "isDone":
+            return (await npm.isDone(redlatch, ...name.split("@"))) ? "done" : "undone";
         case "lead":
-            return npm.lead(redlatch, name, ttl, options, work);
+            return npm.lead(redlatch, name, ttl, { ...options, signal: controller.signal }, fencedWork).then((output = "stopped") => output);
         case "permit":
-            return new npm.Semaphore(redlatch, name, permits).using(ttl, options, work);
+            return new npm.Semaphore(redlatch, name, permits).using(ttl, options, fencedWork);
         case "revoke":
             return (await npm.revoke(redlatch, name, { now, foreign })) ? "revoked" : "free";
         default: {
@@ -105,13 +120,16 @@ function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard
     const set = (...names) => names.filter((flag) => flags[flag]).map((flag) => `--${flag}`);
     const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard }), ...set("plain"), "--exit-if-denied=12"];
     if (keyPrefix) common.push(`--key-prefix=${keyPrefix}`);
-    const work = [...set("shared"), "--", "sh", "-c", 'echo working; read code; exit "$code"'];
+    const work = [...set("shared"), "--", "sh", "-c", 'echo "working $REDLATCH_FENCE"; read ending; [ "$ending" = ran ] || exit 3'];
     const run = ["run", ...common, ...times({ wait, "max-hold": renewUpTo }), ...(flags.fence === false ? ["--no-fence"] : [])];
     const lock = [...run, ...times({ ttl }), ...work];
+    const once = [...run, ...times({ once: ttl, "recover-after": flags.recoverAfter }), "--exit-if-done=10", "--exit-if-running=11", ...work];
     return {
         lock,
         nested: ["run", ...common, "--keep-nodes", ...(outerShared ? ["--shared"] : []), "--", join(target, "debug/redlatch"), ...lock],
-        once: [...run, ...times({ once: ttl, "recover-after": flags.recoverAfter }), "--exit-if-done=10", "--exit-if-running=11", ...work],
+        once,
+        onceOrSkip: once,
+        isDone: ["status", "--json", ...common],
         acquire: ["acquire", ...common, ...times({ ttl })],
         extend: ["extend", ...common.slice(1), ...times({ for: flags.duration })],
         lead: ["lead", ...common, ...times({ ttl }), ...work],
@@ -130,7 +148,7 @@ function outcomeOf(line = "") {
     return { outcome, message: words.join(" ") };
 }
 
-/** The program prints `working` when its work begins, and then reads the exit code of the work. */
+/** The program prints `working` and its fence when its work begins, and then reads the ending. */
 async function runProgram(name, args, work, environment = {}, input = "") {
     const child = start(join(target, "debug", name), args, { stdio: "pipe", env: { ...process.env, ...environment }, detached: true });
     let message = "";
@@ -138,11 +156,14 @@ async function runProgram(name, args, work, environment = {}, input = "") {
     // A command that has lost its lock is stopped before it reads.
     child.stdin.on("error", () => {});
     if (input) child.stdin.end(input);
-    const closed = new Promise((resolve) => child.once("close", resolve));
+    const closed = new Promise((resolve) => child.once("close", (code, signal) => resolve(code ?? signal)));
     const lines = [];
     for await (const line of createInterface({ input: child.stdout })) {
-        if (line === "working") child.stdin.write((await work()) ? "0\n" : "3\n");
-        else lines.push(line);
+        const [word, fence] = line.split(" ");
+        const ending = word === "working" && (await work(fence));
+        if (!ending) lines.push(line);
+        else if (name !== "redlatch" || ["ran", "failed"].includes(ending)) child.stdin.write(`${ending}\n`);
+        else if (ending === "stop") child.kill("SIGTERM");
     }
     return { code: await closed, lines, message };
 }

@@ -34,11 +34,11 @@ after(async () => {
     }
 });
 
-async function check({ given = [], call, work = [], outcome, message, leaves, lasts, scripts = "current" }, client) {
-    const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, client);
+async function check({ given = [], call, work = [], outcome, message, leaves, lasts, scripts = "current" }, who) {
+    const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, who);
     try {
         for (const step of given) await step(scene);
-        const result = await scene.call(call, work);
+        const result = call ? await scene.call(call, work) : {};
         assert.equal(result.outcome, outcome, `${result.outcome}: ${result.message}`);
         if (typeof message === "string") assert.ok(result.message.includes(message), result.message);
         else if (message) assert.match(result.message, message);
@@ -55,7 +55,7 @@ for (const [topic, rows] of Object.entries(table)) {
     describe(topic, () => {
         for (const [name, row] of Object.entries(rows)) {
             describe(name, { concurrency: true }, () => {
-                for (const [who, client] of Object.entries(clients)) if (!row.except?.[who]) test(who, () => check(row, client));
+                for (const who of Object.keys(clients)) if (!row.except?.[who]) test(who, () => check(row, who));
             });
         }
     });

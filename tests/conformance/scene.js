@@ -5,9 +5,11 @@ import net from "node:net";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 import { startUpstash } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
+import { clients } from "./clients.js";
 
 const HOUR = 3_600_000;
 const NODES = [0, 1, 2];
+const ENDINGS = ["failed", "hang", "stop"];
 const PASSWORD = "correct-password";
 
 /** The values that a key can have, as docs/format.md says. */
@@ -39,7 +41,6 @@ function failing(bytes, error) {
 export class Scene {
     #servers;
     #name;
-    #client;
     #cut = [];
     #lastWords;
     #error;
@@ -52,21 +53,36 @@ export class Scene {
     #pending = [];
     #events = new EventEmitter();
     #links;
+    #waiter;
     #closers = [];
+    /** The fence of each work that has begun, how many are under way, and the most that were. */
+    works = { fences: [], running: 0, most: 0 };
 
-    constructor(servers, name, client) {
-        [this.#servers, this.#name, this.#client] = [servers, name, client];
+    constructor(servers, name, who) {
+        [this.#servers, this.#name, this.who] = [servers, name, who];
     }
 
     /** Runs a call with a new client, and with a timeout that only a hang can reach. */
-    async call(call, steps = []) {
+    async call({ run = 1, ...call }, steps = []) {
         let failure;
-        const work = async () => {
-            for (const step of steps) if ((await (async () => step(this))().catch((error) => (failure = error))) === false) return false;
-            return true;
+        const { works } = this;
+        const work = async (fence) => {
+            works.fences.push(Number(fence));
+            works.most = Math.max(works.most, ++works.running);
+            try {
+                for (const step of steps) {
+                    const ending = await step(this);
+                    if (ENDINGS.includes(ending)) return ending;
+                }
+            } catch (error) {
+                failure = error;
+            } finally {
+                works.running -= 1;
+            }
+            return "ran";
         };
         this.#links ??= Promise.all(NODES.map((node) => this.#link(node)));
-        const result = await this.#client({ name: this.#name, ttl: HOUR, nodeTimeout: 20_000, ...call }, await this.#links, work);
+        const result = await clients[this.who]({ name: this.#name.replace("@1", `@${run}`), ttl: HOUR, nodeTimeout: 20_000, ...call }, await this.#links, work);
         if (failure) throw failure;
         return result;
     }
@@ -76,6 +92,20 @@ export class Scene {
         const key = pattern.replace("NAME", this.#name);
         const count = async () => (await Promise.all(this.#servers.map(({ client }) => client.exists(key)))).filter(Boolean).length;
         return until(`${key} is there`, async () => (await count()) >= nodes);
+    }
+
+    /** Waits until a client has waited for the name, or for its permit with this suffix. */
+    untilWaiter(suffix = "*") {
+        // Over HTTP, a client does not queue for permits, but reads them.
+        let hasRead = false;
+        if (["edge", "npm"].includes(this.who)) for (const hooks of this.#hooks) hooks.push((text) => (hasRead ||= /MGET/i.test(text)));
+        const hasQueue = async ({ client }) => (await client.keys(`redlatch:queue:{${this.#name}${suffix}}`)).length > 0;
+        return (this.#waiter ??= until("a client waits", async () => hasRead || !(await Promise.all(this.#servers.map(hasQueue))).includes(false)));
+    }
+
+    /** Takes the step beside the following ones. The row waits for it after its call. */
+    begin(step) {
+        this.#pending.push(step(this));
     }
 
     /** Records never expire, unless the row says so. */

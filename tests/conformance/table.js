@@ -1,8 +1,8 @@
 // One table of behaviour for all four clients. A row has a name and these fields:
 //
 // given    the situation, as steps that scene.js carries out
-// call     the operation and its settings; times are in ms
-// work     steps that the work takes; it fails if one of them returns false
+// call     the operation and its settings, unless the steps are all; times are in ms
+// work     steps that the work takes, until one of them returns an ending
 // outcome  one word, which each client's results, errors or exit codes are mapped to
 // message  a part of the error
 // leaves   the content of the key on each node afterwards
@@ -10,6 +10,7 @@
 // scripts  "released" for nodes that have only the scripts of the last release
 // except   the clients that cannot express the row, each with the reason
 import assert from "node:assert/strict";
+import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 
 const HOUR = 3_600_000;
 const DAY = 24 * HOUR;
@@ -28,22 +29,51 @@ const allow = (rights) => (scene) => scene.allow(rights);
 const onAllNodes = (scene) => scene.untilKey("NAME", 3);
 const refusal = (status, error) => (scene) => scene.refuse(status, error);
 const loginInUrl = (login) => (scene) => scene.logInByUrl(login);
-const fail = () => false;
+const fail = () => "failed";
+const stop = () => "stop";
+const untilWaiter = (scene) => scene.untilWaiter();
+const untilInside = (count) => (scene) => until(`${count} have worked at a time`, () => scene.works.most >= count);
+const beside = (step) => (scene) => scene.begin(step);
+/** The first leader takes these steps, and works on until it loses its lock. */
+const firstTerm = (...steps) => async (scene) => {
+    if (scene.works.fences.length > 1) return;
+    for (const step of steps) await step(scene);
+    return "hang";
+};
 /** The client under test does this too, as another client. */
-const meanwhile = (call, outcome) => async (scene) => assert.equal((await scene.call(call)).outcome, outcome);
+const meanwhile = (call, outcome, work) => async (scene) => assert.equal((await scene.call(call, work)).outcome, outcome);
+/**
+ * Many clients make the call at once, one for each outcome, in any order. So many `works` begin,
+ * each with a fence, and the `most` run at a time. If that is one, their fences grow. `says` has
+ * a part of the messages, by client.
+ */
+const together = (call, outcomes, { work, works = outcomes.length, most = 1, says = {} }) => async (scene) => {
+    const results = await Promise.all(outcomes.map(() => scene.call(call, work)));
+    const messages = results.map(({ message }) => message).join("\n");
+    assert.deepEqual(results.map(({ outcome }) => outcome).sort(), outcomes.toSorted(), messages);
+    assert.ok(messages.includes(says[scene.who] ?? ""), messages);
+    const { fences } = scene.works;
+    assert.deepEqual([fences.length, scene.works.most], [works, most]);
+    assert.ok(fences.every((fence, index) => fence > ((most === 1 && fences[index - 1]) || 0)), `${fences}`);
+};
 /** Takes the step once the client has sent this command twice. */
 const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
 
-const all = (content) => [content, content, content];
+const times = (count, value) => Array(count).fill(value);
+const all = (content) => times(3, content);
 const onSockets = Object.fromEntries(["native", "fred", "command"].map((client) => [client, "it uses sockets"]));
 const withoutLogin = { edge: "its proxy logs in", npm: "its proxy logs in", fred: "it logs in itself" };
 const lock = { op: "lock", wait: 0 };
 const once = { op: "once" };
+const job = { op: "onceOrSkip" };
+const isDone = { op: "isDone" };
 const webhook = { op: "once", ttl: DAY, recoverAfter: HOUR };
 const extend = { op: "extend", duration: DAY };
 const revoke = { op: "revoke" };
 const inspect = { op: "inspect" };
 const lead = { op: "lead" };
+/** It notices a loss when it renews its lock, after 5 s. */
+const briefLead = { op: "lead", ttl: 15_000 };
 const permit = { op: "permit", permits: 2, wait: 0 };
 
 /** The rights that docs/permissions.md lists for scripts, without those to send them. */
@@ -162,6 +192,11 @@ export const table = {
     once: {
         "the first replica runs the job, and others see that": { call: once, work: [onAllNodes, meanwhile(once, "running")], outcome: "ran", leaves: all("done") },
         "a job that is done is skipped": { given: [meanwhile(once, "ran")], call: once, outcome: "done" },
+        "one of many replicas runs it, and a late one skips it": { given: [together(job, ["ran", ...times(5, "skipped")], { works: 1 })], call: job, outcome: "skipped" },
+        "another replica runs it after an error": { given: [meanwhile(job, "failed", [fail])], call: job, outcome: "ran" },
+        "the next run is another job": { given: [meanwhile(job, "ran")], call: { ...job, run: 2 }, outcome: "ran" },
+        "it is done when it has run, and not while it runs": { given: [meanwhile(job, "ran", [meanwhile(isDone, "undone")])], call: isDone, outcome: "done" },
+        "a replica that would wait skips it then": { given: [meanwhile(job, "ran")], call: { ...job, wait: HOUR / 2 }, outcome: "skipped" },
         "it ends the wait": { given: [key("done")], call: { ...once, wait: HOUR / 2 }, outcome: "done" },
         "a majority is enough evidence": { given: [key("done", MAJORITY), down(2)], call: once, outcome: "done" },
         "so is one of a winner that is marking its keys": { given: [key("done", [0]), key("lock", [1])], call: once, outcome: "done" },
@@ -208,6 +243,15 @@ export const table = {
         "a leader returns the result of its work": { call: lead, outcome: "ran", leaves: all("free") },
         "also a failure": { call: lead, work: [fail], outcome: "failed" },
         "a candidate waits for the leader": { given: [key("lock", undefined, 500)], call: lead, outcome: "ran" },
+        "the next one leads when the work ends": { given: [together(lead, times(3, "ran"), { work: [untilWaiter] })], leaves: all("free") },
+        "or when the leader is stopped": { given: [together(lead, times(3, "stopped"), { work: [untilWaiter, stop] })], leaves: all("free") },
+        "or when it loses its lock, and it stays a candidate": {
+            given: [together(briefLead, times(2, "stopped"), { work: [firstTerm(untilWaiter, beside(meanwhile({ ...revoke, now: true }, "revoked"))), stop], works: 3 })],
+            leaves: all("free"),
+        },
+        "a leader that is alone is elected again": {
+            given: [together(briefLead, ["stopped"], { work: [firstTerm(meanwhile(revoke, "revoked")), stop], works: 2, says: { command: "its lock was lost" } })],
+        },
         "a ttl above the restart guard ends it at once": { call: { ...lead, restartGuard: 1000 }, outcome: "invalid", message: "longer than the restart guard" },
         "a password that stays wrong ends it": { given: [wrongPassword], call: lead, outcome: "denied" },
         "so does a right that the user lacks": { given: [user("+@all ~other:*")], call: lead, outcome: "denied", message: "NOPERM" },
@@ -221,6 +265,18 @@ export const table = {
 
     semaphores: {
         "a free permit is found": { given: [permits(1)], call: permit, work: [meanwhile(permit, "contended")], outcome: "ran" },
+        "so many work at a time, and all in the end": { given: [together({ ...permit, wait: HOUR }, times(6, "ran"), { work: [untilInside(2), untilWaiter], most: 2 })] },
+        "holders keep others out, until one of them ends": {
+            call: permit,
+            work: [meanwhile(permit, "ran", [meanwhile(permit, "contended")]), meanwhile({ ...permit, wait: HOUR }, "ran")],
+            outcome: "ran",
+        },
+        "a permit that is released goes to the client that waits for it": {
+            given: [permits(1)],
+            call: permit,
+            work: [beside(meanwhile({ ...permit, wait: HOUR }, "ran")), (scene) => scene.untilWaiter("#2")],
+            outcome: "ran",
+        },
         "a full semaphore refuses": { given: [permits(1, 2)], call: permit, outcome: "contended", message: /semaphore \S+@1`? has no free permit/ },
         "a waiter gets a permit that becomes free": {
             given: [permits(1), (scene) => scene.set("lock", undefined, 1000, "#2")],

@@ -1,4 +1,4 @@
-//! `run --once`, `run --limit`, `lead` and `revoke`.
+//! `run --once` and `revoke`, as far as the conformance table cannot say it.
 
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
@@ -63,52 +63,6 @@ fn a_waiter_that_took_the_lock_over_does_not_wait_for_itself() {
     cluster[0].command(&["SET", "job", &format!("{nonce}00000003"), "EX", "600"]);
     cluster[0].command(&["ZADD", "redlatch:queue:{job}", "1", &nonce, "2", &"a".repeat(32)]);
     assert!(run(&cluster.urls(), ["status", "job"]).stdout.contains("1 waiting"));
-}
-
-#[test]
-fn so_many_commands_run_at_the_same_time_and_no_more() {
-    let cluster = Cluster::start(3);
-    let name = unique_resource("exports");
-    let args = ["run", "--limit", "2", &*name];
-    let mut running = [start_work(&cluster, &args), start_work(&cluster, &args)];
-    running.iter_mut().for_each(|one| one.wait_for("started"));
-    let more = args.iter().chain(&["--wait", "0", "--", "echo", "ran"]);
-    let ended = run(&cluster.urls(), more).with_code(75);
-    assert!(ended.stderr.contains(&format!("semaphore {name} has no free permit")), "{ended:?}");
-    let [mut first, _second] = running;
-    drop(first.stdin());
-    first.end().with_code(0);
-    let more = args.iter().chain(&["--", "echo", "ran"]);
-    assert_eq!(run(&cluster.urls(), more).with_code(0).stdout, "ran\n");
-}
-
-#[test]
-fn the_next_host_leads_when_the_command_of_the_leader_ends() {
-    let cluster = Cluster::start(3);
-    let role = unique_resource("role");
-    let mut first = start_work(&cluster, &["lead", &role]);
-    first.wait_for("started");
-    let mut second = start_work(&cluster, &["lead", "-v", &role]);
-    drop(first.stdin());
-    first.end().with_code(0);
-    second.wait_for("started");
-    // It passes the signal on, ends with its command, and leaves the role to others.
-    second.signal(Signal::TERM);
-    second.end().with_code(143);
-    assert!(is_free(&cluster, &role));
-}
-
-#[test]
-fn a_leader_that_loses_its_lock_is_elected_again() {
-    let cluster = Cluster::start(3);
-    let role = unique_resource("role");
-    let mut leader = start_work(&cluster, &["lead", "--ttl", SHORT_TTL, &role]);
-    leader.wait_for("started");
-    run(&cluster.urls(), ["revoke", &role]).with_code(0);
-    leader.wait_for("started");
-    leader.signal(Signal::TERM);
-    let ended = leader.end().with_code(143);
-    assert!(ended.stderr.contains("its lock was lost"), "{ended:?}");
 }
 
 #[test]

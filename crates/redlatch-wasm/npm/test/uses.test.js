@@ -1,10 +1,10 @@
-// What people use locks for, on real servers.
+// What people use locks for, on real servers, as far as the conformance table cannot say it.
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { getEventListeners } from "node:events";
 import { after, before, test } from "node:test";
 import { Redis } from "ioredis";
-import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, isDone, lead, once, revoke } from "redlatch";
+import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
 import { startRedis } from "./lib/fleet.js";
 import { port, stop, until } from "./lib/processes.js";
@@ -35,17 +35,6 @@ after(async () => {
     }
 });
 
-test("one of many replicas runs a job, and another one after an error", async () => {
-    const replicas = Array.from({ length: 5 }, client);
-    let runs = 0;
-    await assert.rejects(once(replicas[0], "job", "monday", TTL, patience, () => Promise.reject(new Error("out of paper"))), /out of paper/);
-    const outputs = await Promise.all(replicas.map((redlatch) => once(redlatch, "job", "monday", TTL, patience, () => (runs += 1))));
-    assert.deepEqual(outputs.filter((output) => output !== null), [1]);
-    assert.equal(await once(client(), "job", "monday", TTL, patience, () => "again"), null);
-    assert.equal(await once(client(), "job", "tuesday", TTL, patience, () => "next"), "next");
-    await assert.rejects(once(client(), "job", 3, TTL, { wait: TTL }, () => {}), InvalidRequestError);
-});
-
 test("a run is the same on all replicas when a date or a number names it", async () => {
     const date = new Date(1_800_000_000_000);
     assert.equal(await once(client(), "report", date, TTL, patience, () => "done"), "done");
@@ -70,52 +59,8 @@ test("no listener stays on a signal after a wait", async () => {
     await taken.release();
 });
 
-test("the next candidate leads when the leader stops or loses its lock", async () => {
-    const terms = [];
-    const candidate = (name) => {
-        const controller = new AbortController();
-        const work = (signal, lock) => {
-            terms.push([name, lock.fence]);
-            return new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
-        };
-        // Extensions come soon enough to notice a loss.
-        const done = lead(client(), "role", 3000, { ...patience, signal: controller.signal }, work);
-        return { controller, done };
-    };
-    const first = candidate("first");
-    await until("the first leads", () => terms.length === 1);
-    const second = candidate("second");
-    assert.equal(await revoke(client(), "role", { now: true }), true);
-    await until("somebody leads again", () => terms.length === 2);
-    const [leader, other] = terms[1][0] === "first" ? [first, second] : [second, first];
-    leader.controller.abort();
-    assert.equal(await leader.done, undefined);
-    await until("the other one leads", () => terms.length === 3);
-    other.controller.abort();
-    assert.equal(await other.done, undefined);
-    assert.ok(terms[0][1] < terms[1][1] && terms[1][1] < terms[2][1], `${terms}`);
-    assert.equal(await lead(client(), "role", TTL, patience, () => "done"), "done");
-    await assert.rejects(lead(client(), "role", TTL, patience, () => Promise.reject(new Error("its own"))), /its own/);
-});
-
-test("a semaphore lets so many in, and everybody in the end", async () => {
-    let [inside, most] = [0, 0];
-    const work = async () => {
-        most = Math.max(most, (inside += 1));
-        await new Promise((resolve) => setImmediate(resolve));
-        inside -= 1;
-    };
-    const jobs = Array.from({ length: 8 }, () => new Semaphore(client(), "exports", 2).using(TTL, { ...patience, wait: TTL }, work));
-    await Promise.all(jobs);
-    assert.ok(most >= 1 && most <= 2, `${most}`);
-    const semaphore = new Semaphore(client(), "exports", 2);
-    const permits = [await semaphore.acquire(TTL, patience), await semaphore.acquire(TTL, patience)];
-    await assert.rejects(semaphore.tryAcquire(TTL, patience), ContendedError);
-    await Promise.all(permits.map((permit) => permit.release()));
-    for (const impossible of [0, 1.5, 101]) assert.throws(() => new Semaphore(client(), "exports", impossible), InvalidRequestError);
-});
-
-test("another number of permits is reported", async () => {
+test("an impossible number of permits is refused, and another client's number is reported", async () => {
+    for (const impossible of [0, 1.5, 101]) assert.throws(() => new Semaphore(client(), "imports", impossible), InvalidRequestError);
     const reported = [];
     subscribe("redlatch:other-permits", (message) => reported.push(message));
     await (await new Semaphore(client(), "imports", 3).acquire(TTL, patience)).release();
@@ -142,14 +87,6 @@ test("a client that has told its name is known as the holder, until its lock is 
     const next = await operator.tryAcquire("report", TTL, patience);
     assert.ok(next.fence > lock.fence);
     await next.release();
-});
-
-test("a job that is done differs from one that runs, and ends the wait", async () => {
-    const [redlatch, day] = [client(), 86_400_000];
-    const ask = () => isDone(redlatch, "hook", 7);
-    assert.equal(await once(redlatch, "hook", 7, day, patience, ask), false);
-    assert.equal(await ask(), true);
-    assert.equal(await once(client(), "hook", 7, day, { ...patience, wait: day / 2 }, ask), null);
 });
 
 test("a job that returns because its signal has aborted is not done", async () => {

@@ -12,7 +12,7 @@ use redlatch as api;
 #[cfg(target_arch = "wasm32")]
 use redlatch_wasm as api;
 
-/// The work prints a line, and succeeds if it reads `0`.
+/// The work prints its fence, and reads its ending.
 #[cfg(not(target_arch = "wasm32"))]
 fn main() {
     let arguments = operation::Arguments(std::env::args().skip(1).collect());
@@ -26,9 +26,9 @@ fn main() {
         let _context = runtime.enter();
         builder.transport(url, url.parse::<redlatch_example_fred::Fred>().expect("a URL"))
     });
-    let work = async || {
-        println!("working");
-        std::io::stdin().lines().next().is_some_and(|line| line.is_ok_and(|line| line == "0"))
+    let work = async |fence: Option<u64>| {
+        println!("working {}", fence.unwrap_or_default());
+        std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default()
     };
     let client = arguments.configure(builder).build();
     println!("{}", pollster::block_on(operation::run(client.clone(), &arguments, work)));
@@ -40,7 +40,7 @@ fn main() {
 #[cfg(target_arch = "wasm32")]
 fn main() {}
 
-/// `work` returns a promise of whether it has succeeded.
+/// `work` returns a promise of its ending.
 #[cfg(target_arch = "wasm32")]
 #[wasm_bindgen::prelude::wasm_bindgen]
 pub async fn run(arguments: Vec<String>, work: js_sys::Function) -> String {
@@ -48,10 +48,11 @@ pub async fn run(arguments: Vec<String>, work: js_sys::Function) -> String {
     let token = arguments.all("token").next().unwrap_or_default();
     let nodes = arguments.all("node").map(|url| api::Upstash::new(url, token).insecure());
     let builder = nodes.fold(api::Redlatch::builder(), api::Builder::node);
-    let work = async || {
-        let promise = work.call0(&js_sys::global()).unwrap_or_default();
+    let work = async |fence: Option<u64>| {
+        let fence = fence.unwrap_or_default().to_string().into();
+        let promise = work.call1(&js_sys::global(), &fence).unwrap_or_default();
         let output = wasm_bindgen_futures::JsFuture::from(js_sys::Promise::resolve(&promise)).await;
-        output.is_ok_and(|output| output.is_truthy())
+        output.ok().and_then(|output| output.as_string()).unwrap_or_default()
     };
     operation::run(arguments.configure(builder).build(), &arguments, work).await
 }

@@ -1,9 +1,11 @@
 //! The operations of the table, and the words for their outcomes.
 
-use std::future::pending;
+use std::cell::Cell;
+use std::future::{pending, poll_fn};
+use std::task::Poll;
 use std::time::Duration;
 
-use crate::api::{Builder, Error, LockState, Options, Outcome, Redlatch};
+use crate::api::{Builder, Error, LeaseView, LockState, Options, Outcome, Redlatch};
 
 pub(crate) struct Arguments(pub(crate) Vec<String>);
 
@@ -70,10 +72,11 @@ impl Arguments {
     }
 }
 
+/// `work` gets the fence, and returns its ending, as clients.js lists them.
 pub(crate) async fn run(
     client: Result<Redlatch, Error>,
     arguments: &Arguments,
-    work: impl AsyncFn() -> bool,
+    work: impl AsyncFn(Option<u64>) -> String,
 ) -> String {
     let result = async { operate(&client?, arguments, work).await };
     match result.await {
@@ -85,41 +88,57 @@ pub(crate) async fn run(
 async fn operate(
     client: &Redlatch,
     arguments: &Arguments,
-    work: impl AsyncFn() -> bool,
+    work: impl AsyncFn(Option<u64>) -> String,
 ) -> Result<&'static str, Error> {
     let name = arguments.all("name").next().unwrap_or_default();
     let (names, options) = (arguments.all("name").collect::<Vec<_>>(), arguments.options());
-    let work = async || if work().await { "ran" } else { "failed" };
+    let (job, run) = name.split_once('@').unwrap_or_default();
+    let is_stopped = Cell::new(false);
+    let work = async |lock: LeaseView| match &*work(lock.fence()).await {
+        "ran" => "ran",
+        "failed" => "failed",
+        ending => {
+            is_stopped.set(ending == "stop");
+            // The task has to look at the flag again.
+            poll_fn(|context| Poll::Ready(context.waker().clone())).await.wake();
+            pending().await
+        }
+    };
+    // `None` is the error of the work.
+    let fallible = async |lock| if work(lock).await == "ran" { Ok("ran") } else { Err(None) };
     Ok(match arguments.all("op").next().unwrap_or_default() {
-        "lock" => client.using(names, options, async |_| work().await).await?,
+        "lock" => client.using(names, options, work).await?,
         "extend" => {
             let guard = client.acquire(names, options).await?;
             guard.extend_for(arguments.time("duration").unwrap_or_default()).await?;
             guard.extend().await?;
-            work().await
+            work(guard.view()).await
         }
         "nested" => {
             let outer = Options::new(options.ttl).node_timeout(options.ttl);
             let outer = if arguments.has("outerShared") { outer.shared() } else { outer };
-            let inner = async |_| client.using(name, options, async |_| work().await).await;
+            let inner = async |_| client.using(name, options, work).await;
             client.using(name, outer, inner).await??
         }
-        "once" => {
-            let (job, run) = name.split_once('@').unwrap_or_default();
-            // `None` is the error of the work.
-            let work = async |_| if work().await == "ran" { Ok(()) } else { Err(None) };
-            match client.run_once(job, run, options, work).await {
-                Ok(Outcome::Ran(())) => "ran",
-                Ok(Outcome::DoneElsewhere) => "done",
-                Ok(Outcome::RunningElsewhere) => "running",
-                Err(None) => "failed",
-                Err(Some(error)) => return Err(error),
-            }
+        "once" => match client.run_once(job, run, options, fallible).await {
+            Ok(Outcome::Ran(output)) => output,
+            Ok(Outcome::DoneElsewhere) => "done",
+            Ok(Outcome::RunningElsewhere) => "running",
+            Err(error) => error.map_or(Ok("failed"), Err)?,
+        },
+        "onceOrSkip" => match client.once(job, run, options, fallible).await {
+            Ok(output) => output.unwrap_or("skipped"),
+            Err(error) => error.map_or(Ok("failed"), Err)?,
+        },
+        "isDone" if client.is_done(job, run).await? => "done",
+        "isDone" => "undone",
+        "lead" => {
+            let stop = poll_fn(|_| if is_stopped.get() { Poll::Ready(()) } else { Poll::Pending });
+            client.lead(name, options, stop, &work).await?.unwrap_or("stopped")
         }
-        "lead" => client.lead(name, options, pending(), |_| work()).await?.unwrap_or_default(),
         "permit" => {
             let permits = arguments.number("permits").unwrap_or_default() as usize;
-            client.semaphore(name, permits)?.using(options, async |_| work().await).await?
+            client.semaphore(name, permits)?.using(options, work).await?
         }
         "revoke" => {
             let is_revoked = match (arguments.has("foreign"), arguments.has("now")) {

@@ -111,7 +111,7 @@ async fn holders(one_allows_more: bool) -> Vec<usize> {
             let count = if one_allows_more && index == REPLICAS - 1 { 4 } else { 3 };
             let exports = redlatch.semaphore("exports", count).expect("permits");
             match exports.try_acquire(endless()).await {
-                Err(error) if error.is_contended() => (),
+                Err(Error::Contended { resources, .. }) => assert_eq!(resources, "exports".into()),
                 permit => permits.push(permit.expect("a majority of nodes")),
             }
         }

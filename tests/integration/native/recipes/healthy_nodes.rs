@@ -1,25 +1,16 @@
-//! The recipes on healthy nodes: run a job once, elect a leader, limit concurrency, see who holds a
-//! lock, and revoke it.
+//! The recipes on healthy nodes, as far as the conformance table cannot say it.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{join_all, pending};
+use futures_util::future::pending;
 use redlatch::{Error, Inspection, LockState, Loss, Problem, Redlatch};
-use redlatch_tests::{
-    Cluster, client_builder, eventually, in_virtual_time, new_client, unique_resource,
-};
-use tokio::sync::oneshot;
+use redlatch_tests::{Cluster, client_builder, eventually, in_virtual_time, unique_resource};
 
 use crate::support::{FOREVER, builder, endless, ends};
 
 fn named_client(cluster: &Cluster, name: &str) -> Redlatch {
     builder(cluster).client_name(name).build().expect("a client")
-}
-
-fn clients(cluster: &Cluster, count: usize) -> Vec<Redlatch> {
-    (0..count).map(|index| named_client(cluster, &format!("worker-{index}"))).collect()
 }
 
 async fn inspect(redlatch: &Redlatch, resource: &str) -> Inspection {
@@ -33,87 +24,7 @@ async fn waiting(redlatch: &Redlatch, resource: &str, count: usize) -> Inspectio
     inspect(redlatch, resource).await
 }
 
-// Once.
-
-#[test]
-fn one_of_many_replicas_runs_a_job() {
-    in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let job = unique_resource("job");
-        let runs = AtomicUsize::new(0);
-        for run in ["monday", "tuesday"] {
-            let replicas = clients(&cluster, 8);
-            let outputs = replicas.iter().map(|redlatch| {
-                redlatch.once(&job, run, endless(), async |_| {
-                    runs.fetch_add(1, Ordering::Relaxed);
-                    Ok::<_, Error>(run)
-                })
-            });
-            let outputs = join_all(outputs).await;
-            let outputs: Vec<_> =
-                outputs.into_iter().filter_map(|it| it.expect("no error")).collect();
-            assert_eq!(outputs, [run]);
-            // A replica that is late finds that the job was done.
-            let late = named_client(&cluster, "late");
-            let late = late.once(&job, run, endless(), async |_| Ok::<_, Error>(()));
-            assert_eq!(late.await.expect("no error"), None);
-        }
-        assert_eq!(runs.load(Ordering::Relaxed), 2);
-    });
-}
-
 // Lead.
-
-#[test]
-fn the_next_candidate_leads_when_the_leader_stops_or_loses_its_lock() {
-    in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let role = unique_resource("role");
-        let terms = Arc::new(Mutex::new(Vec::new()));
-        let candidate = |redlatch: Redlatch| {
-            let (stop, stopped) = oneshot::channel::<()>();
-            let (role, terms) = (role.clone(), terms.clone());
-            let stopped = async move { drop(stopped.await) };
-            let leading = tokio::spawn(async move {
-                let lead = redlatch.lead(role, Duration::from_secs(5), stopped, |lock| {
-                    terms.lock().expect("a list").push(lock.fence());
-                    pending::<()>()
-                });
-                lead.await
-            });
-            (stop, leading)
-        };
-        let elections = |count: usize| {
-            let terms = terms.clone();
-            let what = format!("election {count}");
-            async move {
-                eventually(&what, async || terms.lock().expect("a list").len() == count).await;
-            }
-        };
-        let (stop_first, first) = candidate(named_client(&cluster, "first"));
-        elections(1).await;
-        let observer = named_client(&cluster, "observer");
-        let (stop_second, second) = candidate(named_client(&cluster, "second"));
-        waiting(&observer, &role, 1).await;
-        // Both stay candidates whatever happens to the lock.
-        assert!(observer.revoke_now(&*role).await.expect("a majority"));
-        elections(2).await;
-        waiting(&observer, &role, 1).await;
-        let leader = inspect(&observer, &role).await.holder.expect("a name");
-        assert_eq!(&*leader.name, "second");
-        drop(stop_second);
-        assert_eq!(ends(second).await.expect("no panic").expect("no error"), None);
-        elections(3).await;
-        drop(stop_first);
-        assert_eq!(ends(first).await.expect("no panic").expect("no error"), None);
-        eventually("nobody leads", async || {
-            inspect(&observer, &role).await.state == LockState::Free
-        })
-        .await;
-        let terms = terms.lock().expect("a list");
-        assert!(terms.is_sorted_by(|a, b| a < b), "{terms:?}");
-    });
-}
 
 #[tokio::test]
 async fn a_leader_that_has_done_its_work_returns_it() {
@@ -129,58 +40,6 @@ async fn a_leader_that_has_done_its_work_returns_it() {
 }
 
 // Semaphore.
-
-#[tokio::test]
-async fn a_semaphore_lets_so_many_in_and_everybody_in_the_end() {
-    const PERMITS: usize = 3;
-    let cluster = Cluster::start(3);
-    let name = unique_resource("exports");
-    let (inside, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let replicas = clients(&cluster, 4);
-    let jobs = (0..20).map(|job| {
-        let semaphore = replicas[job % replicas.len()].semaphore(&*name, PERMITS).expect("permits");
-        let (inside, most) = (&inside, &most);
-        async move {
-            let patient = endless().wait(FOREVER);
-            let work = semaphore.using(patient, async |lock| {
-                let now = inside.fetch_add(1, Ordering::SeqCst) + 1;
-                most.fetch_max(now, Ordering::SeqCst);
-                tokio::task::yield_now().await;
-                inside.fetch_sub(1, Ordering::SeqCst);
-                lock.fence().is_some()
-            });
-            work.await.expect("a permit")
-        }
-    });
-    assert!(ends(join_all(jobs)).await.into_iter().all(|is_fenced| is_fenced));
-    assert!((1..=PERMITS).contains(&most.load(Ordering::SeqCst)), "{most:?}");
-}
-
-#[test]
-fn a_permit_that_is_released_goes_to_the_client_that_waits() {
-    in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let name = unique_resource("exports");
-        let (holder, waiter) = (named_client(&cluster, "holder"), named_client(&cluster, "waiter"));
-        let [held, wanted] = [&holder, &waiter].map(|it| it.semaphore(&*name, 2).expect("permits"));
-        let _kept = held.acquire(endless()).await.expect("a permit");
-        let released = held.acquire(endless()).await.expect("a permit");
-        let error = wanted.try_acquire(endless()).await.expect_err("there are two");
-        assert!(
-            matches!(&error, Error::Contended { resources, .. } if *resources == (&name).into()),
-            "{error:?}"
-        );
-
-        let one = released.resources().to_string();
-        let release = async {
-            waiting(&holder, &one, 1).await;
-            released.release().await.expect("a release");
-        };
-        let acquire = wanted.acquire(endless().wait(FOREVER));
-        let (permit, ()) = ends(futures_util::future::join(acquire, release)).await;
-        assert_eq!(permit.expect("a permit").resources().to_string(), one);
-    });
-}
 
 #[tokio::test]
 async fn clients_with_another_number_of_permits_are_reported() {
@@ -290,14 +149,4 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
     let acquire = waiter.acquire(&*resource, endless().wait(FOREVER));
     let (new, ()) = ends(futures_util::future::join(acquire, revoke)).await;
     assert!(new.expect("the lock").fence() > old.fence());
-}
-
-#[tokio::test]
-async fn a_job_that_is_done_differs_from_one_that_runs_and_ends_the_wait() {
-    let cluster = Cluster::start(3);
-    let redlatch = new_client(cluster.urls());
-    let ask = async |_| redlatch.is_done("hook", 7).await;
-    assert_eq!(redlatch.once("hook", 7, endless(), ask).await, Ok(Some(false)));
-    assert_eq!(redlatch.is_done("hook", 7).await, Ok(true));
-    assert_eq!(ends(redlatch.once("hook", 7, endless().wait(FOREVER / 2), ask)).await, Ok(None));
 }
