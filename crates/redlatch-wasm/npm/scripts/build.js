@@ -33,8 +33,8 @@ writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\
 
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
-writeFileSync(join(here, "src/constants.ts"), constantsSource() + readFileSync(join(made, "defaults.ts"), "utf8"));
-copyFileSync(join(made, "batch.ts"), join(here, "src/batch/script.ts"));
+writeFileSync(join(here, "src/base/constants.ts"), constantsSource() + readFileSync(join(made, "defaults.ts"), "utf8"));
+copyFileSync(join(made, "batch.ts"), join(here, "src/peers/batch-script.ts"));
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
 
@@ -70,7 +70,7 @@ function minifyModule() {
 }
 
 /**
- * Makes src/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it is in one
+ * Makes src/base/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it is in one
  * function, so that nothing runs when the package is loaded, and programs that do not lock get none
  * of it.
  */
@@ -82,7 +82,7 @@ async function writeGlue(names) {
         return Core;
     }`;
     writeFileSync(join(made, "start.js"), readFileSync(join(made, "core.js"), "utf8") + start);
-    const outfile = join(here, "src/glue.js");
+    const outfile = join(here, "src/base/glue.js");
     await build({
         stdin: { contents: 'import { start } from "./start.js"; started = start(compiled);', resolveDir: made },
         banner: { js: "export function load(compiled) { let started;" }, footer: { js: "return started; }" },
@@ -92,7 +92,7 @@ async function writeGlue(names) {
     // Fails the build if wasm-bindgen has renamed the functions that `start` calls.
     (await import(pathToFileURL(outfile))).load(new WebAssembly.Module(readFileSync(join(dist, "core.wasm"))));
     const types = readFileSync(join(made, "core.d.ts"), "utf8");
-    writeFileSync(join(here, "src/glue.d.ts"), `${types}\nexport function load(module: WebAssembly.Module): typeof Core;\n`);
+    writeFileSync(join(here, "src/base/glue.d.ts"), `${types}\nexport function load(module: WebAssembly.Module): typeof Core;\n`);
 }
 
 /** Bundled here, and not only by users, for each kind of runtime. */

@@ -1,6 +1,6 @@
 /// <reference lib="esnext.disposable" preserve="true" />
-export type { Inspection, NodeSighting, Work } from "./client.js";
-export type { TimeSource } from "./clock.js";
+export type { Inspection, NodeSighting, Work } from "./client/client.js";
+export type { TimeSource } from "./base/clock.js";
 export {
     AcquireError,
     AtRiskError,
@@ -18,12 +18,12 @@ export {
     TooLateError,
     UnconfirmedError,
     type Vote,
-} from "./error.js";
-export { type Holder, announce, holder } from "./holder.js";
+} from "./base/error.js";
+export { type Holder, announce, holder } from "./recipes/holder.js";
 export { lead } from "./recipes/lead.js";
-export { type Lease, adopt, handOver } from "./lease.js";
-export type { Lock } from "./lock.js";
-export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./node.js";
+export { type Lease, adopt, handOver } from "./recipes/lease.js";
+export type { Lock } from "./lock/lock.js";
+export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./base/node.js";
 export {
     type BunRedisLike,
     type GlideLike,
@@ -44,6 +44,6 @@ export {
 } from "./nodes/upstash.js";
 export { type WebdisOptions, webdis } from "./nodes/webdis.js";
 export { type Outcome, isDone, once, runOnce } from "./recipes/once.js";
-export type { ClientOptions, JobOptions, LockOptions } from "./options.js";
+export type { ClientOptions, JobOptions, LockOptions } from "./base/options.js";
 export { revoke } from "./recipes/revoke.js";
 export { Semaphore } from "./recipes/semaphore.js";

@@ -1,16 +1,16 @@
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
-import { Client, type Extras, namesOf } from "./client.js";
-import { MAX_TTL, Op, QUEUE, Vote } from "./constants.js";
-import { AtRiskError, InvalidRequestError, type LostError } from "./error.js";
-import type { Context } from "./context.js";
-import type { LockLoop } from "./loop.js";
-import type { VoteObserver, VoteRecorder } from "./loop/round.js";
+import { Client, type Extras, namesOf } from "./client/client.js";
+import { MAX_TTL, Op, QUEUE, Vote } from "./base/constants.js";
+import { AtRiskError, InvalidRequestError, type LostError } from "./base/error.js";
+import type { Context } from "./quorum/context.js";
+import type { LockLoop } from "./lock/loop.js";
+import type { VoteObserver, VoteRecorder } from "./lock/round.js";
 import { loadModule } from "#module";
-import type { Node, Signal } from "./node.js";
-import { refuseLibrary } from "./node-list.js";
+import type { Node, Signal } from "./base/node.js";
+import { refuseLibrary } from "./peers/list.js";
 import { type IoredisLike, commands, firstKey, hasKeyPrefix, isMock } from "./nodes/clients.js";
-import type { LockOptions } from "./options.js";
+import type { LockOptions } from "./base/options.js";
 
 /** A client, or a cluster, of ioredis. */
 export type RedisClient = IoredisLike & { quit(): Promise<unknown> };

@@ -1,14 +1,14 @@
 // A test double. Only the node is fake: locks, errors, timers and `using` are real.
-import type { Extras } from "./client.js";
-import { type TimeSource, systemTime } from "./clock.js";
-import { NodeError } from "./error.js";
+import type { Extras } from "./client/client.js";
+import { type TimeSource, systemTime } from "./base/clock.js";
+import { NodeError } from "./base/error.js";
 import { Redlatch } from "./index.js";
-import { READERS } from "./inspect.js";
-import type { LockLoop } from "./loop.js";
-import type { Node, Reply } from "./node.js";
+import { READERS } from "./quorum/inspect.js";
+import type { LockLoop } from "./lock/loop.js";
+import type { Node, Reply } from "./base/node.js";
 import { nameOf } from "./recipes/once.js";
-import type { ClientOptions, LockOptions } from "./options.js";
-import { DONE_MARK, RUN_SEPARATOR, TOKEN_DIGITS } from "./constants.js";
+import type { ClientOptions, LockOptions } from "./base/options.js";
+import { DONE_MARK, RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {

@@ -1,12 +1,12 @@
 // Engines compile a function when it is first called, which would cost a Worker's first request
 // most of its CPU limit. The global scope has its own limit, so one lock runs there, in memory.
-import { ignore } from "../abort.js";
-import { Client } from "../client.js";
-import type { Timer } from "../clock.js";
-import { ACQUIRE, MAX_HOLD } from "../constants.js";
+import { ignore } from "../base/abort.js";
+import { Client } from "../client/client.js";
+import type { Timer } from "../base/clock.js";
+import { ACQUIRE, MAX_HOLD } from "../base/constants.js";
 import type { FetchLike } from "../nodes/http.js";
 import { upstash } from "../nodes/upstash.js";
-import type { Platform } from "../runtime.js";
+import type { Platform } from "../base/runtime.js";
 
 /** Any time from which a fence can be proposed. */
 const NOW = 1_800_000_000_000;

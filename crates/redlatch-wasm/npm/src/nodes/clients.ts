@@ -1,8 +1,8 @@
-import { sleep } from "../clock.js";
-import { BATCH } from "../constants.js";
-import { InvalidRequestError, NodeError, nodeError } from "../error.js";
-import type { Node, Reply, Signal, Subscription } from "../node.js";
-import { refuseLibrary } from "../node-list.js";
+import { sleep } from "../base/clock.js";
+import { BATCH } from "../base/constants.js";
+import { InvalidRequestError, NodeError, nodeError } from "../base/error.js";
+import type { Node, Reply, Signal, Subscription } from "../base/node.js";
+import { refuseLibrary } from "../peers/list.js";
 import { type Server, addressOf, addressOfUrl } from "./address.js";
 import { corkOf } from "./cork.js";
 import { watchLogin } from "./login.js";

@@ -1,6 +1,6 @@
-import { MAX_BODY_KIB, MAX_PIPELINE_KIB } from "../constants.js";
-import { InvalidRequestError, NodeError, codeOf, nodeError } from "../error.js";
-import type { Signal } from "../node.js";
+import { MAX_BODY_KIB, MAX_PIPELINE_KIB } from "../base/constants.js";
+import { InvalidRequestError, NodeError, codeOf, nodeError } from "../base/error.js";
+import type { Signal } from "../base/node.js";
 
 /** The part of a `Response` that this package reads. */
 export interface ResponseLike {

@@ -1,8 +1,8 @@
 // Lets the commands for one HTTP node share few requests. On Cloudflare, the seventh request of an
 // invocation waits for a connection while its timeout runs.
-import { MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE } from "../constants.js";
-import type { Reply, Signal } from "../node.js";
-import { endOfTurn, hasIsolatedRequests } from "../runtime.js";
+import { MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE } from "../base/constants.js";
+import type { Reply, Signal } from "../base/node.js";
+import { endOfTurn, hasIsolatedRequests } from "../base/runtime.js";
 
 export interface Command {
     readonly args: string[];

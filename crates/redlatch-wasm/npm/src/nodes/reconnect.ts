@@ -1,6 +1,6 @@
 // Hastens a reconnect that an ioredis client needs anyway. The connection is the application's: a
 // reconnect ends its `WATCH` and repeats its pending commands, so nothing less certain causes one.
-import { sleep } from "../clock.js";
+import { sleep } from "../base/clock.js";
 
 /** Load balancers and NAT gateways drop a connection only after it has been idle for longer. */
 const IDLE_MS = 30_000;

@@ -1,6 +1,6 @@
-import { InvalidRequestError, NodeError, answeredError, nodeError } from "../error.js";
-import type { Node, Reply, Signal } from "../node.js";
-import { hasIsolatedRequests } from "../runtime.js";
+import { InvalidRequestError, NodeError, answeredError, nodeError } from "../base/error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { hasIsolatedRequests } from "../base/runtime.js";
 
 /** A connection that the application opened. A `cloudflare:sockets` socket needs no wrapper. */
 export interface Connection {

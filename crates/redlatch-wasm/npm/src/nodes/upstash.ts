@@ -5,10 +5,10 @@ import {
     PIPELINE_PAUSE,
     QUOTA_WORDS,
     WAITING_TRIPS,
-} from "../constants.js";
-import { InvalidRequestError, NodeError, answeredError } from "../error.js";
-import type { Node, Reply, Signal } from "../node.js";
-import { PerInvocation } from "../runtime.js";
+} from "../base/constants.js";
+import { InvalidRequestError, NodeError, answeredError } from "../base/error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { PerInvocation } from "../base/runtime.js";
 import { type HttpOptions, type HttpProxy, IN_HANDLER, httpProxy, missing } from "./http.js";
 import { Pipeline, type Post } from "./pipeline.js";
 

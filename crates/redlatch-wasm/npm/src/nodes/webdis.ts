@@ -1,5 +1,5 @@
-import { InvalidRequestError, NodeError, answeredError } from "../error.js";
-import type { Node, Reply, Signal } from "../node.js";
+import { InvalidRequestError, NodeError, answeredError } from "../base/error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
 import { type HttpOptions, httpProxy } from "./http.js";
 
 /** A Webdis server. */

@@ -1,9 +1,9 @@
 // Elects a leader.
-import { type Client, type Work, workOf } from "../client.js";
-import type { Lock } from "../lock.js";
-import type { LockOptions } from "../options.js";
+import { type Client, type Work, workOf } from "../client/client.js";
+import type { Lock } from "../lock/lock.js";
+import type { LockOptions } from "../base/options.js";
 import { ALWAYS, failureOf, pause } from "./shared.js";
-import { CAMPAIGN, Failure } from "../constants.js";
+import { CAMPAIGN, Failure } from "../base/constants.js";
 
 /**
  * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until

@@ -1,19 +1,19 @@
 // Notes on the nodes that a job is done. `Marking` of the core decides.
-import { ignore } from "../abort.js";
-import type { Client } from "../client.js";
-import { inBackground, wakeAfter } from "../clock.js";
-import type { Context } from "../context.js";
-import { LostError, nodeError, quoted } from "../error.js";
-import { warn } from "../events.js";
-import type { Lock } from "../lock.js";
-import { ask } from "../inspect.js";
-import { keepAlive } from "../loop/keepalive.js";
-import { isDenied } from "../loop/votes.js";
-import type { Reply } from "../node.js";
-import type { LockOptions } from "../options.js";
+import { ignore } from "../base/abort.js";
+import type { Client } from "../client/client.js";
+import { inBackground, wakeAfter } from "../base/clock.js";
+import type { Context } from "../quorum/context.js";
+import { LostError, nodeError, quoted } from "../base/error.js";
+import { warn } from "../base/events.js";
+import type { Lock } from "../lock/lock.js";
+import { ask } from "../quorum/inspect.js";
+import { keepAlive } from "../lock/lifetime.js";
+import { isDenied } from "../quorum/votes.js";
+import type { Reply } from "../base/node.js";
+import type { LockOptions } from "../base/options.js";
 import { replace } from "./revoke.js";
-import type { Peer } from "../peer.js";
-import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "../constants.js";
+import type { Peer } from "../peers/peer.js";
+import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "../base/constants.js";
 
 /**
  * Replaces the lock by the note that its job is done, for `keep` ms. Rejects if the lock turns out

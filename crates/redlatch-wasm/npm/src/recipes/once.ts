@@ -1,7 +1,7 @@
 // Runs a job once, although many replicas of a program start it. `Contest` of the core decides.
-import { Client, type Work, finish, workOf } from "../client.js";
-import type { Context } from "../context.js";
-import { type Core, decode } from "../core.js";
+import { Client, type Work, finish, workOf } from "../client/client.js";
+import type { Context } from "../quorum/context.js";
+import { type Core, decode } from "../base/wasm.js";
 import {
     AcquireError,
     AtRiskError,
@@ -10,15 +10,15 @@ import {
     OverloadedError,
     quoted,
     traced,
-} from "../error.js";
-import { Lock } from "../lock.js";
-import { keyOf, inspectNodes } from "../inspect.js";
-import { noQuorum } from "../loop/votes.js";
+} from "../base/error.js";
+import { Lock } from "../lock/lock.js";
+import { keyOf, inspectNodes } from "../quorum/inspect.js";
+import { noQuorum } from "../quorum/votes.js";
 import { markDone } from "./mark.js";
-import { type JobOptions, type LockOptions, number, shown } from "../options.js";
+import { type JobOptions, type LockOptions, number, shown } from "../base/options.js";
 import { ALWAYS, failureOf, keyIn, pause, refuseShared, withCore } from "./shared.js";
-import { endOfTurn } from "../runtime.js";
-import type { Peer } from "../peer.js";
+import { endOfTurn } from "../base/runtime.js";
+import type { Peer } from "../peers/peer.js";
 import {
     ASK_TIMEOUT,
     LAST_EXTENSION,
@@ -29,7 +29,7 @@ import {
     RUN_SEPARATOR,
     StepKind,
     WAIT_TOO_LONG,
-} from "../constants.js";
+} from "../base/constants.js";
 
 /**
  * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),

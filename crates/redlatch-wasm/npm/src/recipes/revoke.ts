@@ -1,12 +1,19 @@
 // Takes locks away from their holders, for operators.
-import { type Client, namesOf } from "../client.js";
-import type { Context } from "../context.js";
-import { hex } from "../core.js";
-import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "../error.js";
-import { type Sighting, ask, contentOf, keyOf, inspectNodes, inspectCommand } from "../inspect.js";
-import { isDenied } from "../loop/votes.js";
+import { type Client, namesOf } from "../client/client.js";
+import type { Context } from "../quorum/context.js";
+import { hex } from "../base/wasm.js";
+import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "../base/error.js";
+import {
+    type Sighting,
+    ask,
+    contentOf,
+    keyOf,
+    inspectNodes,
+    inspectCommand,
+} from "../quorum/inspect.js";
+import { isDenied } from "../quorum/votes.js";
 import { keyIn, inspectNode } from "./shared.js";
-import type { Peer } from "../peer.js";
+import type { Peer } from "../peers/peer.js";
 import {
     ANY_TEXT,
     ANY_TOKEN,
@@ -17,7 +24,7 @@ import {
     REPLACE,
     REVOKED_MARK,
     TOKEN_DIGITS,
-} from "../constants.js";
+} from "../base/constants.js";
 
 /** Enough time to release a lock. */
 const RELEASE_MS = 10_000;

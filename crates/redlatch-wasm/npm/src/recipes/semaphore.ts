@@ -1,17 +1,23 @@
 // Lets a limited number of clients do something at the same time. `Search` of the core decides.
-import { ignore, onAbort } from "../abort.js";
-import { type Client, type Extras, type Work, workOf } from "../client.js";
-import * as constants from "../constants.js";
-import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../constants.js";
-import type { Context } from "../context.js";
-import { type Core, encodeAll, textOf } from "../core.js";
-import { AcquireError, ContendedError, InvalidRequestError, quoted, traced } from "../error.js";
-import { publish } from "../events.js";
-import { ask, askAll } from "../inspect.js";
-import type { Lock } from "../lock.js";
-import type { Signal } from "../node.js";
-import { type LockOptions, number, shown } from "../options.js";
-import { hasIsolatedRequests } from "../runtime.js";
+import { ignore, onAbort } from "../base/abort.js";
+import { type Client, type Extras, type Work, workOf } from "../client/client.js";
+import * as constants from "../base/constants.js";
+import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../base/constants.js";
+import type { Context } from "../quorum/context.js";
+import { type Core, encodeAll, textOf } from "../base/wasm.js";
+import {
+    AcquireError,
+    ContendedError,
+    InvalidRequestError,
+    quoted,
+    traced,
+} from "../base/error.js";
+import { publish } from "../base/events.js";
+import { ask, askAll } from "../quorum/inspect.js";
+import type { Lock } from "../lock/lock.js";
+import type { Signal } from "../base/node.js";
+import { type LockOptions, number, shown } from "../base/options.js";
+import { hasIsolatedRequests } from "../base/runtime.js";
 import { ALWAYS, failureOf, pause, refuseShared, withCore } from "./shared.js";
 
 /** The application sees only a call's first attempt, and whichever is granted. */

@@ -1,20 +1,20 @@
 // Helpers that the recipes share.
-import { onAbort } from "../abort.js";
-import { wakeAfter } from "../clock.js";
-import type { Context } from "../context.js";
-import type { Core } from "../core.js";
+import { onAbort } from "../base/abort.js";
+import { wakeAfter } from "../base/clock.js";
+import type { Context } from "../quorum/context.js";
+import type { Core } from "../base/wasm.js";
 import {
     AcquireError,
     ContendedError,
     DeadlineExceededError,
     InvalidRequestError,
-} from "../error.js";
-import { type Sighting, inspectNodes } from "../inspect.js";
-import { denialOf } from "../loop/votes.js";
-import type { Signal } from "../node.js";
-import type { LockOptions } from "../options.js";
-import type { Peer } from "../peer.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../constants.js";
+} from "../base/error.js";
+import { type Sighting, inspectNodes } from "../quorum/inspect.js";
+import { denialOf } from "../quorum/votes.js";
+import type { Signal } from "../base/node.js";
+import type { LockOptions } from "../base/options.js";
+import type { Peer } from "../peers/peer.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
 export const ALWAYS = 0x10_0000_0000_0000;

@@ -1,9 +1,9 @@
-import { ignore, onAbort } from "./abort.js";
+import { ignore, onAbort } from "../base/abort.js";
 import { expectRelease } from "#batch";
-import { withHolder } from "./client-name.js";
-import { systemTime } from "./clock.js";
-import type { Context } from "./context.js";
-import { createCore, decode, encodeAll, instantiate } from "./core.js";
+import { withHolder } from "../quorum/client-name.js";
+import { systemTime } from "../base/clock.js";
+import type { Context } from "../quorum/context.js";
+import { createCore, decode, encodeAll, instantiate } from "../base/wasm.js";
 import {
     ContendedError,
     InvalidRequestError,
@@ -13,19 +13,19 @@ import {
     check,
     quoted,
     traced,
-} from "./error.js";
-import { Lines } from "./line.js";
-import { checkServers } from "./lists.js";
-import { Lock } from "./lock.js";
-import { type Sighting, agreement, contentOf, inspectNodes } from "./inspect.js";
-import { type Adopted, LockLoop } from "./loop.js";
-import { Attempts } from "./loop/attempts.js";
-import { keepAlive } from "./loop/keepalive.js";
-import type { VoteObserver } from "./loop/round.js";
-import { noQuorum } from "./loop/votes.js";
-import type { Node, Signal } from "./node.js";
-import { type NamedNode, isIterable, listOf, named } from "./node-list.js";
-import { Notifications } from "./notify.js";
+} from "../base/error.js";
+import { Lines } from "../quorum/line.js";
+import { checkServers } from "../quorum/lists.js";
+import { Lock } from "../lock/lock.js";
+import { type Sighting, agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
+import { type Adopted, LockLoop } from "../lock/loop.js";
+import { Attempts } from "../lock/attempts.js";
+import { keepAlive } from "../lock/lifetime.js";
+import type { VoteObserver } from "../lock/round.js";
+import { noQuorum } from "../quorum/votes.js";
+import type { Node, Signal } from "../base/node.js";
+import { type NamedNode, isIterable, listOf, named } from "../peers/list.js";
+import { Notifications } from "../quorum/notify.js";
 import {
     type ClientOptions,
     type JobOptions,
@@ -35,11 +35,16 @@ import {
     defaultsOf,
     settingsOf,
     shown,
-} from "./options.js";
-import { PerInvocation, type Platform, hasIsolatedRequests, systemPlatform } from "./runtime.js";
-import { peerOf } from "./peer.js";
-import { Window } from "./window.js";
-import { ASK_TIMEOUT, Content, FREE, Link, OVERLOADED, Setting, WAIT } from "./constants.js";
+} from "../base/options.js";
+import {
+    PerInvocation,
+    type Platform,
+    hasIsolatedRequests,
+    systemPlatform,
+} from "../base/runtime.js";
+import { peerOf } from "../peers/peer.js";
+import { Window } from "../quorum/window.js";
+import { ASK_TIMEOUT, Content, FREE, Link, OVERLOADED, Setting, WAIT } from "../base/constants.js";
 
 /** The state of a lock on the nodes. */
 export interface Inspection {

@@ -1,12 +1,12 @@
 // Sends the commands of one lock to the nodes, and passes their answers to the module.
-import type { Context } from "../context.js";
-import { textOf } from "../core.js";
-import { type NodeError, nodeError, overdue, unexpected } from "../error.js";
-import type { Reply } from "../node.js";
-import type { Peer } from "../peer.js";
-import { Vote as Answer, Op, Shape } from "../constants.js";
+import type { Context } from "../quorum/context.js";
+import { textOf } from "../base/wasm.js";
+import { type NodeError, nodeError, overdue, unexpected } from "../base/error.js";
+import type { Reply } from "../base/node.js";
+import type { Peer } from "../peers/peer.js";
+import { Vote as Answer, Op, Shape } from "../base/constants.js";
 import { Round, type VoteObserver } from "./round.js";
-import { isDenied } from "./votes.js";
+import { isDenied } from "../quorum/votes.js";
 
 /** No reply to a command of a lock is longer. */
 const MAX_ITEMS = 8;

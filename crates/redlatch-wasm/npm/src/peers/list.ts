@@ -1,7 +1,7 @@
 // Checks the nodes that a client is given, and names them.
-import { MAX_NODES } from "./constants.js";
-import { InvalidRequestError } from "./error.js";
-import type { Node } from "./node.js";
+import { MAX_NODES } from "../base/constants.js";
+import { InvalidRequestError } from "../base/error.js";
+import type { Node } from "../base/node.js";
 
 export type NamedNode = Node & { readonly name: string };
 

@@ -1,6 +1,6 @@
 // Turns what the module reports about the nodes into votes, errors and warnings.
-import type { Context } from "../context.js";
-import { type Core, decode, encode, encodeAll } from "../core.js";
+import type { Context } from "./context.js";
+import { type Core, decode, encode, encodeAll } from "../base/wasm.js";
 import {
     type AcquireError,
     DeadlineExceededError,
@@ -9,10 +9,10 @@ import {
     type Vote,
     overdue,
     unexpected,
-} from "../error.js";
-import { warn } from "../events.js";
-import type { Peer } from "../peer.js";
-import { Vote as Answer, Failure } from "../constants.js";
+} from "../base/error.js";
+import { warn } from "../base/events.js";
+import type { Peer } from "../peers/peer.js";
+import { Vote as Answer, Failure } from "../base/constants.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Pending]: "silent",

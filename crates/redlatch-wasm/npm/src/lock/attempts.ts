@@ -1,7 +1,7 @@
 // Limits the attempts of one acquire to the slots in its client's windows.
-import type { Context } from "../context.js";
-import type { Vote } from "../error.js";
-import type { Admission, Window } from "../window.js";
+import type { Context } from "../quorum/context.js";
+import type { Vote } from "../base/error.js";
+import type { Admission, Window } from "../quorum/window.js";
 
 export class Attempts {
     readonly #context: Context;

@@ -1,11 +1,11 @@
 // Queries to the nodes outside the lock protocol.
-import { inBackground, wakeAfter } from "./clock.js";
+import { inBackground, wakeAfter } from "../base/clock.js";
 import type { Context } from "./context.js";
-import { decode, encode, encodeAll, textOf } from "./core.js";
-import { type NodeError, check, nodeError, overdue, unexpected } from "./error.js";
-import type { Reply, Signal } from "./node.js";
-import type { Peer } from "./peer.js";
-import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "./constants.js";
+import { decode, encode, encodeAll, textOf } from "../base/wasm.js";
+import { type NodeError, check, nodeError, overdue, unexpected } from "../base/error.js";
+import type { Reply, Signal } from "../base/node.js";
+import type { Peer } from "../peers/peer.js";
+import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "../base/constants.js";
 
 /** The value of a lock key that readers hold. */
 export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");

@@ -1,11 +1,11 @@
 // The deadline and the votes of commands that a lock sends together.
-import { type Timer, inBackground, inForeground } from "../clock.js";
-import { type NodeError, overdue } from "../error.js";
-import type { Signal } from "../node.js";
-import type { Platform } from "../runtime.js";
-import type { Peer } from "../peer.js";
-import type { Backlog } from "./backlog.js";
-import { type Vote as Answer, Op } from "../constants.js";
+import { type Timer, inBackground, inForeground } from "../base/clock.js";
+import { type NodeError, overdue } from "../base/error.js";
+import type { Signal } from "../base/node.js";
+import type { Platform } from "../base/runtime.js";
+import type { Peer } from "../peers/peer.js";
+import type { Backlog } from "../peers/backlog.js";
+import { type Vote as Answer, Op } from "../base/constants.js";
 
 /** Follows how each node votes, for statistics. @internal */
 export interface VoteObserver {

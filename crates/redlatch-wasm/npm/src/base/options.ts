@@ -1,4 +1,4 @@
-import { encode } from "./core.js";
+import { encode } from "./wasm.js";
 import { MAX_HOLD, Setting } from "./constants.js";
 import { InvalidRequestError } from "./error.js";
 import type { TimeSource } from "./clock.js";

@@ -1,8 +1,8 @@
 // Receives notifications that a node has reserved a key for one of this client's waiters (R18).
 // They are only hints: without them, the waiter polls.
-import { type Timer, inBackground, wakeAfter } from "./clock.js";
-import type { Node } from "./node.js";
-import { NOTIFY_CHANNEL } from "./constants.js";
+import { type Timer, inBackground, wakeAfter } from "../base/clock.js";
+import type { Node } from "../base/node.js";
+import { NOTIFY_CHANNEL } from "../base/constants.js";
 
 /** How long connections stay open when no lock waits. Some clients keep their process alive. */
 const MAX_UNUSED_MS = 1000;

@@ -1,10 +1,10 @@
 // Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
 // module `lists` of the core decides.
-import { inBackground, wakeAfter } from "./clock.js";
-import { decode, encode, encodeAll, textOf } from "./core.js";
-import { InvalidRequestError } from "./error.js";
+import { inBackground, wakeAfter } from "../base/clock.js";
+import { decode, encode, encodeAll, textOf } from "../base/wasm.js";
+import { InvalidRequestError } from "../base/error.js";
 import type { Context } from "./context.js";
-import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "./constants.js";
+import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "../base/constants.js";
 
 /** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
 type Answers = (string | undefined)[];

@@ -1,9 +1,9 @@
 // Hands a lock to another invocation or process, in the formats of the CLI's lease files.
-import { DRIFT_PPM, MIN_MARGIN } from "./constants.js";
-import { type Client, namesOf } from "./client.js";
-import { InvalidRequestError, LostError } from "./error.js";
-import { Lock } from "./lock.js";
-import type { LockOptions } from "./options.js";
+import { DRIFT_PPM, MIN_MARGIN } from "../base/constants.js";
+import { type Client, namesOf } from "../client/client.js";
+import { InvalidRequestError, LostError } from "../base/error.js";
+import { Lock } from "../lock/lock.js";
+import type { LockOptions } from "../base/options.js";
 
 /**
  * A lock that was handed over. As JSON, it is what `redlatch acquire --json` prints. Anyone who has

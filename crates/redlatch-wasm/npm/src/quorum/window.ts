@@ -1,10 +1,10 @@
 // Bounds the attempts that a client has under way. `load.rs` of the core has the rules.
-import { onAbort } from "./abort.js";
-import { type TimeSource, type Timer, wakeAfter } from "./clock.js";
-import { type Link, MAX_ADMISSION, SLOTS_MODULUS, SWEEP_INTERVAL } from "./constants.js";
-import type { Core } from "./core.js";
-import type { Vote } from "./error.js";
-import type { Signal } from "./node.js";
+import { onAbort } from "../base/abort.js";
+import { type TimeSource, type Timer, wakeAfter } from "../base/clock.js";
+import { type Link, MAX_ADMISSION, SLOTS_MODULUS, SWEEP_INTERVAL } from "../base/constants.js";
+import type { Core } from "../base/wasm.js";
+import type { Vote } from "../base/error.js";
+import type { Signal } from "../base/node.js";
 
 /** The end of a wait for a slot. */
 export interface Admission {

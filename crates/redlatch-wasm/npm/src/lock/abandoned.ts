@@ -1,6 +1,6 @@
 // Finds locks whose request has ended, in runtimes where its timers end with it. Such a lock would
 // keep its memory in the module for ever.
-import { hasIsolatedRequests } from "../runtime.js";
+import { hasIsolatedRequests } from "../base/runtime.js";
 
 export interface Forgettable {
     readonly isHeld: boolean;

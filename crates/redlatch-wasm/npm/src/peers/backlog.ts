@@ -1,5 +1,5 @@
 // Notices a node that has fallen far behind, so that it collects no further commands.
-import { MAX_BACKLOG } from "../constants.js";
+import { MAX_BACKLOG } from "../base/constants.js";
 
 /** A node that is behind gets an acquire this often: its transport may have lost the others. */
 const PROBE_MS = 1000;

@@ -1,9 +1,9 @@
 // Gives the rest of a lock's work to `waitUntil`. An edge runtime cancels everything else when the
 // request ends, and the keys would then stay until they expire.
-import { onAbort } from "../abort.js";
-import { warn } from "../events.js";
-import type { Signal } from "../node.js";
-import type { LockOptions } from "../options.js";
+import { onAbort } from "../base/abort.js";
+import { warn } from "../base/events.js";
+import type { Signal } from "../base/node.js";
+import type { LockOptions } from "../base/options.js";
 
 let hasWarned = false;
 

@@ -2,11 +2,11 @@
 //
 // A proxy that shards would run a batch on the server of its first key, and another client could
 // take the other locks on the servers where they belong.
-import { BATCH, MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES } from "../constants.js";
-import { textOf } from "../core.js";
-import { ask } from "../inspect.js";
-import type { Node } from "../node.js";
-import { BATCH_TEXT } from "./script.js";
+import { BATCH, MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES } from "../base/constants.js";
+import { textOf } from "../base/wasm.js";
+import { ask } from "../quorum/inspect.js";
+import type { Node } from "../base/node.js";
+import { BATCH_TEXT } from "./batch-script.js";
 
 /** The pause after a check that has shown that the node cannot have batches. */
 const REFUSAL_MS = 3_600_000;

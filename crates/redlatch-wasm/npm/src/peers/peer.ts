@@ -1,11 +1,11 @@
 // Calls scripts in whatever way a node allows. `ScriptCall` of the core decides.
 import { addBatches } from "#batch";
-import { type Core, decode, encode, hex } from "./core.js";
-import { RELEASE, SCRIPT_FAILED, SCRIPT_MISSING, SCRIPT_RECHECK } from "./constants.js";
-import { ask } from "./inspect.js";
-import { NodeError, nodeError } from "./error.js";
-import { Backlog } from "./loop/backlog.js";
-import type { Node, Reply, Signal } from "./node.js";
+import { type Core, decode, encode, hex } from "../base/wasm.js";
+import { RELEASE, SCRIPT_FAILED, SCRIPT_MISSING, SCRIPT_RECHECK } from "../base/constants.js";
+import { ask } from "../quorum/inspect.js";
+import { NodeError, nodeError } from "../base/error.js";
+import { Backlog } from "./backlog.js";
+import type { Node, Reply, Signal } from "../base/node.js";
 
 /** A node as its client knows it. @internal */
 export interface Peer extends Node {

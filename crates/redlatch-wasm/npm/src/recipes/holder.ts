@@ -1,9 +1,9 @@
 // Reports which client holds a lock, for operators.
-import { type Client, namesOf } from "./client.js";
-import { nameKey, printable } from "./client-name.js";
-import { hex } from "./core.js";
-import { agreement, askAll, contentOf, inspectNodes } from "./inspect.js";
-import { ASK_TIMEOUT, Content } from "./constants.js";
+import { type Client, namesOf } from "../client/client.js";
+import { nameKey, printable } from "../quorum/client-name.js";
+import { hex } from "../base/wasm.js";
+import { agreement, askAll, contentOf, inspectNodes } from "../quorum/inspect.js";
+import { ASK_TIMEOUT, Content } from "../base/constants.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */
 const NAME_RETENTION_S = 2_592_000;

@@ -1,7 +1,7 @@
-import { InvalidRequestError, type LostError, traced } from "./error.js";
+import { InvalidRequestError, type LostError, traced } from "../base/error.js";
 import type { LockLoop } from "./loop.js";
-import type { LockOptions } from "./options.js";
-import { ASK_TIMEOUT } from "./constants.js";
+import type { LockOptions } from "../base/options.js";
+import { ASK_TIMEOUT } from "../base/constants.js";
 
 /** A lock that this client holds until it is released or lost. */
 export class Lock {

@@ -1,10 +1,10 @@
 // The names under which clients have announced themselves.
-import { ignore } from "./abort.js";
+import { ignore } from "../base/abort.js";
 import type { Context } from "./context.js";
-import { textOf } from "./core.js";
-import { ContendedError, quoted } from "./error.js";
+import { textOf } from "../base/wasm.js";
+import { ContendedError, quoted } from "../base/error.js";
 import { ask, contentOf, inspectNodes } from "./inspect.js";
-import { ASK_TIMEOUT, CLIENT_KEY, Content, RECORD_HOLDER, WRONG_TYPE } from "./constants.js";
+import { ASK_TIMEOUT, CLIENT_KEY, Content, RECORD_HOLDER, WRONG_TYPE } from "../base/constants.js";
 
 /** The digits at the start of a token that name its client. */
 const CLIENT_DIGITS = 16;

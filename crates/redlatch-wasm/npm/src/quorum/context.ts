@@ -1,10 +1,10 @@
-import type { TimeSource } from "./clock.js";
-import type { Link } from "./constants.js";
-import type { Core } from "./core.js";
+import type { TimeSource } from "../base/clock.js";
+import type { Link } from "../base/constants.js";
+import type { Core } from "../base/wasm.js";
 import type { Lines } from "./line.js";
 import type { Notifications } from "./notify.js";
-import type { PerInvocation, Platform } from "./runtime.js";
-import type { Peer } from "./peer.js";
+import type { PerInvocation, Platform } from "../base/runtime.js";
+import type { Peer } from "../peers/peer.js";
 import type { Window } from "./window.js";
 
 /** The state that all locks of a client share. @internal */

@@ -1,9 +1,9 @@
 // The state of one lock as the application sees it. The module decides, and `loop/` has the parts
 // that send its commands and explain its results.
-import { onAbort } from "./abort.js";
-import { type Timer, inBackground, inForeground, wakeAfter } from "./clock.js";
-import type { Context } from "./context.js";
-import { decode, encode, encodeAll, hex } from "./core.js";
+import { onAbort } from "../base/abort.js";
+import { type Timer, inBackground, inForeground, wakeAfter } from "../base/clock.js";
+import type { Context } from "../quorum/context.js";
+import { decode, encode, encodeAll, hex } from "../base/wasm.js";
 import {
     type AcquireError,
     AtRiskError,
@@ -17,15 +17,15 @@ import {
     type Vote,
     check,
     quoted,
-} from "./error.js";
-import { type EventName, publish } from "./events.js";
-import { register } from "./lists.js";
-import { forgetAbandoned, unwatchTimer, watchTimer } from "./loop/abandoned.js";
-import type { Attempts } from "./loop/attempts.js";
-import { proofOfLoss } from "./loop/check.js";
-import { KeepAlive, keepAlive } from "./loop/keepalive.js";
-import type { Round, VoteObserver } from "./loop/round.js";
-import { Sender } from "./loop/sender.js";
+} from "../base/error.js";
+import { type EventName, publish } from "../base/events.js";
+import { register } from "../quorum/lists.js";
+import { forgetAbandoned, unwatchTimer, watchTimer } from "./abandoned.js";
+import type { Attempts } from "./attempts.js";
+import { proofOfLoss } from "./check.js";
+import { KeepAlive, keepAlive } from "./lifetime.js";
+import type { Round, VoteObserver } from "./round.js";
+import { Sender } from "./sender.js";
 import {
     deadlineExceeded,
     isOutage,
@@ -33,10 +33,10 @@ import {
     noQuorum,
     voteOf,
     warnOfOtherList,
-} from "./loop/votes.js";
-import type { Signal } from "./node.js";
-import { type Settings, number } from "./options.js";
-import type { Peer } from "./peer.js";
+} from "../quorum/votes.js";
+import type { Signal } from "../base/node.js";
+import { type Settings, number } from "../base/options.js";
+import type { Peer } from "../peers/peer.js";
 import {
     ABOVE_GUARD,
     type Vote as Answer,
@@ -47,7 +47,7 @@ import {
     Op,
     RECORD_HOLDER,
     Setting,
-} from "./constants.js";
+} from "../base/constants.js";
 
 /** The options of one lock's event loop. @internal */
 export interface LoopOptions {

@@ -1,12 +1,12 @@
 // Joins the commands that are ready for one node at the same moment into one script, as the Rust
 // client does: see `wire/batch.rs` of the core. A command waits only for the pending microtasks.
-import { ACQUIRE, BATCH, MAX_LEN, MIN_LEN, REFUSALS, RELEASE } from "../constants.js";
-import { NodeError, nodeError } from "../error.js";
-import type { Lock } from "../lock.js";
-import type { Node, Reply } from "../node.js";
-import type { LockOptions } from "../options.js";
-import type { Peer } from "../peer.js";
-import { KINDS } from "./script.js";
+import { ACQUIRE, BATCH, MAX_LEN, MIN_LEN, REFUSALS, RELEASE } from "../base/constants.js";
+import { NodeError, nodeError } from "../base/error.js";
+import type { Lock } from "../lock/lock.js";
+import type { Node, Reply } from "../base/node.js";
+import type { LockOptions } from "../base/options.js";
+import type { Peer } from "./peer.js";
+import { KINDS } from "./batch-script.js";
 import { ShardCheck } from "./shards.js";
 
 /**

@@ -1,8 +1,8 @@
 // Queues a client's calls for the same lock or semaphore. Only the first ask the nodes, because
 // many concurrent attempts would keep splitting the vote.
-import { onAbort } from "./abort.js";
-import { wakeAfter } from "./clock.js";
-import type { Signal } from "./node.js";
+import { onAbort } from "../base/abort.js";
+import { wakeAfter } from "../base/clock.js";
+import type { Signal } from "../base/node.js";
 
 interface Line {
     /** How many calls ask the nodes. */
