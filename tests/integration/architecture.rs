@@ -379,3 +379,52 @@ fn the_modules_of_the_harness_and_of_the_native_driver_import_each_other_in_no_c
     let canary = "use crate::live::workload::Order;";
     assert!(upward_import("crate::live::", LIVE, Path::new("judge/keys.rs"), canary).is_some());
 }
+
+/// The folders of the npm package's sources. The entry points beside them come last.
+const NPM: &str = "base nodes peers quorum lock client recipes drop-in fake module";
+
+/// The files whose imports, also those of types, lead into a higher folder or into a circle.
+fn misplaced_files(sources: &[(&str, &str)]) -> Vec<String> {
+    let layer = |file: &str| match file.split_once('/') {
+        Some((folder, _)) => NPM.split(' ').position(|it| it == folder).expect("a known folder"),
+        None => usize::MAX,
+    };
+    let imports = |file: &str, text: &str| -> Vec<String> {
+        let folder = file.rsplit_once('/').map_or(String::new(), |(it, _)| format!("{it}/"));
+        let paths = text.split("from \".").filter_map(|it| Some(it.split_once(".js\";")?.0));
+        let resolve = |path: &str| match path.strip_prefix("./") {
+            Some(above) => format!("{above}.ts"),
+            None => format!("{folder}{}.ts", path.trim_start_matches('/')),
+        };
+        paths.map(resolve).collect()
+    };
+    let mut left: BTreeMap<_, _> =
+        sources.iter().map(|(it, text)| (*it, imports(it, text))).collect();
+    // Takes away one file after the other that imports nothing of the rest.
+    while let Some(file) = left.keys().copied().find(|file| {
+        left[file].iter().all(|used| !left.contains_key(&**used) && layer(used) <= layer(file))
+    }) {
+        left.remove(file);
+    }
+    left.into_keys().map(str::to_owned).collect()
+}
+
+#[test]
+fn the_files_of_the_npm_package_import_each_other_in_no_circle() {
+    let files = files();
+    let sources = files.iter().filter_map(|(path, text)| {
+        Some((path.to_str()?.strip_prefix("crates/redlatch-wasm/npm/src/")?, &**text))
+    });
+    // `core_deflated.js` is made by the build.
+    let mut sources: Vec<_> = sources.filter(|(file, _)| *file != "module/inlined.ts").collect();
+    assert!(sources.len() > 50, "there are files to look at");
+    assert_eq!(misplaced_files(&sources), [""; 0]);
+    for canary in [
+        ("base/new.ts", "import { Lock } from \"../lock/lock.js\";"),
+        ("lock/round.ts", "import type { Hold } from \"./hold.js\";"),
+    ] {
+        sources.push(canary);
+        assert!(misplaced_files(&sources).iter().any(|it| it == canary.0), "{canary:?}");
+        sources.pop();
+    }
+}

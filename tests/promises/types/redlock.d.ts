@@ -1,18 +1,10 @@
 import { EventEmitter } from "events";
-import type { Signal } from "./node.js";
-import { type IoredisLike } from "./nodes/clients.js";
-export type RedisClient = IoredisLike & {
-    quit(): Promise<unknown>;
-};
+import type { Signal } from "./base/node.js";
+import { type ExecutionStats, type RedisClient } from "./drop-in/statistics.js";
+export { type ExecutionStats, type RedisClient, ResourceLockedError, } from "./drop-in/statistics.js";
 type Cluster4 = {
     evalsha: unknown;
     quit(): Promise<unknown>;
-};
-export type ExecutionStats = {
-    readonly membershipSize: number;
-    readonly quorumSize: number;
-    readonly votesFor: Set<RedisClient>;
-    readonly votesAgainst: Map<RedisClient, Error>;
 };
 export type ExecutionResult = {
     attempts: ReadonlyArray<Promise<ExecutionStats>>;
@@ -27,9 +19,6 @@ export interface Settings {
 export type RedlockAbortSignal = Signal & {
     error?: Error;
 };
-export declare class ResourceLockedError extends Error {
-    readonly name = "ResourceLockedError";
-}
 export declare class ExecutionError extends Error {
     readonly name = "ExecutionError";
     readonly attempts: ReadonlyArray<Promise<ExecutionStats>>;

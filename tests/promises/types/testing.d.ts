@@ -1,5 +1,5 @@
+import type { ClientOptions } from "./base/options.js";
 import { Redlatch } from "./index.js";
-import type { ClientOptions } from "./options.js";
 export declare class FakeRedlatch extends Redlatch {
     constructor(options?: ClientOptions);
     contend(resource: string): void;

@@ -6,8 +6,6 @@ import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync,
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import { pathToFileURL } from "node:url";
-import { constantsSource } from "./constants.js";
-import { internalNames } from "./internal.js";
 
 const here = join(import.meta.dirname, "..");
 const root = join(here, "../../..");
@@ -21,6 +19,8 @@ if (!existsSync(join(here, "node_modules/esbuild"))) run("npm", "ci", "--ignore-
 run(join(root, "scripts/wasm.sh"));
 const made = join(process.env.CARGO_TARGET_DIR ?? join(root, "target"), "wasm");
 const { build } = await import("esbuild");
+const { default: ts } = await import("typescript");
+const { shortNames } = await import("./names.js");
 
 const address = readFileSync(join(root, "Cargo.toml"), "utf8").match(/^repository = "(.*)"$/m)[1];
 const manifest = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));
@@ -33,8 +33,10 @@ writeFileSync(join(here, "package.json"), `${JSON.stringify(manifest, null, 2)}\
 
 rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
-writeFileSync(join(here, "src/base/constants.ts"), constantsSource() + readFileSync(join(made, "defaults.ts"), "utf8"));
-copyFileSync(join(made, "batch.ts"), join(here, "src/peers/batch-script.ts"));
+// Bundlers inline the enums of TypeScript, but not the objects that wasm-bindgen makes of them.
+const types = readFileSync(join(made, "core.d.ts"), "utf8");
+const enums = ts.createSourceFile("core.d.ts", types, ts.ScriptTarget.Latest, true).statements.filter(ts.isEnumDeclaration);
+writeFileSync(join(here, "src/base/constants.ts"), readFileSync(join(made, "constants.ts"), "utf8") + enums.map((it) => `${it.getText()}\n`).join(""));
 await writeGlue(minifyModule());
 run(bin("tsc"), "--project", here);
 
@@ -51,6 +53,8 @@ for (let name = queue.pop(); name !== undefined; name = queue.pop()) {
 for (const name of readdirSync(dist, { recursive: true })) {
     if (name.endsWith(".d.ts") && !kept.has(name)) rmSync(join(dist, name));
 }
+
+const mangleCache = shortNames(here, [...kept].map((name) => join(dist, name)), join(here, "src/base/glue.js"));
 
 // Zopfli deflates better than Node does. It has a process of its own, because loading it changes
 // how errors are printed.
@@ -70,9 +74,9 @@ function minifyModule() {
 }
 
 /**
- * Makes src/base/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it is in one
- * function, so that nothing runs when the package is loaded, and programs that do not lock get none
- * of it.
+ * Makes src/base/glue.js of what wasm-bindgen wrote, without what is not used of it. All of it
+ * is in one function, so that nothing runs when the package is loaded, and programs that do not
+ * lock get none of it.
  */
 async function writeGlue(names) {
     // Replaces `initSync`, which rejects a module from another realm, such as Next.js passes.
@@ -86,12 +90,15 @@ async function writeGlue(names) {
     await build({
         stdin: { contents: 'import { start } from "./start.js"; started = start(compiled);', resolveDir: made },
         banner: { js: "export function load(compiled) { let started;" }, footer: { js: "return started; }" },
-        outfile, bundle: true, format: "esm", target: "es2022", minifyWhitespace: true,
-        mangleProps: new RegExp(`^(${Object.keys(names).join("|")}|__.+_.+)$`), mangleCache: names,
+        outfile, bundle: true, format: "esm", target: "es2022", minifyWhitespace: true, 
+        // Drops the objects for enums, and the hook for `using`.
+        pure: ["Object.freeze"], define: { "Symbol.dispose": "undefined" },
+        mangleProps: new RegExp(`^(${Object.keys(names).join("|")}|__.+_.+)$`),
+        // These two are members of `Core`, whose methods get letters later.
+        mangleCache: { ...names, __wbg_ptr: "$", __destroy_into_raw: "_" },
     });
     // Fails the build if wasm-bindgen has renamed the functions that `start` calls.
     (await import(pathToFileURL(outfile))).load(new WebAssembly.Module(readFileSync(join(dist, "core.wasm"))));
-    const types = readFileSync(join(made, "core.d.ts"), "utf8");
     writeFileSync(join(here, "src/base/glue.d.ts"), `${types}\nexport function load(module: WebAssembly.Module): typeof Core;\n`);
 }
 
@@ -112,7 +119,7 @@ function bundle(runtime, options) {
         // Chooses `#module` and `#batch` in src/package.json.
         conditions: [runtime],
         // The minifier of an application cannot inline constants: in a bundle they are variables.
-        mangleProps: internalNames, minifySyntax: true,
+        mangleProps: new RegExp(`^(${Object.keys(mangleCache).join("|")})$`), mangleCache, minifySyntax: true,
         ...options,
     });
 }

@@ -1,5 +1,6 @@
 /// <reference lib="esnext.disposable" preserve="true" />
-export type { Inspection, NodeSighting, Work } from "./client/client.js";
+export type { Inspection, NodeSighting } from "./client/inspection.js";
+export type { Work } from "./client/work.js";
 export type { TimeSource } from "./base/clock.js";
 export {
     AcquireError,
@@ -24,16 +25,10 @@ export { lead } from "./recipes/lead.js";
 export { type Lease, adopt, handOver } from "./recipes/lease.js";
 export type { Lock } from "./lock/lock.js";
 export type { AbortSignalLike, Node, Reply, Signal, Subscription } from "./base/node.js";
-export {
-    type BunRedisLike,
-    type GlideLike,
-    type IoredisLike,
-    type NodeRedisLike,
-    bunRedis,
-    glide,
-    ioredis,
-    nodeRedis,
-} from "./nodes/clients.js";
+export { type BunRedisLike, bunRedis } from "./nodes/bun.js";
+export { type GlideLike, glide } from "./nodes/glide.js";
+export { type IoredisLike, ioredis } from "./nodes/ioredis.js";
+export { type NodeRedisLike, nodeRedis } from "./nodes/node-redis.js";
 export type { FetchLike, HttpOptions, ResponseLike } from "./nodes/http.js";
 export { type Connection, type RespOptions, resp } from "./nodes/resp.js";
 export {

@@ -1,9 +1,9 @@
 // This import comes first, because gzip compresses worse with the wasm module in the middle of the
 // JavaScript. The package.json beside this file maps it to the loader of each runtime.
 import { loadModule } from "#module";
-import { Client } from "./client/client.js";
 import type { Node } from "./base/node.js";
 import type { ClientOptions } from "./base/options.js";
+import { Client } from "./client/client.js";
 
 export * from "./exports.js";
 

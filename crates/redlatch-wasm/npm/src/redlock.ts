@@ -1,30 +1,32 @@
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
-import { Client, type Extras, namesOf } from "./client/client.js";
-import { MAX_TTL, Op, QUEUE, Vote } from "./base/constants.js";
-import { AtRiskError, InvalidRequestError, type LostError } from "./base/error.js";
-import type { Context } from "./quorum/context.js";
-import type { LockLoop } from "./lock/loop.js";
-import type { VoteObserver, VoteRecorder } from "./lock/round.js";
 import { loadModule } from "#module";
-import type { Node, Signal } from "./base/node.js";
-import { refuseLibrary } from "./peers/list.js";
-import { type IoredisLike, commands, firstKey, hasKeyPrefix, isMock } from "./nodes/clients.js";
+import { namesOf } from "./base/arguments.js";
+import { MAX_TTL } from "./base/constants.js";
+import { AtRiskError, InvalidRequestError, type LostError } from "./base/error.js";
+import type { Signal } from "./base/node.js";
 import type { LockOptions } from "./base/options.js";
+import { Client } from "./client/client.js";
+import { keysOf, nodeOf } from "./drop-in/node.js";
+import {
+    type ExecutionStats,
+    type Kind,
+    type RedisClient,
+    Statistics,
+} from "./drop-in/statistics.js";
+import type { Extras } from "./lock/call.js";
+import type { Adopted, Hold } from "./lock/hold.js";
+import type { VoteObserver } from "./lock/round.js";
+import type { Context } from "./quorum/context.js";
 
-/** A client, or a cluster, of ioredis. */
-export type RedisClient = IoredisLike & { quit(): Promise<unknown> };
+export {
+    type ExecutionStats,
+    type RedisClient,
+    ResourceLockedError,
+} from "./drop-in/statistics.js";
 
 /** A cluster of ioredis 4, whose declarations leave `call` out. */
 type Cluster4 = { evalsha: unknown; quit(): Promise<unknown> };
-
-/** The clients' votes on one attempt. */
-export type ExecutionStats = {
-    readonly membershipSize: number;
-    readonly quorumSize: number;
-    readonly votesFor: Set<RedisClient>;
-    readonly votesAgainst: Map<RedisClient, Error>;
-};
 
 /** The attempts of an operation. Each resolves when every client has voted or timed out. */
 export type ExecutionResult = {
@@ -54,11 +56,6 @@ const defaults: Settings = {
 
 /** An `AbortSignal` that also has the error. */
 export type RedlockAbortSignal = Signal & { error?: Error };
-
-/** A client said that the resource is locked. */
-export class ResourceLockedError extends Error {
-    override readonly name = "ResourceLockedError";
-}
 
 /** An operation failed. Its `cause` is the underlying `redlatch` error. */
 export class ExecutionError extends Error {
@@ -117,13 +114,10 @@ export class Lock {
     }
 }
 
-/** The operation that an attempt belongs to. */
-type Kind = "acquire" | "extend" | "release";
-
-/** The state shared by a `Lock` and the locks that replace it when it is extended. */
-interface Hold {
-    /** The lock's event loop, which is replaced when the duration changes. */
-    loop: LockLoop;
+/** The state shared by a `Lock` and the locks that replace it when it is extended. @internal */
+interface LockState {
+    /** It is replaced when the duration changes. */
+    hold: Hold;
     duration: number;
     isReleased: boolean;
     readonly statistics: Statistics;
@@ -141,7 +135,7 @@ export default class Redlock extends EventEmitter {
     declare readonly clients: Set<RedisClient>;
     declare readonly settings: Settings;
     readonly #client: Client;
-    readonly #holds = new WeakMap<Lock, Hold>();
+    readonly #states = new WeakMap<Lock, LockState>();
 
     constructor(
         clients: Iterable<RedisClient | Cluster4>,
@@ -185,20 +179,20 @@ export default class Redlock extends EventEmitter {
 
     /** Releases a lock. It is not held any more, whatever the clients say. */
     async release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
-        const hold =
-            this.#holds.get(lock) ??
-            this.#hold(
+        const state =
+            this.#states.get(lock) ??
+            this.#stateOf(
                 await this.#client.ready(),
                 lock,
                 lock.expiration - Date.now(),
                 this.settings,
             );
-        const { loop, statistics } = hold;
+        const { hold, statistics } = state;
         lock.expiration = 0;
-        if (!hold.isReleased) statistics.begin("release");
-        hold.isReleased = true;
+        if (!state.isReleased) statistics.begin("release");
+        state.isReleased = true;
         try {
-            await loop.release();
+            await hold.release();
         } catch (error) {
             throw new ExecutionError(QUORUM_MESSAGE, statistics.attempts("release"), {
                 cause: error,
@@ -216,20 +210,20 @@ export default class Redlock extends EventEmitter {
         const merged = merge(this.settings, settings);
         const { retryCount, retryDelay, retryJitter } = merged;
         const context = await this.#client.ready();
-        const hold = this.#hold(context, existing, duration, merged);
-        hold.statistics.begin("extend");
+        const state = this.#stateOf(context, existing, duration, merged);
+        state.statistics.begin("extend");
         for (let tries = 0; ; ) {
-            // A concurrent extension may have replaced the loop. Replace it again only if its
+            // A concurrent extension may have replaced the hold. Replace it again only if its
             // duration is too short.
-            if (hold.duration < duration) this.#hold(context, existing, duration, merged);
-            const { loop } = hold;
+            if (state.duration < duration) this.#stateOf(context, existing, duration, merged);
+            const { hold } = state;
             try {
-                await loop.extend();
+                await hold.extend();
                 break;
             } catch (error) {
-                if (hold.loop !== loop) continue;
+                if (state.hold !== hold) continue;
                 if (!(error instanceof AtRiskError) || (retryCount !== -1 && tries >= retryCount)) {
-                    throw new ExecutionError(QUORUM_MESSAGE, hold.statistics.attempts("extend"), {
+                    throw new ExecutionError(QUORUM_MESSAGE, state.statistics.attempts("extend"), {
                         cause: error,
                     });
                 }
@@ -240,10 +234,10 @@ export default class Redlock extends EventEmitter {
                 retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter),
             );
             // There is no use in waiting for longer than the lock is held.
-            await new Promise((resolve) => setTimeout(resolve, Math.min(delay, loop.remaining())));
+            await new Promise((resolve) => setTimeout(resolve, Math.min(delay, hold.remaining())));
         }
         existing.expiration = 0;
-        return this.#lock(existing.resources, hold, "extend");
+        return this.#lock(existing.resources, state, "extend");
     }
 
     /**
@@ -281,7 +275,7 @@ export default class Redlock extends EventEmitter {
             );
         }
         const lock = await this.#acquire(resources, duration, settings, true);
-        const { loop, statistics } = this.#holds.get(lock) as Hold;
+        const { hold, statistics } = this.#states.get(lock) as LockState;
         const controller = new AbortController();
         const signal = controller.signal as RedlockAbortSignal;
         const lost = (error: LostError): void => {
@@ -291,17 +285,17 @@ export default class Redlock extends EventEmitter {
             });
             controller.abort(signal.error);
         };
-        void loop.lost().then(lost);
+        void new Promise<LostError>((resolve) => hold.onLost(resolve)).then(lost);
         let output: T;
         try {
             output = await routine(signal);
         } finally {
             lock.expiration = 0;
             // An unconfirmed release must not hide the routine's result.
-            await loop.release().catch(() => {});
+            await hold.release().catch(() => {});
         }
         // The routine may have kept timers from firing, or the release may have found the loss.
-        if (loop.loss) lost(loop.loss);
+        if (hold.loss) lost(hold.loss);
         if (signal.error) throw signal.error;
         return output;
     }
@@ -317,9 +311,9 @@ export default class Redlock extends EventEmitter {
         const statistics = new Statistics(this, resources.length);
         statistics.begin("acquire");
         const options = lockOptions(settings, renewed);
-        let loop: LockLoop;
+        let hold: Hold;
         try {
-            loop = await this.#client.acquireLoop(
+            hold = await this.#client.acquireHold(
                 keysOf(resources),
                 Math.min(duration, MAX_TTL),
                 options,
@@ -331,14 +325,14 @@ export default class Redlock extends EventEmitter {
                 cause: error,
             });
         }
-        return this.#lock(resources, { loop, statistics, duration, isReleased: false }, "acquire");
+        return this.#lock(resources, { hold, statistics, duration, isReleased: false }, "acquire");
     }
 
-    #lock(resources: string[], hold: Hold, kind: Kind): Lock {
-        const { loop, statistics } = hold;
-        const expiration = Math.floor(Date.now() + loop.remaining());
-        const lock = new Lock(this, resources, loop.token, statistics.attempts(kind), expiration);
-        this.#holds.set(lock, hold);
+    #lock(resources: string[], state: LockState, kind: Kind): Lock {
+        const { hold, statistics } = state;
+        const expiration = Math.floor(Date.now() + hold.remaining());
+        const lock = new Lock(this, resources, hold.token, statistics.attempts(kind), expiration);
+        this.#states.set(lock, state);
         return lock;
     }
 
@@ -346,17 +340,17 @@ export default class Redlock extends EventEmitter {
      * Returns a lock's state. Adopts the lease if the lock was created elsewhere or needs another
      * duration.
      */
-    #hold(context: Context, lock: Lock, duration: number, settings: Settings): Hold {
-        const known = this.#holds.get(lock);
+    #stateOf(context: Context, lock: Lock, duration: number, settings: Settings): LockState {
+        const known = this.#states.get(lock);
         if (known?.duration === duration) return known;
-        const remaining = known?.loop.remaining() ?? Math.max(lock.expiration - Date.now(), 0);
-        // A lock that has ended keeps its loop, which knows why it ended.
+        const remaining = known?.hold.remaining() ?? Math.max(lock.expiration - Date.now(), 0);
+        // A lock that has ended keeps its hold, which knows why it ended.
         if (remaining === 0 && known) return known;
         const statistics = known?.statistics ?? new Statistics(this, lock.resources.length);
         const ttl = Math.min(Math.max(Math.ceil(duration), ADOPTED_MIN_MS), MAX_TTL);
         const options = lockOptions(settings, false);
-        const lease = { token: lock.value, remaining, isContinued: known !== undefined };
-        const loop = this.#client.adoptLoop(
+        const lease: Adopted = { token: lock.value, remaining, isContinued: known !== undefined };
+        const hold = this.#client.adoptHold(
             context,
             keysOf(lock.resources),
             ttl,
@@ -364,10 +358,12 @@ export default class Redlock extends EventEmitter {
             lease,
             extras(lock.resources, statistics),
         );
-        known?.loop.detach();
-        const hold = Object.assign(known ?? { statistics, isReleased: false }, { loop, duration });
-        this.#holds.set(lock, hold);
-        return hold;
+        known?.hold.detach();
+        const state: LockState = known ?? { hold, duration, statistics, isReleased: false };
+        state.hold = hold;
+        state.duration = duration;
+        this.#states.set(lock, state);
+        return state;
     }
 }
 
@@ -378,94 +374,6 @@ function extras(resources: readonly string[], observer: VoteObserver): Extras {
 
 /** The minimum ttl of an adopted lock. A shorter one could leave no validity. */
 const ADOPTED_MIN_MS = 10;
-
-/** Collects the votes on one lock, as node-redlock does, and emits errors. */
-class Statistics implements VoteObserver {
-    readonly #redlock: Redlock;
-    readonly #resources: number;
-    readonly #attempts: Record<Kind, Promise<ExecutionStats>[]> = {
-        acquire: [],
-        extend: [],
-        release: [],
-    };
-
-    constructor(redlock: Redlock, resources: number) {
-        this.#redlock = redlock;
-        this.#resources = resources;
-    }
-
-    /** Starts anew: the votes that follow are on this operation. */
-    begin(kind: Kind): void {
-        this.#attempts[kind] = [];
-    }
-
-    attempts(kind: Kind): ReadonlyArray<Promise<ExecutionStats>> {
-        return this.#attempts[kind];
-    }
-
-    #rejected(): Error {
-        return new ResourceLockedError(
-            `The operation was applied to: 0 of the ${this.#resources} requested resources.`,
-        );
-    }
-
-    /** Emits an error in a microtask, so that a listener that throws cannot interrupt the lock. */
-    #tell(error: Error): void {
-        queueMicrotask(() => this.#redlock.emit("error", error));
-    }
-
-    onSent(op: Op): VoteRecorder | undefined {
-        const kind = kindOf(op);
-        if (!kind) return undefined;
-        const clients = [...this.#redlock.clients];
-        const stats: ExecutionStats = {
-            membershipSize: clients.length,
-            quorumSize: Math.floor(clients.length / 2) + 1,
-            votesFor: new Set(),
-            votesAgainst: new Map(),
-        };
-        /** The nodes that owe a vote, as bits. */
-        let silent = 0;
-        let resolve: (stats: ExecutionStats) => void;
-        this.#attempts[kind].push(new Promise((done) => (resolve = done)));
-        const against = (node: number, reason: Error): void => {
-            stats.votesAgainst.set(clients[node] as RedisClient, reason);
-            this.#tell(reason);
-        };
-        return {
-            asked: (node) => (silent |= 1 << node),
-            vote: (node, vote, error) => {
-                if (!((silent >> node) & 1)) return;
-                silent ^= 1 << node;
-                if (vote === Vote.Accepted) stats.votesFor.add(clients[node] as RedisClient);
-                else against(node, error ?? this.#rejected());
-                if (silent === 0) resolve(stats);
-            },
-            end: () => {
-                for (const node of clients.keys())
-                    if ((silent >> node) & 1)
-                        against(node, new Error("The client did not answer in time."));
-                silent = 0;
-                resolve(stats);
-            },
-        };
-    }
-}
-
-/** Maps a protocol command to its node-redlock operation. */
-function kindOf(op: Op): Kind | undefined {
-    switch (op) {
-        case Op.Acquire:
-            return "acquire";
-        case Op.Extend:
-            return "extend";
-        case Op.Release:
-            return "release";
-        case Op.Seal:
-        case Op.Wait:
-            return undefined;
-    }
-}
 
 function merge(settings: Settings, more: Partial<Settings> | undefined): Settings {
     if (!more) return settings;
@@ -495,74 +403,4 @@ function lockOptions(settings: Settings, renewed: boolean): LockOptions {
 function checkDuration(duration: number): void {
     if (Math.floor(duration) !== duration)
         throw new Error("Duration must be an integer value in milliseconds.");
-}
-
-/**
- * A prefix that puts resources in one cluster slot. The core requires that for resources that are
- * locked together, but node-redlock does so only in a cluster. The core therefore sees prefixed
- * names, and the clients receive the real ones.
- */
-const SLOT = "{redlock}\0";
-
-/** Removes the `SLOT` prefix from a resource name or from its queue key. */
-function bare(arg: string): string {
-    if (arg.startsWith(SLOT)) return arg.slice(SLOT.length);
-    if (!arg.startsWith(QUEUE + SLOT)) return arg;
-    const name = arg.slice(QUEUE.length + SLOT.length);
-    return QUEUE + (hashTag(name) === undefined ? `{${name}}` : name);
-}
-
-/** Returns the Redis Cluster hash tag of a name, if it has one. */
-function hashTag(name: string): string | undefined {
-    return /^[^{]*\{([^}]+)\}/.exec(name)?.[1];
-}
-
-/** Whether `arg` is a queue key that would collide with another resource's without `SLOT`. */
-function isShared(arg: string): boolean {
-    if (!arg.startsWith(QUEUE + SLOT)) return false;
-    const name = arg.slice(QUEUE.length + SLOT.length);
-    const tag = hashTag(name);
-    return tag === undefined ? name.includes("}") : tag.length + 2 === name.length;
-}
-
-function keysOf(resources: readonly string[]): string[] {
-    if (resources.length === 1) return [...resources];
-    const distinct = [...new Set(resources)];
-    return distinct.length > 1 ? distinct.map((name) => SLOT + name) : distinct;
-}
-
-/**
- * Removes the queue keys from a release, which takes all of them or none. A client's key prefix
- * would rename them and move them to another slot than the locks. Waiters in those queues are not
- * notified, and poll.
- */
-function unqueued(args: readonly string[]): string[] {
-    const kept = args.filter((arg) => !arg.startsWith(QUEUE));
-    const left = args.length - kept.length;
-    if (left > 0) kept[COUNT] = String(Number(kept[COUNT]) - left);
-    return kept;
-}
-
-/** The index of the key count in a script call. */
-const COUNT = 2;
-
-function nodeOf(client: RedisClient): Node {
-    if (!client.call && !isMock(client)) refuseLibrary("Redlock", client);
-    const { send, subscribe, address, timeoutHint, isOrdered } = commands(client);
-    // The integers of a mock's Lua have 32 bits, which is too few for the times in a queue.
-    const hasNoQueues = hasKeyPrefix(client) || isMock(client);
-    return {
-        address,
-        timeoutHint,
-        prefersHashes: true,
-        isOrdered,
-        ...(subscribe && !hasNoQueues && { subscribe }),
-        send(args, options) {
-            if (!hasNoQueues && !firstKey(args)?.startsWith(SLOT)) return send(args, options);
-            return send(
-                (hasNoQueues || args.some(isShared) ? unqueued(args) : args).map(bare),
-                options,
-            );
-        },
-    };
 }

@@ -1,27 +1,20 @@
 // A test double. Only the node is fake: locks, errors, timers and `using` are real.
-import type { Extras } from "./client/client.js";
-import { type TimeSource, systemTime } from "./base/clock.js";
-import { NodeError } from "./base/error.js";
-import { Redlatch } from "./index.js";
-import { READERS } from "./quorum/inspect.js";
-import type { LockLoop } from "./lock/loop.js";
-import type { Node, Reply } from "./base/node.js";
-import { nameOf } from "./recipes/once.js";
+import { sleep, systemTime } from "./base/clock.js";
+import { RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
 import type { ClientOptions, LockOptions } from "./base/options.js";
-import { DONE_MARK, RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
+import { systemPlatform } from "./base/runtime.js";
+import { MemoryNode, markOf } from "./fake/node.js";
+import { Redlatch } from "./index.js";
+import type { Extras } from "./lock/call.js";
+import type { Hold } from "./lock/hold.js";
+import { nameOf } from "./recipes/once.js";
 
 /** A client whose node is in memory, and does what your test says. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {
-    /** @internal */
-    override readonly fake = {
-        isHopeless: (names: readonly string[]): boolean =>
-            this.#node.isDown ||
-            names.some((name) => this.#node.get(this.#prefix + name) === STRANGER),
-    };
     readonly #node: MemoryNode;
     readonly #prefix: string;
     /** The locks on each resource that may still be held. */
-    readonly #locks = new Map<string, LockLoop[]>();
+    readonly #locks = new Map<string, Hold[]>();
 
     /** Takes the options of `Redlatch`. Its methods name resources without the `keyPrefix`. */
     constructor(options: ClientOptions = {}) {
@@ -29,6 +22,11 @@ export class FakeRedlatch extends Redlatch {
         super([node], { ...options, acceptOtherNodes: true });
         this.#node = node;
         this.#prefix = options.keyPrefix ?? "";
+        // The test's timers may stand still, and only the test can end an outage.
+        this.platform = {
+            ...systemPlatform,
+            sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
+        };
     }
 
     /** Another client holds the lock. Your code gets its `ContendedError` without waiting. */
@@ -77,30 +75,43 @@ export class FakeRedlatch extends Redlatch {
     }
 
     /** @internal */
-    override async acquireLoop(
+    override withDefaults<Options extends LockOptions>(
+        given: Options,
+        locks?: readonly string[],
+    ): Options {
+        const options = super.withDefaults(given);
+        return locks?.every(this.#isHopeless) ? { ...options, maxAttempts: 1 } : options;
+    }
+
+    /** @internal */
+    override async acquireHold(
         names: readonly string[],
         ttl: number,
         options: LockOptions,
         extras: Extras,
-    ): Promise<LockLoop> {
-        const lock = await super.acquireLoop(names, ttl, options, {
+    ): Promise<Hold> {
+        const lock = await super.acquireHold(names, ttl, options, {
             ...extras,
-            ...(this.fake.isHopeless(names) && { isSingleAttempt: true }),
+            ...(names.some(this.#isHopeless) && { isSingleAttempt: true }),
         });
         return this.#remember(names, lock);
     }
 
     /** @internal */
-    override adoptLoop(...args: Parameters<Redlatch["adoptLoop"]>): LockLoop {
-        return this.#remember(args[1], super.adoptLoop(...args));
+    override adoptHold(...args: Parameters<typeof Redlatch.prototype.adoptHold>): Hold {
+        return this.#remember(args[1], super.adoptHold(...args));
     }
 
-    #remember(names: readonly string[], lock: LockLoop): LockLoop {
+    /** Whether a wait for this lock could only be ended by the test. */
+    readonly #isHopeless = (name: string): boolean =>
+        this.#node.isDown || this.#node.get(this.#prefix + name) === STRANGER;
+
+    #remember(names: readonly string[], lock: Hold): Hold {
         for (const name of names) this.#locks.set(name, [...this.#holders(name), lock]);
         return lock;
     }
 
-    #holders(resource: string): LockLoop[] {
+    #holders(resource: string): Hold[] {
         return this.#locks.get(resource)?.filter((lock) => lock.remaining()) ?? [];
     }
 }
@@ -110,89 +121,3 @@ const STRANGER = /* @__PURE__ */ "1".repeat(TOKEN_DIGITS);
 
 /** Longer than any test, in ms. */
 const JOB_TTL = 1e12;
-
-function markOf(token: string): string {
-    return token.slice(0, -DONE_MARK.length) + DONE_MARK;
-}
-
-/** Answers as the scripts do, without queues and restart guard. */
-class MemoryNode implements Node {
-    readonly name = "fake";
-    readonly keys = new Map<string, { value: string; until: number }>();
-    isDown = false;
-    #fence = 0;
-    /** For each key, until when its readers hold it. */
-    readonly #readers = new Map<string, Map<string, number>>();
-
-    constructor(readonly clock: TimeSource) {}
-
-    get(key: string): string | null {
-        const entry = this.keys.get(key);
-        return entry && this.clock.date() <= entry.until ? entry.value : null;
-    }
-
-    set(key: string, value: string, ttl: number): void {
-        this.keys.set(key, { value, until: this.clock.date() + ttl });
-    }
-
-    async send([command, first = "", second = "", ...rest]: string[]): Promise<Reply> {
-        if (this.isDown) throw new NodeError("the test makes this node fail");
-        if (command === "EVAL") {
-            const names = rest
-                .splice(0, Number(second))
-                .filter((key) => !key.startsWith("redlatch:"));
-            if (/^(acquire|seal|extend|release)$/.test(rest[0] ?? ""))
-                return this.#shared(names[0] ?? "", rest);
-            return this.#script(first, names, rest);
-        }
-        const before = this.get(first);
-        if (command === "MGET") return [first, second, ...rest].map((key) => this.get(key));
-        if (command === "GET" || (rest.includes("XX") && before === null)) return before;
-        if (rest[0] === "NX")
-            return before ? null : (this.set(first, second, Number(rest[2])), "OK");
-        this.set(first, second, rest[0] === "EX" ? Number(rest[1]) * 1000 : this.#left(first));
-        return rest.includes("GET") ? before : "OK";
-    }
-
-    #script(script: string, names: string[], [token = "", ttl, _count, proposal]: string[]): Reply {
-        const taken = names.find((name) => this.get(name) !== null);
-        const left = taken === undefined ? 0 : this.#left(taken);
-        const pttl = left === Infinity ? -1 : left;
-        const isInspection = ttl === undefined;
-        if (isInspection) return [this.get(taken ?? ""), pttl, this.#fence];
-        if (script.includes("'KEEPTTL'")) {
-            const matches = taken !== undefined && pttl >= 0 && this.get(taken)?.match(ttl);
-            if (matches) this.set(taken, token, left);
-            return [matches ? 1 : 0];
-        }
-        const own = names.filter((name) => this.get(name) === token);
-        if (script.includes("'DEL'")) {
-            for (const name of own) this.keys.delete(name);
-            return [Number(own.length > 0)];
-        }
-        const isAcquire = proposal !== undefined;
-        if (isAcquire && taken !== undefined) return [0, pttl, this.#fence, this.clock.date()];
-        if (!isAcquire && own.length < names.length) return [0];
-        for (const name of names) {
-            if (script.includes(DONE_MARK)) this.set(name, markOf(token), Number(ttl));
-            else this.set(name, token, Math.max(Number(ttl), this.#left(name)));
-        }
-        return isAcquire ? [1, (this.#fence = Math.max(this.#fence + 1, Number(proposal)))] : [1];
-    }
-
-    #shared(name: string, [op, token = "", ttl]: string[]): Reply {
-        const [held, now] = [this.get(name), this.clock.date()];
-        if (held !== null && held !== READERS) return op === "acquire" ? [0, -1, 0, now] : [0];
-        const readers = (held && this.#readers.get(name)) || new Map<string, number>();
-        if (op !== "acquire" && (readers.get(token) ?? 0) < now) return [0];
-        if (op === "release") readers.delete(token);
-        else readers.set(token, Math.max(now + Number(ttl), readers.get(token) ?? 0));
-        this.#readers.set(name, readers);
-        this.set(name, READERS, Math.max(0, ...readers.values()) - now);
-        return op === "acquire" ? [1, (this.#fence ||= 1)] : [1];
-    }
-
-    #left(key: string): number {
-        return (this.keys.get(key)?.until ?? 0) - this.clock.date();
-    }
-}

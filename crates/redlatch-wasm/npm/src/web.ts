@@ -1,6 +1,6 @@
-import { Client } from "./client/client.js";
 import type { Node } from "./base/node.js";
 import type { ClientOptions } from "./base/options.js";
+import { Client } from "./client/client.js";
 
 export * from "./exports.js";
 

@@ -189,6 +189,19 @@ test("the test double runs jobs and semaphores, and its locks expire by fake tim
     assert.ok((await permits.acquire(1000)).fence > first.fence);
 });
 
+test("with frozen timers, the test double claims a job, and ends the calls that would wait", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+    const warning = t.mock.method(process, "emitWarning", () => {});
+    const [redlatch, wait] = [new FakeRedlatch(), { wait: 60_000 }];
+    // Only the lock of a winner outlasts its `keep`, by the time of its claim.
+    assert.equal(await once(redlatch, "job", 1, DAY, async () => (await redlatch.inspect("job@1")).remaining), DAY + 5000);
+    redlatch.contend("permits#1");
+    await assert.rejects(new Semaphore(redlatch, "permits", 1).acquire(DAY, wait), ContendedError);
+    assert.equal(await once(redlatch, "job", 2, DAY, () => (redlatch.fail(), "ran")), "ran");
+    assert.match(warning.mock.calls.at(-1).arguments[0], /too few nodes have confirmed/);
+    for (const options of [{}, wait]) await assert.rejects(once(redlatch, "job", 3, DAY, options, assert.fail), { name: "NoQuorumError" });
+});
+
 for (const options of [{}, { keyPrefix: "lock:", restartGuard: DAY, recoverAfter: 30_000 }, { keyPrefix: "lock:", plain: true }]) {
     test(`the test double obeys its test with the options ${JSON.stringify(options)}`, async () => {
         const redlatch = new FakeRedlatch(options);

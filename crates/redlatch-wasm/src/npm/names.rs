@@ -1,27 +1,12 @@
-//! Constants and enums shared by Rust and TypeScript. The build generates those of TypeScript.
+//! Enums that the module shares with TypeScript, for which wasm-bindgen declares them.
 
 use redlatch_core::{Op as Command, Response, Waiting};
-
-/// Ends each string of a list. UTF-8 never has this byte.
-pub(super) const END_OF_TEXT: u8 = 255;
-
-/// A majority of the nodes has no key.
-pub(super) const FREE: i32 = -1;
-/// No majority agrees on the state of a lock.
-pub(super) const UNDECIDED: i32 = -2;
-
-/// No other way to call the script would avoid the node's error.
-pub(super) const SCRIPT_FAILED: i32 = -1;
-/// The node lacks the script, and the user may not send it.
-pub(super) const SCRIPT_MISSING: i32 = -2;
-
-/// More than the slots of any window.
-pub(super) const SLOTS_MODULUS: u32 = 1_024;
+use wasm_bindgen::prelude::*;
 
 /// Something that happens to a lock.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Input {
+pub enum Input {
     /// Its timer has fired.
     Wake,
     /// The subscriptions have changed. The number is a bit mask of the subscribed nodes.
@@ -41,9 +26,9 @@ pub(super) enum Input {
 }
 
 /// The kind of a command.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Op {
+pub enum Op {
     /// Put the token into the key, if it is free.
     Acquire,
     /// Raise the fencing token.
@@ -73,9 +58,9 @@ impl Op {
 }
 
 /// One node's response, as [`Response`].
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Vote {
+pub enum Answer {
     /// It has not answered yet.
     Pending,
     /// The node accepted the command.
@@ -90,7 +75,7 @@ pub(super) enum Vote {
     Overdue,
 }
 
-impl Vote {
+impl Answer {
     pub(super) const fn of<E>(response: &Response<E>) -> Self {
         match response {
             Response::Accepted => Self::Accepted,
@@ -104,9 +89,11 @@ impl Vote {
 }
 
 /// The kind of an event.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EventKind {
+pub enum EventKind {
+    /// The lock is held. Its fence and token were passed before.
+    Granted,
     /// An attempt failed because another client has the lock. The next one follows.
     Contended,
     /// An attempt failed for another reason. The next one follows.
@@ -145,9 +132,9 @@ pub(super) enum EventKind {
 
 /// The next step of `once`, as [`Step`](redlatch_core::recipes::once::Step), or of a search for a
 /// permit. That is blocked if all permits are taken.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StepKind {
+pub enum StepKind {
     Attempt,
     Inspect,
     Done,
@@ -157,9 +144,9 @@ pub(super) enum StepKind {
 }
 
 /// Whether enough nodes have answered to decide the job's state.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub enum Progress {
     /// More answers are needed.
     Open,
     /// The answers suffice for the next step, but others could still show that the job is done.
@@ -169,9 +156,9 @@ pub(super) enum Progress {
 }
 
 /// The first number of an answer, which says what the others are.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub enum Shape {
     /// A null.
     Nil,
     /// One integer.

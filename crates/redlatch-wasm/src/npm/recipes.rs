@@ -3,7 +3,6 @@
 //! A key is passed as its value and the time for which it lives: negative if there is no key, and
 //! infinite if it never expires.
 
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use redlatch_core::inspection::Sighting;
@@ -16,17 +15,10 @@ use redlatch_core::wire::KeyState;
 use redlatch_core::{NodeId, Token};
 use wasm_bindgen::prelude::*;
 
-use super::millis::{duration, millis};
+use super::host::{Client, Core};
+use super::imports::{Output, Steps};
 use super::names::{Progress, StepKind};
-use super::{Client, Core, Loop, bit, link_of, or_negative, texts};
-
-#[wasm_bindgen]
-extern "C" {
-    /// Receives the next round of a mark.
-    pub type MarkListener;
-    #[wasm_bindgen(method)]
-    fn round(this: &MarkListener, after: f64, ttl: f64);
-}
+use super::values::{bit, duration, link_of, millis, or_negative, texts, write};
 
 #[wasm_bindgen]
 impl Core {
@@ -45,19 +37,25 @@ impl Core {
         or_negative(Candidacy { denials }.handle_failure(failure_of(failure)))
     }
 
-    /// As [`once::lock_ttl`], with 0 for an unset time. Passes any error message to `arg`.
-    pub fn job_ttl(&self, this: &Loop, keep: f64, recover_after: f64, restart_guard: f64) -> f64 {
+    /// As [`once::lock_ttl`], with 0 for an unset time. Writes any error message to `output`.
+    pub fn job_ttl(
+        &self,
+        output: &Output,
+        keep: f64,
+        recover_after: f64,
+        restart_guard: f64,
+    ) -> f64 {
         let optional = |ms: f64| (ms > 0.0).then(|| duration(ms));
         let ttl = once::lock_ttl(duration(keep), optional(recover_after), optional(restart_guard));
-        or_negative(ttl.map_err(|reason| this.arg(reason.as_bytes(), true)).ok())
+        or_negative(ttl.map_err(|reason| write(output, &[reason.as_bytes()])).ok())
     }
 
-    /// As [`Marking::next`]. Returns a `MarkEnd`, or passes the next round on and returns -1.
+    /// As [`Marking::next`]. Passes on a `MarkEnd`, or else -1 and the pause and ttl of a round.
     /// JavaScript keeps the state, so that nothing stays here when its request is cancelled.
     #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
     pub fn mark_step(
         &self,
-        this: &MarkListener,
+        steps: &Steps,
         keep: f64,
         validity: f64,
         is_http: bool,
@@ -66,7 +64,7 @@ impl Core {
         rejected: u32,
         elapsed: f64,
         is_awaited: bool,
-    ) -> i32 {
+    ) {
         let mut marking = Marking {
             rounds,
             stored: self.0.nodes(stored),
@@ -74,11 +72,8 @@ impl Core {
             ..Marking::new(self.0.quorum, duration(keep), duration(validity), is_http)
         };
         match marking.next(duration(elapsed), is_awaited) {
-            Ok(round) => {
-                this.round(millis(round.after), round.ttl_ms as f64);
-                -1
-            }
-            Err(end) => end as i32,
+            Ok(round) => steps.step(-1, millis(round.after), round.ttl_ms as f64, 0.0, 0.0),
+            Err(end) => steps.step(end as i32, 0.0, 0.0, 0.0, 0.0),
         }
     }
 
@@ -114,20 +109,20 @@ impl Core {
         search.handle_keys(node, &texts(values))
     }
 
-    /// Returns [`Search::next`] as a [`StepKind`], a pause, and the number of a permit or the nodes
-    /// of a read as bits. The queues follow.
-    pub fn search_step(&self, elapsed: f64) -> Vec<f64> {
-        let Some(search) = &mut *self.0.search.borrow_mut() else { return Vec::new() };
+    /// Passes on [`Search::next`] as a [`StepKind`], a pause, and the number of a permit or the
+    /// nodes of a read as bits. The queues follow.
+    pub fn search_step(&self, steps: &Steps, elapsed: f64) {
+        let Some(search) = &mut *self.0.search.borrow_mut() else { return };
         let (kind, after, target) = match search.next(duration(elapsed)) {
-            semaphore::Step::Try(permit) => (StepKind::Attempt, 0.0, permit as u32),
+            semaphore::Step::Try(permit) => (StepKind::Attempt, Duration::ZERO, permit as u32),
             semaphore::Step::Read { after, nodes } => {
-                (StepKind::Inspect, millis(after), nodes.iter().map(bit).sum())
+                (StepKind::Inspect, after, nodes.iter().map(bit).sum())
             }
-            semaphore::Step::Full => (StepKind::Blocked, 0.0, 0),
-            semaphore::Step::Fail => (StepKind::Fail, 0.0, 0),
+            semaphore::Step::Full => (StepKind::Blocked, Duration::ZERO, 0),
+            semaphore::Step::Fail => (StepKind::Fail, Duration::ZERO, 0),
         };
         let [one, other] = search.queues.map(|it| it as f64);
-        [f64::from(kind as u32), after, target.into(), one, other].into()
+        steps.step(kind as i32, millis(after), target.into(), one, other);
     }
 
     /// Begins the one [`Contest`] of this object, for a call that has taken `elapsed` so far. A
@@ -159,21 +154,22 @@ impl Core {
         }) as u32
     }
 
-    /// Reports [`Contest::next`] as an event with a [`StepKind`] and the pause before it. Returns
-    /// the requests that were spent before an attempt, the nodes of a look as bits, or the
-    /// obstacle.
-    pub fn contest_step(&self, this: &Loop, random: u8) -> u32 {
-        let Some(contest) = &mut *self.0.contest.borrow_mut() else { return 0 };
-        let (kind, after, detail) = match contest.next(self.0.now(), random) {
-            Step::Attempt { after } => (StepKind::Attempt, after, contest.spent_requests()),
-            Step::Look { after, nodes } => (StepKind::Inspect, after, nodes.iter().map(bit).sum()),
-            Step::Done => (StepKind::Done, Duration::ZERO, 0),
-            Step::Running => (StepKind::Running, Duration::ZERO, 0),
-            Step::Blocked(obstacle) => (StepKind::Blocked, Duration::ZERO, obstacle as u32),
-            Step::Fail => (StepKind::Fail, Duration::ZERO, 0),
+    /// Passes on [`Contest::next`] as a [`StepKind`], the pause before it, the nodes of a look
+    /// as bits, the obstacle, and the requests that were spent.
+    pub fn contest_step(&self, steps: &Steps, random: u8) {
+        let Some(contest) = &mut *self.0.contest.borrow_mut() else { return };
+        let (kind, after, nodes, obstacle) = match contest.next(self.0.now(), random) {
+            Step::Attempt { after } => (StepKind::Attempt, after, 0, 0),
+            Step::Look { after, nodes } => {
+                (StepKind::Inspect, after, nodes.iter().map(bit).sum(), 0)
+            }
+            Step::Done => (StepKind::Done, Duration::ZERO, 0, 0),
+            Step::Running => (StepKind::Running, Duration::ZERO, 0, 0),
+            Step::Blocked(obstacle) => (StepKind::Blocked, Duration::ZERO, 0, obstacle as u32),
+            Step::Fail => (StepKind::Fail, Duration::ZERO, 0, 0),
         };
-        this.event(kind as u32, millis(after));
-        detail
+        let spent = contest.spent_requests();
+        steps.step(kind as i32, millis(after), nodes.into(), obstacle.into(), spent.into());
     }
 }
 

@@ -7,16 +7,17 @@ use redlatch_core::recipes::once;
 use redlatch_core::settings::{self, Refusal, WAIT};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
+use wasm_bindgen::prelude::*;
 
-use super::millis::duration;
 use super::problem::{Invalid, Problem};
+use super::values::duration;
 use crate::requests;
 
 /// The place of each option in the list. All times are in ms. `NaN` stands for the default, which
 /// is that of the native driver.
-#[repr(u32)]
+#[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Setting {
+pub enum Setting {
     /// How long a node is asked to keep a key.
     Ttl,
     /// How much of the ttl is reserved for clocks, in parts per million.

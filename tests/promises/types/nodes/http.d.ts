@@ -1,4 +1,4 @@
-import type { Signal } from "../node.js";
+import type { Signal } from "../base/node.js";
 export interface ResponseLike {
     readonly status: number;
     readonly body?: unknown;

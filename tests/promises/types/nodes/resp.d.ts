@@ -1,4 +1,4 @@
-import type { Node } from "../node.js";
+import type { Node } from "../base/node.js";
 export interface Connection {
     readonly readable: {
         getReader(): {

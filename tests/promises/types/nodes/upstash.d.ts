@@ -1,4 +1,4 @@
-import type { Node } from "../node.js";
+import type { Node } from "../base/node.js";
 import { type HttpOptions } from "./http.js";
 export interface UpstashOptions extends HttpOptions {
     readonly token: string | undefined;

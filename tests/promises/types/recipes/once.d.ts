@@ -1,5 +1,6 @@
-import { Client, type Work } from "../client.js";
-import { type JobOptions } from "../options.js";
+import type { JobOptions } from "../base/options.js";
+import { Client } from "../client/client.js";
+import { type Work } from "../client/work.js";
 export type Outcome<T> = {
     readonly state: "ran";
     readonly output: T;

@@ -1,4 +1,4 @@
-import { type Client } from "../client.js";
+import type { Client } from "../client/client.js";
 export declare function revoke(redlatch: Client, resources: string | readonly string[], options?: {
     now?: boolean;
     foreign?: boolean;

@@ -1,6 +1,7 @@
-import { type Client, type Work } from "../client.js";
-import type { Lock } from "../lock.js";
-import { type LockOptions } from "../options.js";
+import type { LockOptions } from "../base/options.js";
+import type { Client } from "../client/client.js";
+import { type Work } from "../client/work.js";
+import type { Lock } from "../lock/lock.js";
 export declare class Semaphore {
     constructor(redlatch: Client, name: string, permits: number);
     acquire(ttl: number, given?: LockOptions): Promise<Lock>;

@@ -1,7 +1,12 @@
 import type { Signal } from "./node.js";
 
-/** The callbacks that wait for each signal. */
-const waiting = new WeakMap<Signal, { readonly callbacks: Set<() => void>; stop(): void }>();
+/** The callbacks that wait for a signal. @internal */
+interface Waiting {
+    readonly callbacks: Set<() => void>;
+    stop(): void;
+}
+
+const waiting = new WeakMap<Signal, Waiting>();
 
 /**
  * Calls back when the signal aborts, until the result is called. A signal gets one listener,

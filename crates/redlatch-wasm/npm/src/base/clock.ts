@@ -23,17 +23,12 @@ export function wakeAfter(ms: number, wake: () => void): Timer {
     return setTimeout(wake, Math.min(Math.max(ms, 0), TIMEOUT_MAX_MS));
 }
 
-/** Waits, but keeps no process alive. @internal */
-export function sleep(ms: number): Promise<void> {
-    return new Promise((resolve) => inBackground(wakeAfter(ms, resolve)));
+/** Waits. That keeps the process alive only if it `isAwaited`. @internal */
+export function sleep(ms: number, isAwaited = false): Promise<void> {
+    return new Promise((resolve) => keepProcess(wakeAfter(ms, resolve), isAwaited));
 }
 
-/** Stops the timer from keeping the process alive, if the runtime supports that. @internal */
-export function inBackground(timer: Timer): void {
-    (timer as { unref?: () => void }).unref?.();
-}
-
-/** The timer keeps its process alive again. @internal */
-export function inForeground(timer: Timer): void {
-    (timer as { ref?: () => void }).ref?.();
+/** Sets whether the timer keeps the process alive, if the runtime supports that. @internal */
+export function keepProcess(timer: Timer | undefined, isKept: boolean): void {
+    (timer as { ref?(): void; unref?(): void } | undefined)?.[isKept ? "ref" : "unref"]?.();
 }

@@ -1,4 +1,4 @@
-import { Problem, QUARANTINE_TEXT } from "./constants.js";
+import { QUARANTINE_TEXT } from "./constants.js";
 
 /** One node's response. */
 export interface Vote {
@@ -184,16 +184,6 @@ export class NodeError extends Error {
     }
 }
 
-/** @internal */
-export function overdue(hint?: string): NodeError {
-    return new NodeError(`no answer in time${hint ? `; ${hint}` : ""}`, "ETIMEDOUT");
-}
-
-/** @internal */
-export function unexpected(): NodeError {
-    return new NodeError("unexpected answer");
-}
-
 /**
  * Waits for `work`, and gives its error the caller's stack trace. The original trace shows only a
  * timer or a socket.
@@ -213,92 +203,9 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
     }
 }
 
-/** The message for each problem. `check` uses its `reason` for problems that are not listed. */
-const problems: { readonly [problem: number]: string } = {
-    [Problem.Ttl]: "the ttl must be 1 ms to 100 years, in whole ms",
-    [Problem.Drift]: "`drift` must be at most 0.5",
-    [Problem.TtlTooShort]:
-        "the ttl is too short: nothing of it is left after the clock drift and `minValidity`",
-    [Problem.Clock]: "the clock of this machine is wrong, so that no fence can be proposed",
-    [Problem.Token]: "a lock's value must have 40 hexadecimal digits",
-    [Problem.PlainKeys]: "a client with `plain` locks one resource at a time",
-    [Problem.Shared]:
-        "a shared lock needs a client without `plain` and one resource, whose name has braces only around a part of it",
-    [Problem.Resources]:
-        "a lock takes 1 to 8 resources; lock one name that stands for all of them, or several groups in sorted order",
-    [Problem.NameLength]: "must have 1 to 1024 bytes",
-    [Problem.NameReserved]: "must not begin with `redlatch:`, as the library's own keys do",
-    [Problem.NameTwice]: "is named twice",
-    [Problem.Slot]:
-        "is in another slot of a Redis Cluster than the first; give both one hash tag, as in {order:7}:stock and {order:7}:invoice",
-    [Problem.FenceSlot]:
-        "has a closing brace but no hash tag: give it one, as in {order:7}:stock, take the brace out, or ask for no fence",
-};
-
-/** Throws an error for the problem that the module found, if there is one. @internal */
-export function check(found: number, reason = "this cannot be locked"): void {
-    if (found === Problem.None) return;
-    const index = Math.floor(found / Problem.Count);
-    const text = problems[found % Problem.Count] ?? reason;
-    throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);
-}
-
 /** The names of resources, for a message. @internal */
 export function quoted(names: readonly string[]): string {
     return `\`${names.join("`, `")}\``;
-}
-
-/** The maximum length of an error text. Proxies may return whole web pages. */
-const MAX_TEXT = 200;
-
-/** Converts any value that a transport threw into an error that is safe to show. @internal */
-export function nodeError(error: unknown, secrets: readonly string[] = []): NodeError {
-    if (error instanceof NodeError) return error;
-    const { message, code, cause } = (error ?? {}) as {
-        message?: unknown;
-        code?: unknown;
-        cause?: unknown;
-    };
-    const inner = (cause ?? {}) as { message?: unknown; code?: unknown };
-    let text = typeof message === "string" && message ? message : String(error);
-    if (typeof inner.message === "string" && inner.message) text += ` (${inner.message})`;
-    // Errors of other libraries can have any code.
-    const known = [code, inner.code].find(
-        (code) =>
-            typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
-    ) as string | undefined;
-    const shown = redact(text, secrets);
-    return new NodeError(shown, known ?? codeOf(shown));
-}
-
-/**
- * Makes an error of the text that a node answered. Its first word is the code, if it looks like
- * one. @internal
- */
-export function answeredError(text: string, secrets: readonly string[]): NodeError {
-    const message = redact(text, secrets);
-    return new NodeError(message, codeOf(message));
-}
-
-/** The code that the error of a node begins with. @internal */
-export function codeOf(text: string): string | undefined {
-    return /^[A-Z][A-Z0-9_]{0,31}(?= |$)/.exec(text)?.[0];
-}
-
-/**
- * Removes secrets and hexadecimal lock tokens from an error text. Servers repeat the arguments of
- * rejected commands, and clients attach the whole command.
- */
-function redact(text: string, secrets: readonly string[]): string {
-    for (const secret of secrets) {
-        if (secret) text = text.replaceAll(secret, "…");
-    }
-    text = text.split(/, with args beginning with|command was:/)[0] ?? "";
-    text = text
-        .replace(/[0-9a-f]{32,}/gi, "…")
-        .replace(/[\s\p{Cc}]+/gu, " ")
-        .trim();
-    return text.length > MAX_TEXT ? `${text.slice(0, MAX_TEXT)}…` : text;
 }
 
 function voteText({ node, vote, remaining, error }: Vote): string {

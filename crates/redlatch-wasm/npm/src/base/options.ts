@@ -1,6 +1,4 @@
-import { encode } from "./wasm.js";
-import { MAX_HOLD, Setting } from "./constants.js";
-import { InvalidRequestError } from "./error.js";
+import { checkOptions } from "./arguments.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
 
@@ -106,18 +104,8 @@ export interface JobOptions extends LockOptions {
     readonly recoverAfter?: number;
 }
 
-/** The numeric lock options, each with its index in the settings and its valid range. */
-const numbers = {
-    wait: [Setting.Wait, 0],
-    maxAttempts: [Setting.MaxAttempts, 1, 2 ** 32 - 1],
-    nodeTimeout: [Setting.NodeTimeout, 1],
-    minValidity: [Setting.MinValidity, 0],
-    renewUpTo: [Setting.MaxHold, 1, Infinity],
-} as const satisfies Partial<
-    Record<keyof LockOptions, readonly [setting: Setting, min: number, max?: number]>
->;
-
-const LOCK_OPTIONS: readonly (keyof LockOptions)[] = [
+/** @internal */
+export const LOCK_OPTIONS: readonly (keyof LockOptions)[] = [
     "wait",
     "maxAttempts",
     "nodeTimeout",
@@ -147,99 +135,4 @@ export function defaultsOf(options: ClientOptions): [name: string, value: unknow
     const ofLocks: string[] = LOCK_OPTIONS.filter((name) => name !== "shared" && name !== "signal");
     checkOptions(options, [...CLIENT_OPTIONS, ...ofLocks]);
     return Object.entries(options).filter(([name]) => ofLocks.includes(name));
-}
-
-/** @internal */
-export function checkOptions(options: object, known: readonly string[]): void {
-    const odd = Object.keys(options).find((key) => !known.includes(key));
-    if (odd !== undefined)
-        throw new InvalidRequestError(
-            `there is no option \`${odd}\`; there are ${known.join(", ")}`,
-        );
-}
-
-/** The internal parameters of an acquire, in addition to the user's options. @internal */
-export interface Request {
-    readonly isSingleAttempt?: boolean;
-    /** That attempt is not repeated after a split vote. */
-    readonly isOnlyAttempt?: boolean;
-    readonly isRenewed?: boolean;
-    /** The lock is taken as a claim to a run. */
-    readonly isClaim?: boolean;
-    /** It is the lock of a run whose ttl is its `keep`. */
-    readonly isWinner?: boolean;
-    /** The lock is held already, and is only extended or released. */
-    readonly isAdopted?: boolean;
-    /** How many HTTP requests the call makes besides those of the lock. */
-    readonly otherRequests?: number;
-}
-
-/** Indexed by `Setting`. The module reads a hole as NaN, which stands for the default. @internal */
-export type Settings = number[];
-
-/** @internal */
-export function settingsOf(
-    ttl: number,
-    isHttp: boolean,
-    request: Request,
-    client: ClientOptions,
-    lock: LockOptions,
-): Settings {
-    const { otherRequests = 0, isSingleAttempt, isRenewed, isClaim, isWinner, isAdopted } = request;
-    checkOptions(lock, LOCK_OPTIONS);
-    if (lock.releaseInBackground && !lock.waitUntil)
-        throw new InvalidRequestError("`releaseInBackground` needs `waitUntil`");
-    const settings: Settings = [];
-    settings[Setting.Ttl] = number("the ttl", ttl, 1);
-    if (isRenewed) settings[Setting.MaxHold] = MAX_HOLD;
-    for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
-        const value = lock[key];
-        if (value === undefined) continue;
-        const [setting, min, max] = numbers[key];
-        settings[setting] = number(key, value, min, max);
-    }
-    const { retryDelay, drift } = lock;
-    if (retryDelay !== undefined) {
-        settings[Setting.MinDelay] = number("retryDelay[0]", retryDelay[0]);
-        settings[Setting.MaxDelay] = number("retryDelay[1]", retryDelay[1]);
-    }
-    if (drift !== undefined)
-        settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
-    if (lock.shared === true) settings[Setting.IsShared] = 1;
-    if (isHttp) settings[Setting.IsHttp] = otherRequests;
-    if (client.plain) settings[Setting.IsPlain] = 1;
-    if (isClaim) settings[Setting.IsClaim] = 1;
-    if (request.isOnlyAttempt) settings[Setting.IsOnlyAttempt] = 1;
-    if (isWinner) settings[Setting.IsWinner] = 1;
-    // The guard concerns only acquires.
-    if (client.restartGuard !== undefined && !isAdopted)
-        settings[Setting.RestartGuard] = number("restartGuard", client.restartGuard);
-    if (client.fenceRetention !== undefined)
-        settings[Setting.FenceRetention] = number("fenceRetention", client.fenceRetention);
-    if (client.keyPrefix) settings[Setting.KeyPrefix] = encode(client.keyPrefix).length;
-    if (isSingleAttempt) settings[Setting.Wait] = 0;
-    return settings;
-}
-
-/** @internal */
-export function number(
-    what: string,
-    value: number,
-    min = 0,
-    max = Number.MAX_SAFE_INTEGER,
-): number {
-    if (typeof value !== "number" || !(value >= min) || value > max) {
-        const range =
-            typeof value === "number" && value > max
-                ? `from ${min} to ${max}`
-                : `of at least ${min}`;
-        throw new InvalidRequestError(`${what} must be a number ${range}, and is ${shown(value)}`);
-    }
-    return value;
-}
-
-/** Formats an invalid argument for an error message. @internal */
-export function shown(value: unknown): string {
-    if (typeof value === "string") return `the text ${JSON.stringify(value)}`;
-    return typeof value === "bigint" ? `the BigInt ${value}n` : String(value);
 }

@@ -1,10 +1,12 @@
 // Runtimes in which the requests to a worker share memory, but nothing else.
-import { type Timer, wakeAfter } from "./clock.js";
+import { type Timer, sleep, wakeAfter } from "./clock.js";
 import { MAX_INVOCATIONS } from "./constants.js";
 
-/** The services that a free lock needs, and that a Worker forbids at global scope. @internal */
+/** The services of the runtime that a Worker forbids at global scope. @internal */
 export interface Platform {
     wakeAfter(ms: number, wake: () => void): Timer;
+    /** Unless it `isAwaited`, the pause keeps no process alive. */
+    sleep(ms: number, isAwaited: boolean): Promise<void>;
     random(length: number): Uint8Array;
     newController(): AbortController;
 }
@@ -12,6 +14,7 @@ export interface Platform {
 /** @internal */
 export const systemPlatform: Platform = {
     wakeAfter,
+    sleep,
     random: (length) => crypto.getRandomValues(new Uint8Array(length)),
     newController: () => new AbortController(),
 };
@@ -35,15 +38,26 @@ export async function endOfTurn(): Promise<void> {
     for (let count = 0; count < TURN_MICROTASKS; count += 1) await undefined;
 }
 
+/** @internal */
+interface Queue {
+    readonly isIdle: boolean;
+}
+
+/** @internal */
+interface Invocation<T> {
+    readonly queue: T;
+    isCurrent(): boolean;
+}
+
 /**
  * Keeps a separate queue for each invocation, because an invocation that ends would leave a shared
  * queue stuck. Runtimes that do not isolate requests have a single queue. @internal
  */
-export class PerInvocation<T extends { readonly isIdle: boolean }> {
+export class PerInvocation<T extends Queue> {
     readonly #create: () => T;
     #only: T | undefined;
     /** The one that was used last comes first. */
-    #entries: { readonly value: T; isCurrent(): boolean }[] = [];
+    #entries: Invocation<T>[] = [];
 
     constructor(create: () => T) {
         this.#create = create;
@@ -51,13 +65,13 @@ export class PerInvocation<T extends { readonly isIdle: boolean }> {
 
     get current(): T {
         if (this.#only || !hasIsolatedRequests()) return (this.#only ??= this.#create());
-        const busy = this.#entries.filter(({ value }) => !value.isIdle);
-        const entry = busy.find(({ isCurrent }) => isCurrent()) ?? {
-            value: this.#create(),
+        const busy = this.#entries.filter(({ queue }) => !queue.isIdle);
+        const entry: Invocation<T> = busy.find(({ isCurrent }) => isCurrent()) ?? {
+            queue: this.#create(),
             isCurrent: markInvocation(),
         };
         this.#entries = [...new Set([entry, ...busy])].slice(0, MAX_INVOCATIONS);
-        return entry.value;
+        return entry.queue;
     }
 }
 

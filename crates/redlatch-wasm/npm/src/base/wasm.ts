@@ -1,5 +1,5 @@
-import { END_OF_TEXT } from "./constants.js";
 import { type Core, load } from "./glue.js";
+import { decode } from "./text.js";
 
 export type { Core } from "./glue.js";
 
@@ -10,44 +10,18 @@ export function createCore(...args: ConstructorParameters<typeof Core>): Core {
     return new (Loaded as typeof Core)(...args);
 }
 
+/** Takes the lists of strings that the module writes. @internal */
+export interface Output {
+    receive(json: Uint8Array): void;
+}
+
+/** Calls the module with an output. Returns its result, followed by the lists that it wrote. */
+export function withOutput<T>(call: (output: Output) => T): [T, ...string[][]] {
+    const lists: string[][] = [];
+    return [call({ receive: (json) => lists.push(JSON.parse(decode(json))) }), ...lists];
+}
+
 /** All clients share one instance. */
 export function instantiate(module: WebAssembly.Module): void {
     Loaded ??= load(module);
-}
-
-let encoder: TextEncoder | undefined;
-
-export function encode(text: string): Uint8Array<ArrayBuffer> {
-    encoder ??= new TextEncoder();
-    return encoder.encode(text);
-}
-
-/** Encodes a list of strings as one argument of the module. */
-export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): Uint8Array {
-    const parts = texts.map((text = "") => encode(prefix + text));
-    const bytes = new Uint8Array(parts.reduce((sum, part) => sum + part.length + 1, 0));
-    let end = 0;
-    for (const part of parts) {
-        bytes.set(part, end);
-        end += part.length;
-        bytes[end++] = END_OF_TEXT;
-    }
-    return bytes;
-}
-
-let decoder: TextDecoder | undefined;
-
-export function decode(bytes: ArrayBufferView): string {
-    // The name of a resource may begin with a byte order mark.
-    decoder ??= new TextDecoder("utf-8", { ignoreBOM: true });
-    return decoder.decode(bytes);
-}
-
-/** Some clients return bytes where others return a string. */
-export function textOf(reply: unknown): string {
-    return ArrayBuffer.isView(reply) ? decode(reply) : `${reply ?? ""}`;
-}
-
-export function hex(bytes: Uint8Array): string {
-    return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

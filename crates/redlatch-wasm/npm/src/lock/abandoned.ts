@@ -1,13 +1,7 @@
 // Finds locks whose request has ended, in runtimes where its timers end with it. Such a lock would
 // keep its memory in the module for ever.
 import { hasIsolatedRequests } from "../base/runtime.js";
-
-export interface Forgettable {
-    readonly isHeld: boolean;
-    readonly isAwaited: boolean;
-    readonly longestTtl: number;
-    forget(): void;
-}
+import type { Hold } from "./hold.js";
 
 /** A timer that is overdue by this much has ended with its request. */
 const OVERDUE_MS = 60_000;
@@ -17,13 +11,13 @@ const BRIEFLY_OVERDUE_MS = 1000;
 const MAX_CHECKS = 8;
 
 /** When the timer of each lock is due. */
-const timers = new Map<Forgettable, number>();
+const timers = new Map<Hold, number>();
 
-export function watchTimer(lock: Forgettable, ms: number): void {
+export function watchTimer(lock: Hold, ms: number): void {
     if (hasIsolatedRequests()) timers.set(lock, Date.now() + ms);
 }
 
-export function unwatchTimer(lock: Forgettable): void {
+export function unwatchTimer(lock: Hold): void {
     timers.delete(lock);
 }
 

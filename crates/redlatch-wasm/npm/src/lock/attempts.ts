@@ -1,6 +1,6 @@
 // Limits the attempts of one acquire to the slots in its client's windows.
-import type { Context } from "../quorum/context.js";
 import type { Vote } from "../base/error.js";
+import type { Context } from "../quorum/context.js";
 import type { Admission, Window } from "../quorum/window.js";
 
 export class Attempts {

@@ -1,8 +1,8 @@
 // Asks the nodes whether they still have a lock.
-import type { Context } from "../quorum/context.js";
-import type { Vote } from "../base/error.js";
-import { READERS, type Sighting, inspectNodes, understood } from "../quorum/inspect.js";
 import { READER_DIGIT } from "../base/constants.js";
+import type { Vote } from "../base/error.js";
+import type { Context } from "../quorum/context.js";
+import { READERS, type Sighting, inspectNodes, understood } from "../quorum/inspect.js";
 
 /** Resolves to the votes if they prove that no majority has the token any more. */
 export async function proofOfLoss(

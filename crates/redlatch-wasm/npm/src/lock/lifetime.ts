@@ -1,9 +1,12 @@
-// Gives the rest of a lock's work to `waitUntil`. An edge runtime cancels everything else when the
-// request ends, and the keys would then stay until they expire.
+// Keeps the process or the request alive while a lock has work to do. When a request ends, an
+// edge runtime cancels what `waitUntil` does not have, and the keys would stay until they expire.
 import { onAbort } from "../base/abort.js";
+import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
+import { MAX_RETRY_DELAY } from "../base/constants.js";
 import { warn } from "../base/events.js";
 import type { Signal } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
+import type { Sender } from "./sender.js";
 
 let hasWarned = false;
 
@@ -24,28 +27,71 @@ export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<voi
     }
 }
 
-export class KeepAlive {
-    readonly #handOver: () => boolean;
-    #isTaken: boolean | undefined;
+export class Lifetime {
+    /** Whether the application has stopped waiting for the lock's remaining work. */
+    isBackground = false;
+    /** The timer that wakes the module. */
+    timer: Timer | undefined;
+    /** The callbacks that wait until nothing is left to be done. */
+    readonly onSettled: (() => void)[] = [];
+    readonly #sender: Sender;
+    readonly #waitUntil: LockOptions["waitUntil"];
+    #isKeptAlive: boolean | undefined;
     #stopWatching: (() => void) | undefined;
+    #afterHold: (() => void) | undefined;
 
-    /** `handOver` calls `waitUntil`. */
-    constructor(handOver: () => boolean) {
-        this.#handOver = handOver;
+    constructor(sender: Sender, waitUntil: LockOptions["waitUntil"]) {
+        this.#sender = sender;
+        this.#waitUntil = waitUntil;
     }
 
-    /** Hands the work over, unless that was done before. Returns whether `waitUntil` took it. */
-    start(): boolean {
-        this.unwatch();
-        return (this.#isTaken ??= this.#handOver());
+    /** Resolves when nothing is left to be done. */
+    whenSettled(): Promise<void> {
+        return new Promise((resolve) => {
+            if (this.#sender.lock === undefined) return resolve();
+            this.onSettled.push(resolve);
+            keepProcess(this.timer, true);
+        });
     }
 
-    /** Hands the work over when the signal says that the caller has gone away. */
-    watch(signal: Signal | undefined): void {
-        this.#stopWatching = onAbort(signal, () => this.start());
-    }
-
-    unwatch(): void {
+    /** Gives the work to `waitUntil`, unless that was done before. Returns whether that took it. */
+    keepRequest(): boolean {
         this.#stopWatching?.();
+        return (this.#isKeptAlive ??=
+            !!this.#waitUntil && keepAlive(this.#waitUntil, this.whenSettled()));
+    }
+
+    /**
+     * Makes the lock outlive a caller that disconnects. A lock that is not renewed may be left to
+     * expire on purpose, so `waitUntil` gets it only when the signal says that the caller has gone.
+     */
+    outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
+        if (!this.#waitUntil || this.#sender.lock === undefined) return;
+        if (isRenewed) this.keepRequest();
+        else this.#stopWatching = onAbort(signal, () => this.keepRequest());
+    }
+
+    /** Calls back once, when the lock is released, or has been held for one retry delay. */
+    afterHold(callback: () => void): void {
+        this.#afterHold = () => {
+            this.#afterHold = undefined;
+            clearTimeout(timer);
+            callback();
+        };
+        const timer = wakeAfter(MAX_RETRY_DELAY, this.#afterHold);
+    }
+
+    enterBackground(): void {
+        if (this.isBackground) return;
+        this.isBackground = true;
+        this.#afterHold?.();
+        this.keepRequest();
+    }
+
+    settle(): void {
+        clearTimeout(this.timer);
+        this.timer = undefined;
+        this.#stopWatching?.();
+        for (const listener of this.onSettled.splice(0)) listener();
     }
 }

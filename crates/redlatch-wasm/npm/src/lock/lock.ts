@@ -1,20 +1,20 @@
-import { InvalidRequestError, type LostError, traced } from "../base/error.js";
-import type { LockLoop } from "./loop.js";
-import type { LockOptions } from "../base/options.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
+import { InvalidRequestError, type LostError, traced } from "../base/error.js";
+import type { LockOptions } from "../base/options.js";
+import type { Hold } from "./hold.js";
 
 /** A lock that this client holds until it is released or lost. */
 export class Lock {
     /** The names of the locked resources, without the key prefix of the client. */
     readonly resources: readonly string[];
-    readonly #loop: LockLoop;
+    readonly #hold: Hold;
     readonly #timeout: number;
     #lost: Promise<LostError> | undefined;
 
     /** @internal */
-    constructor(resources: readonly string[], loop: LockLoop, options: LockOptions) {
+    constructor(resources: readonly string[], hold: Hold, options: LockOptions) {
         this.resources = resources;
-        this.#loop = loop;
+        this.#hold = hold;
         this.#timeout = options.nodeTimeout ?? ASK_TIMEOUT;
     }
 
@@ -26,7 +26,7 @@ export class Lock {
      * Throws if the lock was acquired with `fence: false`, or by a client with `plain`.
      */
     get fence(): number {
-        const { fence } = this.#loop;
+        const { fence } = this.#hold;
         if (fence === 0)
             throw new InvalidRequestError(
                 "this lock has no fence: it was acquired with `fence: false` or `plain`",
@@ -41,22 +41,22 @@ export class Lock {
      * computations. Use {@link check} there.
      */
     remaining(): number {
-        return this.#loop.remaining();
+        return this.#hold.remaining();
     }
 
     /** Whether the lock is held now: `remaining() > 0`. */
     get isValid(): boolean {
-        return this.#loop.remaining() > 0;
+        return this.#hold.remaining() > 0;
     }
 
     /** When the lock expires unless it is extended, as a time of `Date.now()`. */
     get validUntil(): number {
-        return Math.floor(Date.now() + this.#loop.remaining());
+        return Math.floor(Date.now() + this.#hold.remaining());
     }
 
     /** Whether the last extension failed. The lock is lost unless a later one succeeds in time. */
     get isAtRisk(): boolean {
-        return this.#loop.isAtRisk;
+        return this.#hold.isAtRisk;
     }
 
     /**
@@ -64,28 +64,18 @@ export class Lock {
      * resolves after a release that succeeded.
      */
     get lost(): Promise<LostError> {
-        this.#lost ??= this.#loop.lost();
+        this.#lost ??= new Promise((resolve) => this.#hold.onLost(resolve));
         return this.#lost;
-    }
-
-    /** Calls back as soon as the loss is known. @internal */
-    onLost(listener: (loss: LostError) => void): void {
-        this.#loop.onLost(listener);
-    }
-
-    /** Why it was lost, if it was. @internal */
-    get loss(): LostError | undefined {
-        return this.#loop.loss;
     }
 
     /** Resolves when the lock has ended and all releases have been answered or given up. */
     get settled(): Promise<void> {
-        return this.#loop.settled();
+        return this.#hold.lifetime.whenSettled();
     }
 
     /** @internal */
-    get loop(): LockLoop {
-        return this.#loop;
+    get hold(): Hold {
+        return this.#hold;
     }
 
     /**
@@ -93,7 +83,7 @@ export class Lock {
      * majority does not, the lock is lost. Rejects if the lock was lost or released.
      */
     check(): Promise<number> {
-        return traced(this.#loop.check(this.resources, this.#timeout));
+        return traced(this.#hold.check(this.resources, this.#timeout));
     }
 
     /**
@@ -105,7 +95,7 @@ export class Lock {
      * client tries again. Rejects with `LostError` if the lock is not held any more.
      */
     extend(ms?: number): Promise<void> {
-        return traced(this.#loop.extend(ms));
+        return traced(this.#hold.extend(ms));
     }
 
     /**
@@ -116,13 +106,14 @@ export class Lock {
      * was lost before. The lock is not held any more in either case.
      */
     release(): Promise<void> {
-        return traced(this.#loop.release());
+        return traced(this.#hold.release());
     }
 
     /** `await using`: releases. Rejects with `LostError` if the lock was lost before. */
     async [Symbol.asyncDispose](): Promise<void> {
         // An unconfirmed release does not change the result of the work.
         await this.release().catch(() => {});
-        if (this.loss) throw this.loss;
+        const { loss } = this.#hold;
+        if (loss) throw loss;
     }
 }

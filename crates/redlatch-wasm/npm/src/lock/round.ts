@@ -1,11 +1,12 @@
 // The deadline and the votes of commands that a lock sends together.
-import { type Timer, inBackground, inForeground } from "../base/clock.js";
-import { type NodeError, overdue } from "../base/error.js";
+import { type Timer, keepProcess } from "../base/clock.js";
+import { type Answer, Op } from "../base/constants.js";
+import type { NodeError } from "../base/error.js";
+import { overdue } from "../base/node-error.js";
 import type { Signal } from "../base/node.js";
 import type { Platform } from "../base/runtime.js";
-import type { Peer } from "../peers/peer.js";
 import type { Backlog } from "../peers/backlog.js";
-import { type Vote as Answer, Op } from "../base/constants.js";
+import type { Peer } from "../peers/peer.js";
 
 /** Follows how each node votes, for statistics. @internal */
 export interface VoteObserver {
@@ -107,12 +108,12 @@ export class Round {
 
     /** Calls back as soon as it is clear whether `needed` nodes delete the key in time. */
     onVerdict(needed: number, callback: (isDeleted: boolean) => void): void {
-        inForeground(this.#timer as Timer);
+        keepProcess(this.#timer, true);
         this.#onChange = () => {
             const missing = needed - this.hadKey;
             if (missing > 0 && missing <= this.#pending && !this.#isOver) return;
             this.#onChange = undefined;
-            inBackground(this.#timer as Timer);
+            keepProcess(this.#timer, false);
             callback(missing <= 0);
         };
         this.#onChange();
@@ -138,6 +139,6 @@ export class Round {
             this.recorder?.end();
             this.#onChange?.();
         });
-        if (this.#timer && !this.#onChange) inBackground(this.#timer);
+        keepProcess(this.#timer, !!this.#onChange);
     }
 }

@@ -1,18 +1,20 @@
 // Sends the commands of one lock to the nodes, and passes their answers to the module.
-import type { Context } from "../quorum/context.js";
-import { textOf } from "../base/wasm.js";
-import { type NodeError, nodeError, overdue, unexpected } from "../base/error.js";
+import { Answer, type Input, Op, Shape } from "../base/constants.js";
+import type { NodeError } from "../base/error.js";
+import { nodeError, overdue, unexpected } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
+import { textOf } from "../base/text.js";
 import type { Peer } from "../peers/peer.js";
-import { Vote as Answer, Op, Shape } from "../base/constants.js";
-import { Round, type VoteObserver } from "./round.js";
+import type { Context } from "../quorum/context.js";
 import { isDenied } from "../quorum/votes.js";
+import { Round, type VoteObserver } from "./round.js";
 
 /** No reply to a command of a lock is longer. */
 const MAX_ITEMS = 8;
 /** The answer of a node without the key to any command but an acquire. */
 const NO_KEY = [0];
 
+/** @internal */
 interface SentRelease {
     readonly args: string[];
     readonly reply: Promise<Reply>;
@@ -75,6 +77,11 @@ export class Sender {
         );
     }
 
+    /** Hands an input to the module, unless the lock is over. */
+    input(input: Input, number = 0): void {
+        if (this.lock !== undefined) this.#context.core.input(this.lock, input, number);
+    }
+
     /** Forgets the commands of a lock that is over. */
     close(): void {
         this.lock = undefined;
@@ -100,7 +107,7 @@ export class Sender {
 
     #request(node: number, target: Peer, { op, options }: Round): Promise<Reply> {
         const { args } = this;
-        const { retries } = target;
+        const { retries } = target.scripts;
         const release = this.#releases[node];
         // Where commands keep their order, a second release does nothing that the first does not.
         // And it could follow the application's QUIT, which fails then. But an acquire that was

@@ -1,12 +1,14 @@
 // Engines compile a function when it is first called, which would cost a Worker's first request
 // most of its CPU limit. The global scope has its own limit, so one lock runs there, in memory.
 import { ignore } from "../base/abort.js";
-import { Client } from "../client/client.js";
-import type { Timer } from "../base/clock.js";
+import { type Timer, sleep } from "../base/clock.js";
 import { ACQUIRE, MAX_HOLD } from "../base/constants.js";
+import type { Platform } from "../base/runtime.js";
+import { Client } from "../client/client.js";
+import { workAndRelease } from "../client/work.js";
+import type { Extras } from "../lock/call.js";
 import type { FetchLike } from "../nodes/http.js";
 import { upstash } from "../nodes/upstash.js";
-import type { Platform } from "../base/runtime.js";
 
 /** Any time from which a fence can be proposed. */
 const NOW = 1_800_000_000_000;
@@ -20,6 +22,7 @@ export function warmUp(module: WebAssembly.Module): WebAssembly.Module {
 /** Takes and releases a lock without I/O, timers or randomness. */
 async function lockInMemory(module: WebAssembly.Module): Promise<void> {
     const inert: Platform = {
+        sleep,
         wakeAfter: () => undefined as unknown as Timer,
         random: (length) => new Uint8Array(length),
         newController: () => ({ signal: {} }) as AbortController,
@@ -30,8 +33,9 @@ async function lockInMemory(module: WebAssembly.Module): Promise<void> {
     };
     const node = upstash({ url: "https://node.invalid", token: "none", batch: false, fetch });
     const clock = { date: () => NOW, performance: () => 0 };
-    const client = new Client([node], { clock }, () => module, inert);
-    const extras = { isRenewed: true, isInternal: true };
+    const client = new Client([node], { clock }, () => module);
+    client.platform = inert;
+    const extras: Extras = { isRenewed: true, isInternal: true };
     const lock = await client.acquireLock("warm-up", MAX_HOLD, { waitUntil: ignore }, extras);
-    await client.workAndRelease(lock, {}, ignore);
+    await workAndRelease(lock, {}, ignore);
 }

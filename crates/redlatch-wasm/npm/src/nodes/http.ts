@@ -1,5 +1,6 @@
 import { MAX_BODY_KIB, MAX_PIPELINE_KIB } from "../base/constants.js";
-import { InvalidRequestError, NodeError, codeOf, nodeError } from "../base/error.js";
+import { InvalidRequestError, NodeError } from "../base/error.js";
+import { codeOf, nodeError } from "../base/node-error.js";
 import type { Signal } from "../base/node.js";
 
 /** The part of a `Response` that this package reads. */

@@ -1,6 +1,6 @@
 // ioredis and node-redis report a login that fails as an event, and keep the commands in a queue.
 // Without this, a wrong password or a full server would look like a node that does not answer.
-import { codeOf } from "../base/error.js";
+import { codeOf } from "../base/node-error.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: a client of either library, in any version
 type Emitter = any;

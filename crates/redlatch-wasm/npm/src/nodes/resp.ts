@@ -1,4 +1,5 @@
-import { InvalidRequestError, NodeError, answeredError, nodeError } from "../base/error.js";
+import { InvalidRequestError, NodeError } from "../base/error.js";
+import { answeredError, nodeError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
 

@@ -6,7 +6,8 @@ import {
     QUOTA_WORDS,
     WAITING_TRIPS,
 } from "../base/constants.js";
-import { InvalidRequestError, NodeError, answeredError } from "../base/error.js";
+import { InvalidRequestError, NodeError } from "../base/error.js";
+import { answeredError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { PerInvocation } from "../base/runtime.js";
 import { type HttpOptions, type HttpProxy, IN_HANDLER, httpProxy, missing } from "./http.js";

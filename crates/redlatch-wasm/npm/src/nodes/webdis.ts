@@ -1,4 +1,5 @@
-import { InvalidRequestError, NodeError, answeredError } from "../base/error.js";
+import { InvalidRequestError, NodeError } from "../base/error.js";
+import { answeredError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { type HttpOptions, httpProxy } from "./http.js";
 

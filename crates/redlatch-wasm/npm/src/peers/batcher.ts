@@ -1,12 +1,18 @@
 // Joins the commands that are ready for one node at the same moment into one script, as the Rust
 // client does: see `wire/batch.rs` of the core. A command waits only for the pending microtasks.
-import { ACQUIRE, BATCH, MAX_LEN, MIN_LEN, REFUSALS, RELEASE } from "../base/constants.js";
-import { NodeError, nodeError } from "../base/error.js";
-import type { Lock } from "../lock/lock.js";
+import {
+    ACQUIRE,
+    BATCH,
+    BATCH_KINDS,
+    MAX_LEN,
+    MIN_LEN,
+    REFUSALS,
+    RELEASE,
+} from "../base/constants.js";
+import { NodeError } from "../base/error.js";
+import { nodeError } from "../base/node-error.js";
 import type { Node, Reply } from "../base/node.js";
-import type { LockOptions } from "../base/options.js";
-import type { Peer } from "./peer.js";
-import { KINDS } from "./batch-script.js";
+import type { Send } from "./ask.js";
 import { ShardCheck } from "./shards.js";
 
 /**
@@ -24,10 +30,11 @@ const OVERTAKEN = "the acquire had ended before the node could run it";
 
 declare const process: { on(event: "exit", listener: () => void): void };
 
-type Kind = (typeof KINDS)[number];
+type Kind = (typeof BATCH_KINDS)[number];
 type Args = readonly string[];
-type Options = Parameters<Peer["send"]>[1];
+type Options = Parameters<Send>[1];
 
+/** @internal */
 interface Member {
     readonly kind: Kind;
     readonly args: Args;
@@ -44,20 +51,20 @@ let unflushed: Set<Batcher> | undefined;
  * Lets the release of this lock join a batch, because the package makes it and waits for it. The
  * application may follow any other release with `QUIT` at once, which would overtake a batch.
  */
-export function expectRelease(lock: Lock, options: LockOptions): void {
-    if (!options.releaseInBackground) expected = lock.loop.token;
+export function expectRelease(token: string): void {
+    expected = token;
 }
 
-/** Lets `peer` send batches, if its node may get them. */
-export function addBatches(peer: Peer, node: Node): void {
-    if (!node.allowsBatches || !node.isOrdered) return;
-    const batcher = new Batcher(peer, node);
-    peer.send = batcher.send.bind(batcher);
+/** Adds batches to `sendAlone`, if the node may get them. */
+export function withBatches(node: Node, sendAlone: Send): Send {
+    if (!node.allowsBatches || !node.isOrdered) return sendAlone;
+    const batcher = new Batcher(node, sendAlone);
+    return batcher.send.bind(batcher);
 }
 
 class Batcher {
     readonly #node: Node;
-    readonly #sendAlone: Peer["send"];
+    readonly #sendAlone: Send;
     readonly #check: ShardCheck;
     /** The number of batchable commands in the current burst. */
     #ready = 0;
@@ -65,9 +72,9 @@ class Batcher {
     /** The tokens of acquires that wait for a batch, until their locks send another command. */
     readonly #acquiring = new Set<string | undefined>();
 
-    constructor(peer: Peer, node: Node) {
+    constructor(node: Node, sendAlone: Send) {
         this.#node = node;
-        this.#sendAlone = peer.send;
+        this.#sendAlone = sendAlone;
         this.#check = new ShardCheck(node);
     }
 
@@ -165,7 +172,7 @@ function kindOf(args: readonly string[]): Kind | undefined {
     if (sha1 === RELEASE && token !== expected) return undefined;
     // A later attempt may find its reservation, which a batch does not take.
     if (sha1 === ACQUIRE && !token?.endsWith(FIRST_ATTEMPT)) return undefined;
-    return KINDS.find(
+    return BATCH_KINDS.find(
         (kind) =>
             kind.sha1 === sha1 &&
             HEAD + kind.keys === at &&

@@ -1,13 +1,11 @@
 // Checks the nodes that a client is given, and names them.
+import { isIterable } from "../base/arguments.js";
 import { MAX_NODES } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
 import type { Node } from "../base/node.js";
+import { libraryOf } from "../nodes/library.js";
 
 export type NamedNode = Node & { readonly name: string };
-
-export function isIterable(value: unknown): value is Iterable<unknown> {
-    return typeof value === "object" && value !== null && Symbol.iterator in value;
-}
 
 export function listOf(nodes: Iterable<Node>): readonly Node[] {
     if (!isIterable(nodes)) {
@@ -60,28 +58,4 @@ function adviceFor(node: unknown): string {
         return "is a text; make a node of it, for example with `upstash({ url, token })`";
     const [, name, wrapped] = libraryOf(node) ?? [];
     return name ? `is a client of ${name}; wrap it: \`${wrapped}\`` : "has no method `send`";
-}
-
-/** Throws if `client` is of a known library. Anything else may be a mock of the application. */
-export function refuseLibrary(caller: string, client: object): void {
-    const [, name, wrapped] = libraryOf(client) ?? [];
-    if (!name) return;
-    throw new InvalidRequestError(
-        `\`${caller}\` cannot use a client of ${name}; ` +
-            `use \`new Redlatch([${wrapped}])\` of \`redlatch\``,
-    );
-}
-
-function libraryOf(client: unknown): [property: string, name: string, wrapped: string] | undefined {
-    // The order matters: a client may have the properties of later rows, too.
-    const libraries: [string, string, string][] = [
-        ["call", "ioredis", "ioredis(client)"],
-        ["defineCommand", "ioredis-mock", "ioredis(client)"],
-        ["customCommand", "GLIDE", "glide(client, configuration)"],
-        ["send_command", "node-redis 3 (upgrade it first)", "nodeRedis(client)"],
-        ["sendCommand", "node-redis", "nodeRedis(client)"],
-        ["onconnect", "Bun", "bunRedis(client, { url })"],
-        ["evalsha", "@upstash/redis", "upstash(client)"],
-    ];
-    return libraries.find(([property]) => property in Object(client));
 }

@@ -1,6 +1,10 @@
 // Edge runtimes get no batches, so that their bundles need not carry the code and the script. This
 // file is their `#batch`, and `batcher.ts` is that of Node: see src/package.json.
+import type { Node } from "../base/node.js";
+import type { Send } from "./ask.js";
 
-export function addBatches(_peer: object, _node: object): void {}
+export function withBatches(_node: Node, sendAlone: Send): Send {
+    return sendAlone;
+}
 
-export function expectRelease(_lock: object, _options: object): void {}
+export function expectRelease(_token: string): void {}

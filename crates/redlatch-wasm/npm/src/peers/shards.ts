@@ -2,11 +2,16 @@
 //
 // A proxy that shards would run a batch on the server of its first key, and another client could
 // take the other locks on the servers where they belong.
-import { BATCH, MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES } from "../base/constants.js";
-import { textOf } from "../base/wasm.js";
-import { ask } from "../quorum/inspect.js";
+import {
+    BATCH,
+    BATCH_TEXT,
+    MAX_CHECK_PAUSE,
+    MIN_CHECK_PAUSE,
+    SHARD_SAMPLES,
+} from "../base/constants.js";
 import type { Node } from "../base/node.js";
-import { BATCH_TEXT } from "./batch-script.js";
+import { textOf } from "../base/text.js";
+import { ask } from "./ask.js";
 
 /** The pause after a check that has shown that the node cannot have batches. */
 const REFUSAL_MS = 3_600_000;

@@ -1,10 +1,11 @@
 // The names under which clients have announced themselves.
 import { ignore } from "../base/abort.js";
-import type { Context } from "./context.js";
-import { textOf } from "../base/wasm.js";
-import { ContendedError, quoted } from "../base/error.js";
-import { ask, contentOf, inspectNodes } from "./inspect.js";
 import { ASK_TIMEOUT, CLIENT_KEY, Content, RECORD_HOLDER, WRONG_TYPE } from "../base/constants.js";
+import { ContendedError, quoted } from "../base/error.js";
+import { textOf } from "../base/text.js";
+import { ask } from "../peers/ask.js";
+import type { Context } from "./context.js";
+import { contentOf, inspectNodes } from "./inspect.js";
 
 /** The digits at the start of a token that name its client. */
 const CLIENT_DIGITS = 16;

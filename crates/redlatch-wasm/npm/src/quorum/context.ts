@@ -1,15 +1,24 @@
-import type { TimeSource } from "../base/clock.js";
-import type { Link } from "../base/constants.js";
-import type { Core } from "../base/wasm.js";
-import type { Lines } from "./line.js";
-import type { Notifications } from "./notify.js";
-import type { PerInvocation, Platform } from "../base/runtime.js";
-import type { Peer } from "../peers/peer.js";
-import type { Window } from "./window.js";
+import { type TimeSource, systemTime } from "../base/clock.js";
+import { Link } from "../base/constants.js";
+import type { ClientOptions } from "../base/options.js";
+import { PerInvocation, type Platform, hasIsolatedRequests } from "../base/runtime.js";
+import { encodeAll } from "../base/text.js";
+import { type Core, createCore } from "../base/wasm.js";
+import type { NamedNode } from "../peers/list.js";
+import { type Peer, peerOf } from "../peers/peer.js";
+import { Lines } from "./line.js";
+import { Notifications } from "./notify.js";
+import { Window } from "./window.js";
+
+/** @internal */
+interface Grant {
+    readonly isHeld: boolean;
+}
 
 /** The state that all locks of a client share. @internal */
 export interface Context {
     readonly core: Core;
+    readonly options: ClientOptions;
     /** Whether the client registers its list of nodes. */
     readonly registers: boolean;
     /** The answers to a registration that waits for the next lock. */
@@ -18,14 +27,13 @@ export interface Context {
     hasTwins: boolean;
     /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
-    /** The default for jobs that run once. */
-    readonly recoverAfter: number | undefined;
     /** Wasm objects that recipes reuse, because Workers collect them late or never. */
     readonly idleCores: Core[];
     readonly lines: Lines;
-    readonly isPlain: boolean | undefined;
+    /** How often a lock without queues was granted while other calls waited in its line. */
+    handOvers: number;
     /** This client's latest lock on each resource, until that lock ends. */
-    readonly latestGrants: Map<string, { readonly isHeld: boolean }>;
+    readonly latestGrants: Map<string, Grant>;
     /** The name that was announced. */
     name?: string;
     readonly clock: TimeSource;
@@ -40,4 +48,47 @@ export interface Context {
     readonly keyPrefix: string;
     /** The client's id, which is the prefix of all its tokens. */
     readonly id: Uint8Array;
+}
+
+/** Needs the module, and randomness, which a Worker has only in a request. */
+export function createContext(
+    nodes: readonly NamedNode[],
+    options: ClientOptions,
+    platform: Platform,
+): Context {
+    const { restartGuard, acceptOtherNodes, keyPrefix = "", clock = systemTime } = options;
+    const core = createCore(clock, nodes.length);
+    const isHttp = nodes.some((node) => node.isHttp);
+    const id = platform.random(8);
+    const addresses = nodes.flatMap(({ address }) => address || []);
+    if (!acceptOtherNodes) {
+        const view = new DataView(id.buffer);
+        view.setUint32(0, core.set_node_list(encodeAll(addresses), isHttp, view.getUint32(0)));
+    }
+    const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
+    const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;
+    const link = isHttp ? ofHttp : Link.Sockets;
+    const newWindow = (): Window => new Window(clock, core, link);
+    return {
+        core,
+        options,
+        // If each request creates a client, registering would cost every request two rounds.
+        registers: !(acceptOtherNodes || isHttp || hasIsolatedRequests()),
+        hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
+        restartGuard: restartGuard ?? 0,
+        idleCores: [],
+        lines: new Lines(),
+        handOvers: 0,
+        latestGrants: new Map(),
+        clock,
+        platform,
+        notifications: new Notifications(nodes),
+        nodes: nodes.map((node) => peerOf(core, node)),
+        isHttp,
+        link,
+        firstWindow: new PerInvocation(newWindow),
+        retryWindow: new PerInvocation(newWindow),
+        keyPrefix,
+        id,
+    };
 }

@@ -1,11 +1,13 @@
 // Queries to the nodes outside the lock protocol.
-import { inBackground, wakeAfter } from "../base/clock.js";
+import { keepProcess, wakeAfter } from "../base/clock.js";
+import { type Content, READERS_MARK, TOKEN_DIGITS } from "../base/constants.js";
+import type { NodeError } from "../base/error.js";
+import { nodeError, overdue, unexpected } from "../base/node-error.js";
+import type { Signal } from "../base/node.js";
+import { check } from "../base/problem.js";
+import { encode, encodeAll, textOf } from "../base/text.js";
+import { withOutput } from "../base/wasm.js";
 import type { Context } from "./context.js";
-import { decode, encode, encodeAll, textOf } from "../base/wasm.js";
-import { type NodeError, check, nodeError, overdue, unexpected } from "../base/error.js";
-import type { Reply, Signal } from "../base/node.js";
-import type { Peer } from "../peers/peer.js";
-import { ASK_TIMEOUT, type Content, READERS_MARK, TOKEN_DIGITS } from "../base/constants.js";
 
 /** The value of a lock key that readers hold. */
 export const READERS: string = /* @__PURE__ */ READERS_MARK.padStart(TOKEN_DIGITS, "f");
@@ -22,13 +24,14 @@ export interface Sighting {
 
 /** The command that asks who holds a lock. Throws if these names cannot be locked. @internal */
 export function inspectCommand(
-    { core, keyPrefix, isPlain }: Context,
+    { core, keyPrefix, options }: Context,
     names: readonly string[],
-    wantsFence?: boolean,
+    wantsFence = false,
 ): string[] {
-    const args: string[] = [];
-    const arg = (text: Uint8Array): number => args.push(decode(text));
-    check(core.inspect_command({ arg }, encodeAll(names, keyPrefix), !!wantsFence && !isPlain));
+    const [problem, args = []] = withOutput((output) =>
+        core.inspect_command(output, encodeAll(names, keyPrefix), wantsFence && !options.plain),
+    );
+    check(problem);
     return args;
 }
 
@@ -54,7 +57,7 @@ export function inspectNodes(
             isOver = true;
             resolve(answers);
             // The timer still aborts the pending requests, but must not keep the process alive.
-            inBackground(timer);
+            keepProcess(timer, false);
         };
         const timer = wakeAfter(nodeTimeout, () => {
             controller.abort(overdue());
@@ -113,32 +116,6 @@ function sightingOf(reply: unknown): Sighting {
         remaining: left < 0 ? Infinity : Number(left),
         ...(fence > 0 && { fence: Number(fence) }),
     };
-}
-
-/**
- * Sends a command outside the lock protocol to all nodes. Each result is a string, which is empty
- * for a null reply, or `undefined` if the command failed. @internal
- */
-export function askAll(
-    { nodes }: Context,
-    args: readonly string[],
-): Promise<(string | undefined)[]> {
-    return Promise.all(nodes.map((node) => ask(node, args).then(textOf, () => undefined)));
-}
-
-/** Sends a command outside the lock protocol to one node. @internal */
-export function ask(
-    node: Pick<Peer, "send">,
-    args: readonly string[],
-    timeout = ASK_TIMEOUT,
-): Promise<Reply> {
-    const controller = new AbortController();
-    return new Promise((resolve, reject) => {
-        const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));
-        node.send(args, { signal: controller.signal as Signal })
-            .then(resolve, reject)
-            .finally(() => clearTimeout(timer));
-    });
 }
 
 export function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {

@@ -4,6 +4,7 @@ import { onAbort } from "../base/abort.js";
 import { wakeAfter } from "../base/clock.js";
 import type { Signal } from "../base/node.js";
 
+/** @internal */
 interface Line {
     /** How many calls ask the nodes. */
     asking: number;

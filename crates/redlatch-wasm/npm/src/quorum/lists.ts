@@ -1,13 +1,18 @@
 // Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
 // module `lists` of the core decides.
-import { inBackground, wakeAfter } from "../base/clock.js";
-import { decode, encode, encodeAll, textOf } from "../base/wasm.js";
-import { InvalidRequestError } from "../base/error.js";
-import type { Context } from "./context.js";
+import { keepProcess, wakeAfter } from "../base/clock.js";
 import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "../base/constants.js";
+import { InvalidRequestError } from "../base/error.js";
+import { encode, encodeAll, textOf } from "../base/text.js";
+import { withOutput } from "../base/wasm.js";
+import type { Context } from "./context.js";
 
 /** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
 type Answers = (string | undefined)[];
+
+export function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
+    return hasTwins || (nodes.length > 1 && core.needs_server_check());
+}
 
 /** Rejects if one server is listed twice. */
 export async function checkServers(context: Context, timeout: number): Promise<void> {
@@ -18,7 +23,7 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     let same = twins.filter(({ address }) => address === twins[0]?.address);
     // A proxy may choose the server by the token, so its address is no proof.
     if (same.length === 0 || same[0]?.isHttp) {
-        const answers = await ask(context, commandsOf(context), timeout);
+        const answers = await askEach(context, commandsOf(context), timeout);
         const isConclusive = isMost(answers, (answer) => answer !== undefined);
         const bits = context.core.same_server(encodeAll(answers), isConclusive);
         same = nodes.filter((_, index) => (bits >> index) & 1);
@@ -35,16 +40,15 @@ export async function checkServers(context: Context, timeout: number): Promise<v
  * Registers the list for a lock with this ttl, if that is due. Sends commands only while the lock
  * `isInUse`: after that, the application may close its connections.
  */
-export async function register(
-    context: Context,
-    ttl: number,
-    isInUse: () => boolean,
-): Promise<void> {
+export function registerIfDue(context: Context, ttl: number, isInUse: () => boolean): void {
+    const keep = context.registers ? context.core.poll_lists(ttl) : -1;
+    if (keep >= 0) void register(context, keep, isInUse);
+}
+
+async function register(context: Context, keep: number, isInUse: () => boolean): Promise<void> {
     const { core } = context;
-    const keep = context.registers ? core.poll_lists(ttl) : -1;
-    if (keep < 0) return;
     const first =
-        context.firstRound ?? (await ask(context, commandsOf(context), LISTS_TIMEOUT, isInUse));
+        context.firstRound ?? (await askEach(context, commandsOf(context), LISTS_TIMEOUT, isInUse));
     context.firstRound = undefined;
     if (core.same_server(encodeAll(first), false)) return;
     if (!isInUse()) {
@@ -54,7 +58,7 @@ export async function register(
     } else if (isMost(first, Boolean)) {
         const commands = commandsOf(context, first, keep);
         const toAnswered = commands.map((command, node) => (first[node] ? command : undefined));
-        await ask(context, toAnswered, LISTS_TIMEOUT, isInUse);
+        await askEach(context, toAnswered, LISTS_TIMEOUT, isInUse);
     }
 }
 
@@ -62,21 +66,24 @@ export async function register(
 function commandsOf(context: Context, first: Answers = [], keep = 0): string[][] {
     const { core, nodes, keyPrefix, name, restartGuard } = context;
     const key = `${SETTINGS_KEY}${keyPrefix && ":"}${keyPrefix}`;
-    const commands: string[][] = [];
-    const arg = (text: Uint8Array, isFirst: boolean): unknown =>
-        isFirst ? commands.push([decode(text)]) : commands.at(-1)?.push(decode(text));
     const addresses = encodeAll(nodes.map(({ address }) => address));
-    core.compare(
-        { arg },
-        encode(key),
-        encode(name ?? ""),
-        addresses,
-        encodeAll(first),
-        Math.random(),
-        restartGuard,
-        keep,
-    );
-    return commands;
+    const random = Math.random();
+    return nodes.map((_, node) => {
+        const [, ...parts] = withOutput((output) =>
+            core.compare(
+                output,
+                node,
+                encode(key),
+                encode(name ?? ""),
+                addresses,
+                encodeAll(first),
+                random,
+                restartGuard,
+                keep,
+            ),
+        );
+        return parts.flat();
+    });
 }
 
 function isMost(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
@@ -84,7 +91,7 @@ function isMost(answers: Answers, counts: (answer: string | undefined) => boolea
 }
 
 /** Sends each node its command. With `isInUse`, that happens in the background. */
-function ask(
+function askEach(
     { nodes }: Context,
     commands: (string[] | undefined)[],
     timeout: number,
@@ -101,7 +108,7 @@ function ask(
             resolve([...answers]);
         };
         const timers = [wakeAfter(timeout, end)];
-        if (isInUse) timers.forEach(inBackground);
+        for (const timer of timers) keepProcess(timer, !isInUse);
         nodes.forEach(async (node, index) => {
             const command = commands[index];
             answers[index] = await (command &&
@@ -120,7 +127,7 @@ function ask(
             if (left === 0) return end();
             if (left < nodes.length / 2 && !options.signal.aborted)
                 timers.push(wakeAfter(LISTS_GRACE, end));
-            if (isInUse) timers.forEach(inBackground);
+            for (const timer of timers) keepProcess(timer, !isInUse);
         });
     });
 }

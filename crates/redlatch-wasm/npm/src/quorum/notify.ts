@@ -1,8 +1,8 @@
 // Receives notifications that a node has reserved a key for one of this client's waiters (R18).
 // They are only hints: without them, the waiter polls.
-import { type Timer, inBackground, wakeAfter } from "../base/clock.js";
-import type { Node } from "../base/node.js";
+import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { NOTIFY_CHANNEL } from "../base/constants.js";
+import type { Node } from "../base/node.js";
 
 /** How long connections stay open when no lock waits. Some clients keep their process alive. */
 const MAX_UNUSED_MS = 1000;
@@ -13,6 +13,7 @@ const MAX_UNUSED_MS = 1000;
 const PATIENCE_MS = 5000;
 const MIN_PAUSE_MS = 20;
 
+/** @internal */
 export interface Waiter {
     /** The nodes that are subscribed have changed. */
     listen(): void;
@@ -47,7 +48,7 @@ export class Notifications {
     remove(nonce: string): void {
         if (!this.#waiters.delete(nonce) || this.#waiters.size > 0) return;
         this.#unused = wakeAfter(MAX_UNUSED_MS, () => this.#tries.map((each) => each?.abort()));
-        inBackground(this.#unused);
+        keepProcess(this.#unused, false);
     }
 
     /** A command has failed, so the subscription may be broken, or lead to a former primary. */
@@ -59,7 +60,7 @@ export class Notifications {
     async #subscribe(node: number, channel: string, pause: number): Promise<void> {
         const subscription = (this.#tries[node] = new AbortController());
         const deadline = wakeAfter(PATIENCE_MS, () => subscription.abort());
-        inBackground(deadline);
+        keepProcess(deadline, false);
         subscription.signal.addEventListener("abort", () => {
             this.#announce(this.subscribed & ~(1 << node));
             const next = Math.min(2 * pause || MIN_PAUSE_MS, PATIENCE_MS);
@@ -67,7 +68,7 @@ export class Notifications {
                 this.#tries[node] = undefined;
                 if (this.#waiters.size > 0) void this.#subscribe(node, channel, next);
             });
-            inBackground(again);
+            keepProcess(again, false);
         });
         try {
             const listener = (nonce: string): void => this.#waiters.get(nonce)?.notify(node);

@@ -1,18 +1,18 @@
 // Turns what the module reports about the nodes into votes, errors and warnings.
-import type { Context } from "./context.js";
-import { type Core, decode, encode, encodeAll } from "../base/wasm.js";
+import { Answer, Failure } from "../base/constants.js";
 import {
     type AcquireError,
     DeadlineExceededError,
     NoQuorumError,
     type NodeError,
     type Vote,
-    overdue,
-    unexpected,
 } from "../base/error.js";
 import { warn } from "../base/events.js";
+import { overdue, unexpected } from "../base/node-error.js";
+import { encode, encodeAll } from "../base/text.js";
+import { type Core, withOutput } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
-import { Vote as Answer, Failure } from "../base/constants.js";
+import type { Context } from "./context.js";
 
 const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Pending]: "silent",
@@ -41,10 +41,8 @@ export function voteOf(
 }
 
 /** The meaning of a node's error, and the advice for it if the core knows it. */
-function diagnose(core: Core, error: NodeError): [Failure, string | undefined] {
-    let advice: string | undefined;
-    const listener = { arg: (text: Uint8Array) => (advice = decode(text)) };
-    return [core.diagnose(listener, encode(wordsOf(error))), advice];
+function diagnose(core: Core, error: NodeError): [Failure, ...string[][]] {
+    return withOutput((output) => core.diagnose(output, encode(wordsOf(error))));
 }
 
 function wordsOf({ code = "", message }: NodeError): string {
@@ -85,7 +83,7 @@ function withAdvice(core: Core, error: AcquireError): AcquireError {
     const advice = error.votes.map((vote) =>
         isOverdue(vote)
             ? "check that the nodes are up, and if they are far away, raise `nodeTimeout`"
-            : vote.error && diagnose(core, vote.error)[1],
+            : vote.error && diagnose(core, vote.error)[1]?.[0],
     );
     error.message = [error.message, ...new Set(advice)].filter(Boolean).join("; ");
     return Object.assign(

@@ -2,11 +2,11 @@
 import { onAbort } from "../base/abort.js";
 import { type TimeSource, type Timer, wakeAfter } from "../base/clock.js";
 import { type Link, MAX_ADMISSION, SLOTS_MODULUS, SWEEP_INTERVAL } from "../base/constants.js";
-import type { Core } from "../base/wasm.js";
 import type { Vote } from "../base/error.js";
 import type { Signal } from "../base/node.js";
+import type { Core } from "../base/wasm.js";
 
-/** The end of a wait for a slot. */
+/** The end of a wait for a slot. @internal */
 export interface Admission {
     /** Set if the call has a slot, which it must give back to this window. */
     readonly window?: Window;
@@ -16,6 +16,7 @@ export interface Admission {
     readonly votes?: readonly Vote[];
 }
 
+/** @internal */
 interface Waiter {
     /** The window's total outage time when the call arrived. */
     readonly outageBefore: number;
@@ -23,6 +24,14 @@ interface Waiter {
     readonly deadline: number;
     resolve(admission: Admission): void;
     forgetSignal(): void;
+}
+
+/** @internal */
+interface Outage {
+    readonly begunAt: number;
+    readonly noticedAt: number;
+    /** Set once a later attempt has confirmed the outage. */
+    votes?: readonly Vote[];
 }
 
 export class Window {
@@ -36,10 +45,7 @@ export class Window {
     /** This iterator is reused, because a new one would have to skip all deleted waiters. */
     readonly #order = this.#waiters.values();
     #timer: Timer | undefined;
-    /** The current outage. It has `votes` once a later attempt has confirmed it. */
-    #outage:
-        | { readonly since: number; readonly noticedAt: number; votes?: readonly Vote[] }
-        | undefined;
+    #outage: Outage | undefined;
     #pastOutages = 0;
 
     constructor(clock: TimeSource, core: Core, link: Link) {
@@ -84,7 +90,7 @@ export class Window {
             this.#pastOutages = this.#outageTime();
             this.#outage = undefined;
         } else if (!this.#outage) {
-            this.#outage = { since: begunAt, noticedAt: now };
+            this.#outage = { begunAt, noticedAt: now };
         } else if (begunAt >= this.#outage.noticedAt) {
             this.#outage.votes = outageVotes;
         }
@@ -109,7 +115,7 @@ export class Window {
 
     #outageTime(): number {
         const outage = this.#outage;
-        return this.#pastOutages + (outage?.votes ? this.#clock.performance() - outage.since : 0);
+        return this.#pastOutages + (outage?.votes ? this.#clock.performance() - outage.begunAt : 0);
     }
 
     #dismiss(waiter: Waiter, admission: Admission): void {

@@ -1,9 +1,11 @@
 // Reports which client holds a lock, for operators.
-import { type Client, namesOf } from "../client/client.js";
-import { nameKey, printable } from "../quorum/client-name.js";
-import { hex } from "../base/wasm.js";
-import { agreement, askAll, contentOf, inspectNodes } from "../quorum/inspect.js";
+import { namesOf } from "../base/arguments.js";
 import { ASK_TIMEOUT, Content } from "../base/constants.js";
+import { hex } from "../base/text.js";
+import type { Client } from "../client/client.js";
+import { askAll } from "../peers/ask.js";
+import { nameKey, printable } from "../quorum/client-name.js";
+import { agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
 
 /** 30 days: longer than for other clients, because no task writes the name again. */
 const NAME_RETENTION_S = 2_592_000;

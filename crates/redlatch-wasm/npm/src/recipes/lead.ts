@@ -1,9 +1,10 @@
 // Elects a leader.
-import { type Client, type Work, workOf } from "../client/client.js";
-import type { Lock } from "../lock/lock.js";
-import type { LockOptions } from "../base/options.js";
-import { ALWAYS, failureOf, pause } from "./shared.js";
 import { CAMPAIGN, Failure } from "../base/constants.js";
+import type { LockOptions } from "../base/options.js";
+import type { Client } from "../client/client.js";
+import { type Work, workOf } from "../client/work.js";
+import type { Lock } from "../lock/lock.js";
+import { ALWAYS, failureOf, pause } from "./shared.js";
 
 /**
  * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until
@@ -37,7 +38,7 @@ export async function lead<T>(
         } catch (error) {
             if (signal?.aborted) break;
             // After a loss, it does not matter what the work threw.
-            if (lock && !lock.loss) throw error;
+            if (lock && !lock.hold.loss) throw error;
             const failure = lock ? Failure.Contended : failureOf(context, error);
             const time = context.core.lead_pause(denials, failure);
             if (time < 0) throw error;

@@ -1,9 +1,11 @@
 // Hands a lock to another invocation or process, in the formats of the CLI's lease files.
+import { namesOf } from "../base/arguments.js";
 import { DRIFT_PPM, MIN_MARGIN } from "../base/constants.js";
-import { type Client, namesOf } from "../client/client.js";
 import { InvalidRequestError, LostError } from "../base/error.js";
-import { Lock } from "../lock/lock.js";
 import type { LockOptions } from "../base/options.js";
+import type { Client } from "../client/client.js";
+import type { Adopted } from "../lock/hold.js";
+import { Lock } from "../lock/lock.js";
 
 /**
  * A lock that was handed over. As JSON, it is what `redlatch acquire --json` prints. Anyone who has
@@ -26,11 +28,11 @@ export interface Lease {
  * then it is neither renewed nor released. Throws if the lock is not held any more.
  */
 export function handOver(lock: Lock): Lease {
-    const { loop, resources, validUntil } = lock;
+    const { hold, resources, validUntil } = lock;
     const left = Math.floor(lock.remaining());
-    if (!lock.isValid) throw loop.notHeld();
-    loop.handOver();
-    const { token, fence, ttl } = loop;
+    if (!lock.isValid) throw hold.notHeld();
+    hold.handOver();
+    const { token, fence, ttl } = hold;
     return {
         version: 1,
         resources,
@@ -60,8 +62,8 @@ export async function adopt(
     const margin = ttl * (options.drift ?? DRIFT_PPM / 1e6) + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
     if (remaining < 1) throw new LostError(`\`${names.join("`, `")}\``, [], "expired");
-    const adopted = { token, remaining, fence: fence ?? 0 };
-    return new Lock(names, redlatch.adoptLoop(context, names, ttl, options, adopted, {}), options);
+    const adopted: Adopted = { token, remaining, fence: fence ?? 0 };
+    return new Lock(names, redlatch.adoptHold(context, names, ttl, options, adopted, {}), options);
 }
 
 /** The errors do not repeat the input, which has a token. */

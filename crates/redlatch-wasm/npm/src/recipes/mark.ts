@@ -1,37 +1,30 @@
 // Notes on the nodes that a job is done. `Marking` of the core decides.
 import { ignore } from "../base/abort.js";
-import type { Client } from "../client/client.js";
-import { inBackground, wakeAfter } from "../base/clock.js";
-import type { Context } from "../quorum/context.js";
-import { LostError, nodeError, quoted } from "../base/error.js";
+import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "../base/constants.js";
+import { LostError, quoted } from "../base/error.js";
 import { warn } from "../base/events.js";
-import type { Lock } from "../lock/lock.js";
-import { ask } from "../quorum/inspect.js";
-import { keepAlive } from "../lock/lifetime.js";
-import { isDenied } from "../quorum/votes.js";
+import { nodeError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
-import { replace } from "./revoke.js";
+import { keepAlive } from "../lock/lifetime.js";
+import type { Lock } from "../lock/lock.js";
+import { ask } from "../peers/ask.js";
 import type { Peer } from "../peers/peer.js";
-import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "../base/constants.js";
+import type { Context } from "../quorum/context.js";
+import { isDenied } from "../quorum/votes.js";
+import { replace } from "./revoke.js";
+import { type Step, nextStep } from "./shared.js";
 
 /**
  * Replaces the lock by the note that its job is done, for `keep` ms. Rejects if the lock turns out
  * to be lost. @internal
  */
-export async function markDone(
-    { fake }: Client,
-    context: Context,
-    lock: Lock,
-    keep: number,
-    options: LockOptions,
-): Promise<void> {
-    const { loop, resources } = lock;
+export async function markDone(lock: Lock, keep: number, options: LockOptions): Promise<void> {
+    const { hold, resources } = lock;
     const remaining = lock.remaining();
-    if (remaining > 0) loop.detach();
-    if (lock.loss) throw lock.loss;
-    // The timers of the test double may stand still, so it repeats nothing.
-    const mark = new Mark(context, lock, keep, fake ? 0 : remaining, options.nodeTimeout);
+    if (remaining > 0) hold.detach();
+    if (lock.hold.loss) throw lock.hold.loss;
+    const mark = new Mark(lock, keep, remaining, options.nodeTimeout);
     if (remaining === 0) {
         if (!(await mark.afterRelease())) reportUnmarked(lock);
         return;
@@ -41,23 +34,18 @@ export async function markDone(
     keepAlive(options.waitUntil, rest);
     const end = await awaited;
     if (end === MarkEnd.Lost) {
-        loop.publish("lost", { loss: "gone" });
+        hold.publishEvent("lost", { loss: "gone" });
         // In the background, no caller gets the error.
         if (options.releaseInBackground) reportUnmarked(lock);
         throw new LostError(quoted(resources), [], "gone");
     }
-    loop.publish("released");
+    hold.publishEvent("released");
     if (end === MarkEnd.Unconfirmed) reportUnmarked(lock);
 }
 
-function reportUnmarked({ loop, resources }: Lock): void {
-    loop.publish("not-marked");
+function reportUnmarked({ hold, resources }: Lock): void {
+    hold.publishEvent("not-marked");
     warn(`redlatch: job ${quoted(resources)} ${NOT_MARKED}`);
-}
-
-interface MarkRound {
-    readonly after: number;
-    readonly ttl: number;
 }
 
 class Mark {
@@ -67,6 +55,8 @@ class Mark {
     readonly #validity: number;
     readonly #timeout: number;
     readonly #since: number;
+    /** At least the sum of the pauses, so that the rounds end even if the clock stands still. */
+    #elapsed = 0;
     #rounds = 0;
     /** The nodes that have stored the mark, and those that have rejected it, as bits. */
     #stored = 0;
@@ -76,25 +66,24 @@ class Mark {
     /** The fill of each node that has got one. */
     readonly #fills: Promise<unknown>[] = [];
 
-    constructor(context: Context, lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
-        this.#context = context;
+    constructor(lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
+        this.#context = lock.hold.context;
         this.#lock = lock;
         this.#keep = keep;
         this.#validity = validity;
         this.#timeout = Math.max(nodeTimeout, ASK_TIMEOUT);
-        this.#since = context.clock.performance();
+        this.#since = this.#context.clock.performance();
     }
 
     async run(isAwaited: boolean): Promise<MarkEnd> {
+        const { clock, platform } = this.#context;
         for (;;) {
-            const round = this.#next(this.#context.clock.performance() - this.#since, isAwaited);
-            if (typeof round === "number") return round;
-            if (round.after > 0)
-                await new Promise<void>((wake) => {
-                    const timer = wakeAfter(round.after, wake);
-                    if (!isAwaited) inBackground(timer);
-                });
-            await this.#send(round.ttl);
+            this.#elapsed = Math.max(this.#elapsed, clock.performance() - this.#since);
+            const [end, after, ttl] = this.#next(this.#elapsed, isAwaited);
+            if (end >= 0) return end;
+            if (after > 0) await platform.sleep(after, isAwaited);
+            this.#elapsed += after;
+            await this.#send(ttl);
         }
     }
 
@@ -110,9 +99,9 @@ class Mark {
      * majority of the nodes was still free.
      */
     async afterRelease(): Promise<boolean> {
-        await this.#lock.loop.release().catch(ignore);
+        await this.#lock.hold.release().catch(ignore);
         await Promise.all(this.#context.nodes.map((_, node) => this.#fill(node)));
-        return this.#next(0, false) === MarkEnd.Stored;
+        return this.#next(0, false)[0] === MarkEnd.Stored;
     }
 
     #fillRejecting(isRoundOver: boolean): void {
@@ -124,30 +113,30 @@ class Mark {
 
     async #fill(node: number): Promise<void> {
         const { clock, keyPrefix, nodes } = this.#context;
-        const { loop, resources } = this.#lock;
-        const mark = loop.token.slice(0, -DONE_MARK.length) + DONE_MARK;
+        const { hold, resources } = this.#lock;
+        const mark = hold.token.slice(0, -DONE_MARK.length) + DONE_MARK;
         const ttl = Math.max(Math.floor(this.#keep - clock.performance() + this.#since), 1);
         const command = ["SET", keyPrefix + resources[0], mark, "NX", "PX", `${ttl}`];
         const reply = await ask(nodes[node] as Peer, command, this.#timeout).catch(ignore);
         if (reply) this.#stored |= 1 << node;
     }
 
-    #next(elapsed: number, isAwaited: boolean): MarkRound | MarkEnd {
+    /** Returns a `MarkEnd`, or else -1 with the pause and the ttl of a round. */
+    #next(elapsed: number, isAwaited: boolean): Step {
         const { core, isHttp } = this.#context;
-        let next: MarkRound | undefined;
-        const listener = { round: (after: number, ttl: number) => (next = { after, ttl }) };
-        const end = core.mark_step(
-            listener,
-            this.#keep,
-            this.#validity,
-            isHttp,
-            this.#rounds,
-            this.#stored,
-            this.#rejected,
-            elapsed,
-            isAwaited,
+        return nextStep((steps) =>
+            core.mark_step(
+                steps,
+                this.#keep,
+                this.#validity,
+                isHttp,
+                this.#rounds,
+                this.#stored,
+                this.#rejected,
+                elapsed,
+                isAwaited,
+            ),
         );
-        return next ?? end;
     }
 
     /**
@@ -162,7 +151,7 @@ class Mark {
                 if (await this.#store(node, `${ttl}`)) this.#stored |= bit;
                 else this.#rejected |= bit;
                 this.#fillRejecting(false);
-                if (typeof this.#next(0, false) === "number") resolve();
+                if (this.#next(0, false)[0] !== -1) resolve();
             });
             void this.settled().then(resolve);
         });
@@ -171,7 +160,7 @@ class Mark {
     /** Resolves to `false` if the node has neither the token nor its mark. */
     async #store(node: Peer, ttl: string): Promise<boolean> {
         const context = this.#context;
-        const [name, token] = [this.#lock.resources[0] as string, this.#lock.loop.token];
+        const [name, token] = [this.#lock.resources[0] as string, this.#lock.hold.token];
         const key = context.keyPrefix + name;
         const run = (script: string): Promise<Reply> =>
             ask(node, ["EVALSHA", script, "1", key, token, ttl], this.#timeout);

@@ -1,19 +1,5 @@
 // Takes locks away from their holders, for operators.
-import { type Client, namesOf } from "../client/client.js";
-import type { Context } from "../quorum/context.js";
-import { hex } from "../base/wasm.js";
-import { NoQuorumError, RedlatchError, nodeError, overdue, quoted } from "../base/error.js";
-import {
-    type Sighting,
-    ask,
-    contentOf,
-    keyOf,
-    inspectNodes,
-    inspectCommand,
-} from "../quorum/inspect.js";
-import { isDenied } from "../quorum/votes.js";
-import { keyIn, inspectNode } from "./shared.js";
-import type { Peer } from "../peers/peer.js";
+import { namesOf } from "../base/arguments.js";
 import {
     ANY_TEXT,
     ANY_TOKEN,
@@ -25,6 +11,23 @@ import {
     REVOKED_MARK,
     TOKEN_DIGITS,
 } from "../base/constants.js";
+import { NoQuorumError, RedlatchError, quoted } from "../base/error.js";
+import { nodeError, overdue } from "../base/node-error.js";
+import { hex } from "../base/text.js";
+import type { Client } from "../client/client.js";
+import type { Adopted } from "../lock/hold.js";
+import { ask } from "../peers/ask.js";
+import type { Peer } from "../peers/peer.js";
+import type { Context } from "../quorum/context.js";
+import {
+    type Sighting,
+    contentOf,
+    inspectCommand,
+    inspectNodes,
+    keyOf,
+} from "../quorum/inspect.js";
+import { isDenied } from "../quorum/votes.js";
+import { inspectNode, keyIn } from "./shared.js";
 
 /** Enough time to release a lock. */
 const RELEASE_MS = 10_000;
@@ -82,8 +85,8 @@ export async function revoke(
     if (!votes.includes(true)) return false;
     if (now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.
-        const lease = { token, remaining: RELEASE_MS };
-        const loop = redlatch.adoptLoop(
+        const lease: Adopted = { token, remaining: RELEASE_MS };
+        const hold = redlatch.adoptHold(
             context,
             names,
             2 * RELEASE_MS,
@@ -92,7 +95,7 @@ export async function revoke(
             { isInternal: true },
         );
         // Ignore a loss: only a minority of the nodes may have had the lock.
-        await loop.release().catch((error) => loop.loss ?? Promise.reject(error));
+        await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
     return true;
 }

@@ -1,24 +1,20 @@
 // Lets a limited number of clients do something at the same time. `Search` of the core decides.
-import { ignore, onAbort } from "../base/abort.js";
-import { type Client, type Extras, type Work, workOf } from "../client/client.js";
 import * as constants from "../base/constants.js";
+import { ignore, onAbort } from "../base/abort.js";
+import { number, shown } from "../base/arguments.js";
 import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../base/constants.js";
-import type { Context } from "../quorum/context.js";
-import { type Core, encodeAll, textOf } from "../base/wasm.js";
-import {
-    AcquireError,
-    ContendedError,
-    InvalidRequestError,
-    quoted,
-    traced,
-} from "../base/error.js";
+import { AcquireError, ContendedError, InvalidRequestError, traced } from "../base/error.js";
 import { publish } from "../base/events.js";
-import { ask, askAll } from "../quorum/inspect.js";
-import type { Lock } from "../lock/lock.js";
-import type { Signal } from "../base/node.js";
-import { type LockOptions, number, shown } from "../base/options.js";
+import type { LockOptions } from "../base/options.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
-import { ALWAYS, failureOf, pause, refuseShared, withCore } from "./shared.js";
+import { encodeAll, textOf } from "../base/text.js";
+import type { Client } from "../client/client.js";
+import { type Work, workAndRelease, workOf } from "../client/work.js";
+import type { Extras } from "../lock/call.js";
+import type { Lock } from "../lock/lock.js";
+import { ask, askAll } from "../peers/ask.js";
+import type { Context } from "../quorum/context.js";
+import { ALWAYS, failureOf, nextStep, pause, refuseShared, withCore } from "./shared.js";
 
 /** The application sees only a call's first attempt, and whichever is granted. */
 const LATER: Extras = { isRetry: true, isInternal: true };
@@ -48,7 +44,7 @@ export class Semaphore {
      * does.
      */
     async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
-        const { maxAttempts, ...options } = this.#redlatch.withDefaults(given);
+        const { maxAttempts, ...options } = this.#redlatch.withDefaults(given, this.#locks);
         refuseShared(options);
         const context = await this.#redlatch.ready();
         const { clock, lines, isHttp } = context;
@@ -58,16 +54,15 @@ export class Semaphore {
         let wait = number("wait", options.wait ?? constants.WAIT);
         if (maxAttempts !== undefined)
             wait = Math.min(wait, (number("maxAttempts", maxAttempts, 1) - 1) * delay);
-        if (this.#locks.every((name) => this.#redlatch.fake?.isHopeless([name]))) wait = 0;
         // No resource has an empty name, so no lock has this line.
         const [line, arrival] = [`\0${this.#name}`, clock.performance()];
         const width = constants.SEARCHES_PER_PERMIT * this.#locks.length + constants.EXTRA_SEARCHES;
         let isInside = wait > 0 && !hasIsolatedRequests();
         // A call whose wait ends in the line still looks for a free permit once.
         isInside &&= lines.tryEnter(line, width) || (await lines.enter(line, wait, options.signal));
-        const found = withCore(context, (borrow) => {
+        const found = withCore(context, (core) => {
             const [call, waited] = [{ ...options, wait }, clock.performance() - arrival];
-            const search = new Search(this.#redlatch, context, borrow(), this.#locks, ttl, call);
+            const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call);
             return search.run(waited, () => (this.#comparison ??= this.#compare(context)));
         }).finally(() => isInside && lines.leave(line));
         return traced(found.catch((error) => Promise.reject(this.#explain(error))));
@@ -85,8 +80,7 @@ export class Semaphore {
     ): Promise<T> {
         const [given, work] = workOf<T>("using", rest);
         const { renewUpTo = constants.MAX_HOLD, ...options } = this.#redlatch.withDefaults(given);
-        const lock = await this.acquire(ttl, { ...options, renewUpTo });
-        return this.#redlatch.workAndRelease(lock, options, work);
+        return workAndRelease(await this.acquire(ttl, { ...options, renewUpTo }), options, work);
     }
 
     /** Names the semaphore in an error, instead of one of its locks. */
@@ -94,7 +88,7 @@ export class Semaphore {
         if (!(error instanceof AcquireError)) return error;
         const rest = error.message.slice(error.message.indexOf("` ", this.#name.length) + 1);
         const problem = error instanceof ContendedError ? " has no free permit" : rest;
-        return Object.assign(error, { message: `semaphore ${quoted([this.#name])}${problem}` });
+        return Object.assign(error, { message: `semaphore \`${this.#name}\`${problem}` });
     }
 
     /** Publishes `redlatch:other-permits` if another client has another number. */
@@ -120,7 +114,7 @@ class Search {
     constructor(
         readonly redlatch: Client,
         readonly context: Context,
-        readonly core: Core,
+        readonly core: Context["core"],
         readonly locks: readonly string[],
         readonly ttl: number,
         readonly options: LockOptions & { wait: number },
@@ -128,8 +122,7 @@ class Search {
 
     /** Finds a permit for a call that has `waited` in its client's line. */
     async run(waited: number, onBegun: () => void): Promise<Lock> {
-        const { context, core, options } = this;
-        const [{ signal, wait }, over] = [options, this.#over.signal];
+        const [{ context, core }, { signal, wait }, over] = [this, this.options, this.#over.signal];
         const ended = new Promise<void>((resolve) => onAbort(over, resolve));
         const forget = onAbort(signal, () => this.#over.abort(signal?.reason));
         const onAttempt = (outage: number): void => {
@@ -139,7 +132,8 @@ class Search {
         core.search(context.link, this.locks.length, wait, 2 ** 32 * Math.random());
         try {
             for (let refusal: unknown; !over.aborted; ) {
-                const [kind, after = 0, target = 0, ...queues] = core.search_step(this.#elapsed());
+                const step = nextStep((steps) => core.search_step(steps, this.#elapsed()));
+                const [kind, after, target, ...queues] = step;
                 this.#waitIn(queues);
                 if (kind === StepKind.Inspect) {
                     await Promise.race([ended, this.#read(after, target)]);
@@ -166,7 +160,7 @@ class Search {
             this.#waitIn([]);
         }
         if (!this.#permit) throw over.reason;
-        this.#permit.loop.keep(core.search_requests(true));
+        this.#permit.hold.keepPermit(core.search_requests(true));
         return this.#permit;
     }
 
@@ -186,7 +180,7 @@ class Search {
     }
 
     /** Ends the call with a permit. Releases a second one. */
-    async #acquire(permit: number, signal: Signal | undefined, extras: Extras): Promise<void> {
+    async #acquire(permit: number, signal: LockOptions["signal"], extras: Extras): Promise<void> {
         const name = this.locks[permit - 1] as string;
         const wait = Math.max(this.options.wait - this.#elapsed(), 1);
         const options = { ...this.options, wait, signal };

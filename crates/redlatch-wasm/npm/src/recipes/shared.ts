@@ -1,20 +1,20 @@
 // Helpers that the recipes share.
 import { onAbort } from "../base/abort.js";
 import { wakeAfter } from "../base/clock.js";
-import type { Context } from "../quorum/context.js";
-import type { Core } from "../base/wasm.js";
+import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
 import {
     AcquireError,
     ContendedError,
     DeadlineExceededError,
     InvalidRequestError,
 } from "../base/error.js";
-import { type Sighting, inspectNodes } from "../quorum/inspect.js";
-import { denialOf } from "../quorum/votes.js";
 import type { Signal } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
+import type { Core } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
+import type { Context } from "../quorum/context.js";
+import { type Sighting, inspectNodes } from "../quorum/inspect.js";
+import { denialOf } from "../quorum/votes.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
 export const ALWAYS = 0x10_0000_0000_0000;
@@ -23,19 +23,33 @@ export function refuseShared({ shared }: LockOptions): void {
     if (shared) throw new InvalidRequestError(NOT_SHARED);
 }
 
-/** Runs `use`, which may borrow a wasm object from the pool for the state of one call. */
+/** Runs `use` with a wasm object from the pool for the state of one call. */
 export async function withCore<T>(
     { clock, core: own, nodes, idleCores }: Context,
-    use: (borrow: () => Core) => Promise<T>,
+    use: (core: Core) => Promise<T>,
 ): Promise<T> {
     // The client may be of another copy of the package, which alone has loaded the module.
-    const create = (): Core => new (own.constructor as typeof Core)(clock, nodes.length);
-    let core: Core | undefined;
+    const core = idleCores.pop() ?? new (own.constructor as typeof Core)(clock, nodes.length);
     try {
-        return await use(() => (core = idleCores.pop() ?? create()));
+        return await use(core);
     } finally {
-        if (core) idleCores.push(core);
+        idleCores.push(core);
     }
+}
+
+/** The kind of a recipe's next step, the pause before it, and details that depend on the recipe. */
+export type Step = [kind: number, after: number, first: number, second: number, third: number];
+
+/** @internal */
+interface Steps {
+    step(...step: Step): void;
+}
+
+/** Returns the step that a call of the module passes on. */
+export function nextStep(call: (steps: Steps) => void): Step {
+    let next: Step | undefined;
+    call({ step: (...step) => (next = step) });
+    return next as Step;
 }
 
 /** The meaning of the error of an acquire for a recipe. */

@@ -1,4 +1,4 @@
-import { type LostError } from "./error.js";
+import { type LostError } from "../base/error.js";
 export declare class Lock {
     readonly resources: readonly string[];
     get fence(): number;

@@ -1,6 +1,6 @@
-import { type Client } from "./client.js";
-import { Lock } from "./lock.js";
-import type { LockOptions } from "./options.js";
+import type { LockOptions } from "../base/options.js";
+import type { Client } from "../client/client.js";
+import { Lock } from "../lock/lock.js";
 export interface Lease {
     readonly version: 1;
     readonly resources: readonly string[];

@@ -1,4 +1,4 @@
-import { type Client } from "./client.js";
+import type { Client } from "../client/client.js";
 export declare function announce(redlatch: Client, name: string): Promise<void>;
 export interface Holder {
     readonly name: string;

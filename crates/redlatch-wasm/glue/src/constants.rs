@@ -1,0 +1,134 @@
+//! The constants and enums that TypeScript shares with Rust. The compiler of each side checks the
+//! names that are listed here.
+
+use std::time::Duration;
+
+use redlatch_core::recipes::{self, lead, mark, once, semaphore};
+use redlatch_core::wire::{self, Script, ScriptCall, batch};
+use redlatch_core::{Drift, MAX_NODES, Retry, Ttl, inspection, lists, load, names, settings};
+
+#[path = "../../src/npm/constants.rs"]
+mod module;
+
+macro_rules! constants {
+    ($($module:ident: $($name:ident)+;)+) => {
+        [$($((stringify!($name), $module::$name.literal()),)+)+]
+    };
+}
+
+macro_rules! enums {
+    ($($module:ident::$name:ident: $($variant:ident)+;)+) => {
+        [$((stringify!($name), vec![$((stringify!($variant), $module::$name::$variant as u32),)+]),)+]
+    };
+}
+
+/// The source of `constants.ts`. Bundles drop the constants that they do not use.
+pub(crate) fn source() -> String {
+    let listed = constants! {
+        module: FREE SCRIPT_FAILED SCRIPT_MISSING SLOTS_MODULUS UNDECIDED;
+        names: ANY_TEXT ANY_TOKEN CLIENT_KEY DONE_MARK NOTIFY_CHANNEL PERMIT_COUNT PERMIT_SEPARATOR
+            QUEUE READER_DIGIT READERS_MARK REVOKED_MARK RUN_SEPARATOR SETTINGS_KEY TOKEN_DIGITS;
+        settings: ABOVE_GUARD ASK_TIMEOUT MAX_HOLD MAX_REQUESTS SCRIPT_RECHECK WAIT;
+        load: ASSUMED_TRIP MAX_ADMISSION MAX_BACKLOG MAX_BODY_KIB MAX_FULL_REQUESTS MAX_INVOCATIONS
+            MAX_OPEN_REQUESTS MAX_PIPELINE MAX_PIPELINE_KIB NO_PIPELINE_STATUSES OVERLOADED
+            PIPELINE_PAUSE SWEEP_INTERVAL WAITING_TRIPS;
+        inspection: FOREIGN_HOLDER FOREIGN_TEXT QUARANTINE_TEXT RECORD_HOLDER RECORD_TEXT WRONG_TYPE;
+        recipes: NOT_SHARED QUOTA_WORDS;
+        lead: CAMPAIGN;
+        mark: NOT_MARKED;
+        once: LAST_EXTENSION MIN_KEEP OBSTACLES PAUSE WAIT_TOO_LONG;
+        semaphore: COUNT_RETENTION EXTRA_SEARCHES MAX_PERMITS PERMITS_OUT_OF_RANGE
+            SEARCHES_PER_PERMIT;
+        wire: ACQUIRE ACQUIRE_SEVERAL BATCH EXTEND EXTEND_SEVERAL INSPECT INSPECT_SEVERAL MARK PEEK
+            RELEASE RELEASE_SEVERAL REPLACE SEAL SEAL_SEVERAL SHARED;
+        batch: MAX_CHECK_PAUSE MAX_LEN MIN_CHECK_PAUSE MIN_LEN REFUSALS SHARD_SAMPLES;
+    };
+    let (drift_ppm, min_margin) = Drift::DEFAULT.parts();
+    let renamed = [
+        ("END_OF_TEXT", module::END_OF_TEXT.to_string()),
+        ("BY_HASH", ScriptCall::HASH.to_bits().literal()),
+        ("BY_TEXT", ScriptCall::TEXT.to_bits().literal()),
+        ("DRIFT_PPM", drift_ppm.literal()),
+        ("MIN_MARGIN", min_margin.literal()),
+        ("MAX_RETRY_DELAY", Retry::MAX_DELAY.literal()),
+        ("MAX_TTL", Ttl::LIMIT.as_duration().literal()),
+        ("MAX_NODES", MAX_NODES.literal()),
+        ("LISTS_TIMEOUT", lists::TIMEOUT.literal()),
+        ("LISTS_GRACE", lists::GRACE.literal()),
+        ("BATCH_TEXT", wire::BATCH.text.literal()),
+        ("BATCH_KINDS", batch::KINDS.literal()),
+    ];
+    let enums = enums! {
+        load::Link: Sockets Pipelines Requests;
+        inspection::Content: Free Reserved Lock Done Readers Revoked Foreign Record;
+        recipes::Failure: Contended Outage Suspended Denied Invalid;
+        mark::MarkEnd: Stored Lost Unconfirmed;
+    };
+    let mut lines = vec!["// Made by redlatch-glue. Do not edit.".to_owned()];
+    let mut constants: Vec<_> = listed.into_iter().chain(renamed).collect();
+    // esbuild inlines only the numbers at the top of a file.
+    constants.sort_by_key(|(_, value)| value.parse::<i64>().is_err());
+    lines.extend(constants.iter().map(|(name, value)| format!("export const {name} = {value};")));
+    lines.extend(enums.map(|(name, variants)| {
+        let variants: Vec<_> = variants.iter().map(|(it, at)| format!("{it} = {at}")).collect();
+        format!("export enum {name} {{ {} }}", variants.join(", "))
+    }));
+    lines.join("\n") + "\n"
+}
+
+/// A value as TypeScript writes it.
+trait Literal {
+    fn literal(&self) -> String;
+}
+
+/// Our texts are ASCII, for which a string literal of Rust is also one of TypeScript.
+macro_rules! as_in_rust {
+    ($($type:ty),+) => {$(
+        impl Literal for $type {
+            fn literal(&self) -> String {
+                format!("{self:?}")
+            }
+        }
+    )+};
+}
+as_in_rust!(u16, u32, u64, i32, usize, str);
+
+impl Literal for [u8] {
+    fn literal(&self) -> String {
+        format!("{:?}", String::from_utf8_lossy(self))
+    }
+}
+
+impl<T: Literal + ?Sized> Literal for &T {
+    fn literal(&self) -> String {
+        T::literal(self)
+    }
+}
+
+impl Literal for Duration {
+    fn literal(&self) -> String {
+        self.as_millis().to_string()
+    }
+}
+
+impl Literal for Script {
+    fn literal(&self) -> String {
+        self.sha1.literal()
+    }
+}
+
+impl Literal for batch::Kind {
+    fn literal(&self) -> String {
+        let (letter, sha1, keys) = (char::from(self.letter), self.script.sha1, self.keys);
+        format!(
+            "{{ letter: {letter:?}, sha1: {sha1:?}, keys: {keys}, args: {} }}",
+            self.args.literal()
+        )
+    }
+}
+
+impl<T: Literal> Literal for [T] {
+    fn literal(&self) -> String {
+        format!("[{}]", self.iter().map(T::literal).collect::<Vec<_>>().join(", "))
+    }
+}

@@ -1,0 +1,40 @@
+// Converts between strings and the bytes that the module and the nodes use.
+import { END_OF_TEXT } from "./constants.js";
+
+let encoder: TextEncoder | undefined;
+
+export function encode(text: string): Uint8Array<ArrayBuffer> {
+    encoder ??= new TextEncoder();
+    return encoder.encode(text);
+}
+
+/** Encodes a list of strings as one argument of the module. */
+export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): number[] {
+    const bytes: number[] = [];
+    for (const text of texts) {
+        const whole = prefix + (text ?? "");
+        // The encoder takes longer to allocate its result than this takes for a short name.
+        if (/^[ -~]*$/.test(whole))
+            for (let at = 0; at < whole.length; at += 1) bytes.push(whole.charCodeAt(at));
+        else for (const byte of encode(whole)) bytes.push(byte);
+        bytes.push(END_OF_TEXT);
+    }
+    return bytes;
+}
+
+let decoder: TextDecoder | undefined;
+
+export function decode(bytes: ArrayBufferView): string {
+    // The name of a resource may begin with a byte order mark.
+    decoder ??= new TextDecoder("utf-8", { ignoreBOM: true });
+    return decoder.decode(bytes);
+}
+
+/** Some clients return bytes where others return a string. */
+export function textOf(reply: unknown): string {
+    return ArrayBuffer.isView(reply) ? decode(reply) : `${reply ?? ""}`;
+}
+
+export function hex(bytes: Uint8Array): string {
+    return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+}

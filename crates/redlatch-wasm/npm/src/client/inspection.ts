@@ -1,0 +1,65 @@
+// The state of a lock, as `inspect` shows it.
+import { ASK_TIMEOUT, Content, FREE } from "../base/constants.js";
+import type { NodeError } from "../base/error.js";
+import type { Context } from "../quorum/context.js";
+import { type Sighting, agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
+
+/** The state of a lock on the nodes. */
+export interface Inspection {
+    /**
+     * `free`: a majority has no key. `held`: a majority has the key of one client. `undecided`: the
+     * lock is being acquired or released, or too few nodes answered.
+     */
+    readonly state: "free" | "held" | "undecided";
+    /** Set if readers hold it. */
+    readonly shared?: true;
+    /** Set if the key only marks a `once` job as done. */
+    readonly done?: true;
+    /** Set if it was revoked, and has not expired yet. */
+    readonly revoked?: true;
+    /**
+     * When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires.
+     */
+    readonly remaining?: number;
+    /** The answer of each node, in the order of the nodes. */
+    readonly nodes: readonly NodeSighting[];
+}
+
+/** The state of a lock on one node. */
+export interface NodeSighting {
+    readonly node: string;
+    /** `unknown`: the node did not answer; see `error`. */
+    readonly state: "free" | "taken" | "unknown";
+    /** When the key expires, in ms from now. `Infinity` if it never expires. */
+    readonly remaining?: number;
+    /** The last fence that the node remembers. */
+    readonly fence?: number;
+    readonly error?: NodeError;
+}
+
+const FLAGS: { readonly [content: number]: keyof Inspection } = {
+    [Content.Readers]: "shared",
+    [Content.Done]: "done",
+    [Content.Revoked]: "revoked",
+};
+
+/** @internal */
+export async function inspect(context: Context, names: readonly string[]): Promise<Inspection> {
+    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, true);
+    const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
+    const node = agreement(context, answers);
+    const agreed = answers[node];
+    if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };
+    const flag = FLAGS[contentOf(context, agreed)];
+    const { remaining = Infinity } = agreed;
+    return { state: "held", ...(flag && { [flag]: true }), remaining, nodes };
+}
+
+function sighted(node: string, answer: Sighting | undefined): NodeSighting {
+    const { holder, remaining = Infinity, fence, error } = answer ?? {};
+    if (holder === undefined) return { node, state: "unknown", ...(error && { error }) };
+    const known = fence === undefined ? {} : { fence };
+    return holder === null
+        ? { node, state: "free", ...known }
+        : { node, state: "taken", remaining, ...known };
+}

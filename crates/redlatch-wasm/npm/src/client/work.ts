@@ -1,0 +1,81 @@
+// Runs the application's work under a lock.
+import { expectRelease } from "#batch";
+import { ignore, onAbort } from "../base/abort.js";
+import { InvalidRequestError } from "../base/error.js";
+import type { Signal } from "../base/node.js";
+import type { JobOptions, LockOptions } from "../base/options.js";
+import { keepAlive } from "../lock/lifetime.js";
+import type { Lock } from "../lock/lock.js";
+
+/** Work that needs a lock. */
+export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
+
+/** Splits the arguments of a function whose options may be left out. @internal */
+export function workOf<T>(what: string, rest: readonly unknown[]): [JobOptions, Work<T>] {
+    const work = rest.at(-1);
+    if (typeof work !== "function")
+        throw new InvalidRequestError(`\`${what}\` needs a function as its last argument`);
+    return [
+        (rest.length > 1 ? (rest[0] as LockOptions | undefined) : undefined) ?? {},
+        work as Work<T>,
+    ];
+}
+
+/** @internal */
+export async function workAndRelease<T>(
+    lock: Lock,
+    options: LockOptions,
+    work: Work<T>,
+): Promise<T> {
+    let output: T;
+    try {
+        output = await runWork(lock, options.signal, work);
+    } finally {
+        if (!options.releaseInBackground) expectRelease(lock.hold.token);
+        // An unconfirmed release does not change the result of the work.
+        await finish(lock.hold.release(), options);
+    }
+    // The release may be what finds the loss.
+    if (lock.hold.loss) throw lock.hold.loss;
+    return output;
+}
+
+/** Does `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
+export async function runWork<T>(
+    lock: Lock,
+    signal: Signal | undefined,
+    work: Work<T>,
+): Promise<T> {
+    const controller = lock.hold.context.platform.newController();
+    const own = controller.signal;
+    const done = onAbort(signal, () => controller.abort(signal?.reason));
+    if (signal?.aborted) controller.abort(signal.reason);
+    lock.hold.onLost((loss) => controller.abort(loss));
+    // A process that was paused beyond the lease may read the signal before any timer fires.
+    // Use the signal's own prototype, because the global class may differ, as in the edge
+    // runtime of Next.js.
+    const prototype: object = Object.getPrototypeOf(own);
+    Object.defineProperty(own, "aborted", {
+        get: () => Reflect.get(prototype, "aborted", (lock.remaining(), own)),
+    });
+    try {
+        const output = await work(own as Signal, lock);
+        // The work may have blocked the thread, so that no timer could fire.
+        const { loss } = lock.hold;
+        if (loss) throw loss;
+        return output;
+    } finally {
+        done();
+    }
+}
+
+/**
+ * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
+ * it has one. @internal
+ */
+export function finish(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
+    const done = step.then(ignore, (error: unknown) => error);
+    return options.releaseInBackground && keepAlive(options.waitUntil, done.then(ignore))
+        ? Promise.resolve()
+        : done;
+}

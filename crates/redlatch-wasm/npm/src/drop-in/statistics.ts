@@ -1,0 +1,116 @@
+// The votes of the nodes, in the form in which node-redlock shows them.
+import { Answer, Op } from "../base/constants.js";
+import type { VoteObserver, VoteRecorder } from "../lock/round.js";
+import type { IoredisLike } from "../nodes/ioredis.js";
+
+/** A client, or a cluster, of ioredis. */
+export type RedisClient = IoredisLike & { quit(): Promise<unknown> };
+
+/** The clients' votes on one attempt. */
+export type ExecutionStats = {
+    readonly membershipSize: number;
+    readonly quorumSize: number;
+    readonly votesFor: Set<RedisClient>;
+    readonly votesAgainst: Map<RedisClient, Error>;
+};
+
+/** A client said that the resource is locked. */
+export class ResourceLockedError extends Error {
+    override readonly name = "ResourceLockedError";
+}
+
+/** The operation that an attempt belongs to. @internal */
+export type Kind = "acquire" | "extend" | "release";
+
+interface Emitter {
+    readonly clients: Set<RedisClient>;
+    emit(event: "error", error: Error): unknown;
+}
+
+/** Collects the votes on one lock, as node-redlock does, and emits errors. @internal */
+export class Statistics implements VoteObserver {
+    readonly #redlock: Emitter;
+    readonly #resources: number;
+    readonly #attempts: Record<Kind, Promise<ExecutionStats>[]> = {
+        acquire: [],
+        extend: [],
+        release: [],
+    };
+
+    constructor(redlock: Emitter, resources: number) {
+        this.#redlock = redlock;
+        this.#resources = resources;
+    }
+
+    /** Starts anew: the votes that follow are on this operation. */
+    begin(kind: Kind): void {
+        this.#attempts[kind] = [];
+    }
+
+    attempts(kind: Kind): ReadonlyArray<Promise<ExecutionStats>> {
+        return this.#attempts[kind];
+    }
+
+    #rejected(): Error {
+        return new ResourceLockedError(
+            `The operation was applied to: 0 of the ${this.#resources} requested resources.`,
+        );
+    }
+
+    /** Emits an error in a microtask, so that a listener that throws cannot interrupt the lock. */
+    #tell(error: Error): void {
+        queueMicrotask(() => this.#redlock.emit("error", error));
+    }
+
+    onSent(op: Op): VoteRecorder | undefined {
+        const kind = kindOf(op);
+        if (!kind) return undefined;
+        const clients = [...this.#redlock.clients];
+        const stats: ExecutionStats = {
+            membershipSize: clients.length,
+            quorumSize: Math.floor(clients.length / 2) + 1,
+            votesFor: new Set(),
+            votesAgainst: new Map(),
+        };
+        /** The nodes that owe a vote, as bits. */
+        let silent = 0;
+        let resolve: (stats: ExecutionStats) => void;
+        this.#attempts[kind].push(new Promise((done) => (resolve = done)));
+        const against = (node: number, reason: Error): void => {
+            stats.votesAgainst.set(clients[node] as RedisClient, reason);
+            this.#tell(reason);
+        };
+        return {
+            asked: (node) => (silent |= 1 << node),
+            vote: (node, vote, error) => {
+                if (!((silent >> node) & 1)) return;
+                silent ^= 1 << node;
+                if (vote === Answer.Accepted) stats.votesFor.add(clients[node] as RedisClient);
+                else against(node, error ?? this.#rejected());
+                if (silent === 0) resolve(stats);
+            },
+            end: () => {
+                for (const node of clients.keys())
+                    if ((silent >> node) & 1)
+                        against(node, new Error("The client did not answer in time."));
+                silent = 0;
+                resolve(stats);
+            },
+        };
+    }
+}
+
+/** Maps a protocol command to its node-redlock operation. */
+function kindOf(op: Op): Kind | undefined {
+    switch (op) {
+        case Op.Acquire:
+            return "acquire";
+        case Op.Extend:
+            return "extend";
+        case Op.Release:
+            return "release";
+        case Op.Seal:
+        case Op.Wait:
+            return undefined;
+    }
+}

@@ -1,0 +1,178 @@
+// An acquire, from its first attempt to its grant or its error.
+import { ignore, onAbort } from "../base/abort.js";
+import { EventKind, FOREIGN_HOLDER, Input, RECORD_HOLDER } from "../base/constants.js";
+import {
+    type AcquireError,
+    ContendedError,
+    QuarantinedError,
+    TooLateError,
+    type Vote,
+    quoted,
+} from "../base/error.js";
+import { check } from "../base/problem.js";
+import { hex } from "../base/text.js";
+import type { Waiter } from "../quorum/notify.js";
+import { deadlineExceeded, isOutage, mayHaveKey, noQuorum } from "../quorum/votes.js";
+import type { Attempts } from "./attempts.js";
+import type { Call } from "./call.js";
+import type { Hold, Promised } from "./hold.js";
+
+export class Acquisition implements Waiter {
+    readonly hold: Hold;
+    readonly attempts: Attempts;
+    /** Set if the lock may wait in the queues of the nodes. */
+    queueNonce: Uint8Array | undefined;
+    readonly #call: Call;
+    #promised: Promised | undefined;
+    #isContended = false;
+    /** The digits of the nonce, once the lock waits. */
+    #waiter = "";
+    /** Rejects the acquire, if that waits for the releases. */
+    #afterCleanup: (() => void) | undefined;
+
+    constructor(hold: Hold, call: Call, attempts: Attempts) {
+        this.hold = hold;
+        this.#call = call;
+        this.attempts = attempts;
+    }
+
+    /**
+     * If this rejects, nothing is held. With `since`, the call waits in the nodes' queues with that
+     * arrival time.
+     */
+    start(since: number | undefined): Promise<void> {
+        const { context, sender, lifetime, isRenewed } = this.hold;
+        const { core, notifications } = context;
+        const { signal, fence } = this.#call.options;
+        return new Promise((resolve, reject) => {
+            let forget = ignore;
+            const done = (): void => {
+                forget();
+                notifications.remove(this.#waiter);
+            };
+            this.#promised = {
+                resolve: () => (done(), resolve()),
+                reject: (error) => (done(), reject(error)),
+            };
+            try {
+                // A signal that has aborted already never calls its listeners.
+                if (signal?.aborted) throw signal.reason;
+                const nonce = context.platform.random(16);
+                nonce.set(context.id);
+                forget = onAbort(signal, () => sender.input(Input.Release));
+                const hasFence = fence !== false && !context.options.plain;
+                check(core.acquire(sender.lock as number, nonce, hasFence));
+                lifetime.outliveCaller(isRenewed, signal);
+                if (since === undefined || sender.lock === undefined) return;
+                if (core.queue(sender.lock, context.clock.performance() - since))
+                    this.queueNonce = nonce;
+                if (notifications.subscribed) this.listen();
+            } catch (error) {
+                done();
+                this.hold.detach();
+                reject(error);
+            }
+        });
+    }
+
+    listen(): void {
+        const { sender, context } = this.hold;
+        sender.input(Input.Listen, context.notifications.subscribed);
+    }
+
+    notify(node: number): void {
+        this.hold.sender.input(Input.Notify, node);
+    }
+
+    /** Takes an event of the module. Those of a held lock are left to `Hold`. */
+    handleEvent(kind: EventKind, votes: readonly Vote[], time: number): void {
+        const { attempts } = this;
+        switch (kind) {
+            case EventKind.Granted:
+                attempts.noteVerdict();
+                attempts.end();
+                return this.#promised?.resolve();
+            case EventKind.Retrying:
+                return this.#noteVerdict(votes);
+            case EventKind.Contended:
+                attempts.noteVerdict();
+                if (this.queueNonce && !this.#isContended) this.#wait(this.queueNonce);
+                this.hold.registerList();
+                return this.#noteContention();
+            case EventKind.Cancelled:
+                attempts.end();
+                // Rejects only after the releases: the caller may exit, or ask for the lock again.
+                this.#afterCleanup = () =>
+                    this.#promised?.reject(this.#call.options.signal?.reason);
+                return;
+        }
+        const error = this.#errorOf(kind, votes, time);
+        if (error) this.#fail(error);
+    }
+
+    /** Rejects an acquire that has failed, and leaves its releases to the background. */
+    endCleanup(): void {
+        const reject = this.#afterCleanup;
+        if (!reject) return;
+        this.#afterCleanup = undefined;
+        this.hold.lifetime.enterBackground();
+        reject();
+    }
+
+    #errorOf(kind: EventKind, votes: readonly Vote[], time: number): AcquireError | undefined {
+        const { context, resources } = this.hold;
+        const names = quoted(resources);
+        const contended = (holder?: string): AcquireError => {
+            this.#noteContention();
+            const isOwn = resources.some((name) => context.latestGrants.get(name)?.isHeld);
+            return new ContendedError(names, votes, time < 0 ? undefined : time, isOwn, holder);
+        };
+        switch (kind) {
+            case EventKind.FailedContended:
+                return contended();
+            case EventKind.FailedForeign:
+                return contended(FOREIGN_HOLDER);
+            case EventKind.FailedRecord:
+                return contended(RECORD_HOLDER);
+            case EventKind.FailedNoQuorum:
+                return noQuorum(context.core, names, votes);
+            case EventKind.FailedTooLate:
+                return new TooLateError(
+                    `${names} was not locked in time; ask for a longer ttl`,
+                    votes,
+                );
+            case EventKind.FailedQuarantined:
+                return new QuarantinedError(names, votes, time);
+            case EventKind.FailedDeadline:
+                return deadlineExceeded(context, names, votes, this.#isContended);
+        }
+    }
+
+    #fail(error: AcquireError): void {
+        const { context, lifetime } = this.hold;
+        this.#noteVerdict(error.votes);
+        this.attempts.end();
+        this.#afterCleanup = () => this.#promised?.reject(error);
+        // A serverless function may be frozen once it responds, before its releases are sent.
+        const mayLeaveKeys = context.isHttp && error.votes.some(mayHaveKey);
+        const waits = this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());
+        if (!waits) this.endCleanup();
+    }
+
+    #noteVerdict(votes: readonly Vote[]): void {
+        this.attempts.noteVerdict(isOutage(this.hold.context.core, votes) ? votes : undefined);
+    }
+
+    #noteContention(): void {
+        if (!this.#isContended) this.hold.publishEvent("contended");
+        this.#isContended = true;
+    }
+
+    #wait(nonce: Uint8Array): void {
+        this.#waiter = hex(nonce);
+        this.hold.context.notifications.add(this.#waiter, this);
+        // The subscriptions may have changed during the attempt, when this lock was no waiter yet.
+        // In a microtask, because the module is still reporting its event.
+        queueMicrotask(() => this.listen());
+    }
+}

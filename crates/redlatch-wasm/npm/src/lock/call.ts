@@ -1,0 +1,122 @@
+// A request for a lock, and its options in the form that the module takes.
+import { checkOptions, number } from "../base/arguments.js";
+import { MAX_HOLD, Setting } from "../base/constants.js";
+import { InvalidRequestError } from "../base/error.js";
+import { LOCK_OPTIONS, type LockOptions } from "../base/options.js";
+import { check } from "../base/problem.js";
+import { encode, encodeAll } from "../base/text.js";
+import { withOutput } from "../base/wasm.js";
+import type { Context } from "../quorum/context.js";
+import type { VoteObserver } from "./round.js";
+
+/** @internal */
+export interface Call {
+    readonly context: Context;
+    readonly names: readonly string[];
+    readonly options: LockOptions;
+    readonly extras: Extras;
+    /** Indexed by `Setting`. The module reads a hole as NaN, which stands for the default. */
+    readonly settings: number[];
+}
+
+/** The parameters of a call that only the package sets. @internal */
+export interface Extras {
+    readonly isSingleAttempt?: boolean;
+    /** That attempt is not repeated after a split vote. */
+    readonly isOnlyAttempt?: boolean;
+    readonly isRenewed?: boolean;
+    /** The lock is taken as a claim to a run. */
+    readonly isClaim?: boolean;
+    /** It is the lock of a run whose ttl is its `keep`. */
+    readonly isWinner?: boolean;
+    /** The lock is held already, and is only extended or released. */
+    readonly isAdopted?: boolean;
+    /** The application does not see the lock, so it publishes no events. */
+    readonly isInternal?: boolean;
+    /** How many HTTP requests the call makes besides those of the lock. */
+    readonly otherRequests?: number;
+    /** The names to show in messages, if they differ from the locked names. */
+    readonly label?: readonly string[];
+    /** Rejects only after the nodes that had accepted have released, or did not answer in time. */
+    readonly cleansUpFirst?: boolean;
+    readonly observer?: VoteObserver;
+    /** Whether the recipe has made an attempt before, and so does not wait behind new calls. */
+    readonly isRetry?: boolean;
+    /** Until when the call may wait for a slot, by the steady clock. */
+    readonly beginBy?: number;
+    /** How long the call waits for a slot during an outage, if that differs from its `wait`. */
+    readonly maxOutage?: number;
+    /** Called with the first attempt, and with the time of outage that has passed before it. */
+    readonly onAttempt?: (outage: number) => void;
+    /** The arrival of a call that has waited in its own line, by the steady clock. */
+    readonly since?: number;
+}
+
+/** The numeric lock options, each with its index in the settings and its valid range. */
+const numbers = {
+    wait: [Setting.Wait, 0],
+    maxAttempts: [Setting.MaxAttempts, 1, 2 ** 32 - 1],
+    nodeTimeout: [Setting.NodeTimeout, 1],
+    minValidity: [Setting.MinValidity, 0],
+    renewUpTo: [Setting.MaxHold, 1, Infinity],
+} as const satisfies Partial<
+    Record<keyof LockOptions, readonly [setting: Setting, min: number, max?: number]>
+>;
+
+/** Throws if an option has an unknown name, or a value outside of its range. */
+export function callOf(
+    context: Context,
+    names: readonly string[],
+    ttl: number,
+    options: LockOptions,
+    extras: Extras,
+): Call {
+    checkOptions(options, LOCK_OPTIONS);
+    if (options.releaseInBackground && !options.waitUntil)
+        throw new InvalidRequestError("`releaseInBackground` needs `waitUntil`");
+    const settings = settingsOf(ttl, options);
+    const { plain, restartGuard, fenceRetention } = context.options;
+    if (plain) settings[Setting.IsPlain] = 1;
+    // The guard concerns only acquires.
+    if (restartGuard !== undefined && !extras.isAdopted)
+        settings[Setting.RestartGuard] = number("restartGuard", restartGuard);
+    if (fenceRetention !== undefined)
+        settings[Setting.FenceRetention] = number("fenceRetention", fenceRetention);
+    if (context.keyPrefix) settings[Setting.KeyPrefix] = encode(context.keyPrefix).length;
+    if (context.isHttp) settings[Setting.IsHttp] = extras.otherRequests ?? 0;
+    if (extras.isRenewed) settings[Setting.MaxHold] ??= MAX_HOLD;
+    if (extras.isClaim) settings[Setting.IsClaim] = 1;
+    if (extras.isOnlyAttempt) settings[Setting.IsOnlyAttempt] = 1;
+    if (extras.isWinner) settings[Setting.IsWinner] = 1;
+    if (extras.isSingleAttempt) settings[Setting.Wait] = 0;
+    return { context, names, options, extras, settings };
+}
+
+/** Throws if the module would refuse this lock. Returns its node timeout. */
+export function validate({ context: { core, keyPrefix }, names, settings }: Call): number {
+    const [timeout, reason] = withOutput((output) =>
+        core.validate(output, encodeAll(names, keyPrefix), settings),
+    );
+    if (timeout < 0) check(-timeout, reason?.[0]);
+    return timeout;
+}
+
+function settingsOf(ttl: number, options: LockOptions): number[] {
+    const settings: number[] = [];
+    settings[Setting.Ttl] = number("the ttl", ttl, 1);
+    for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
+        const value = options[key];
+        if (value === undefined) continue;
+        const [setting, min, max] = numbers[key];
+        settings[setting] = number(key, value, min, max);
+    }
+    const { retryDelay, drift } = options;
+    if (retryDelay !== undefined) {
+        settings[Setting.MinDelay] = number("retryDelay[0]", retryDelay[0]);
+        settings[Setting.MaxDelay] = number("retryDelay[1]", retryDelay[1]);
+    }
+    if (drift !== undefined)
+        settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
+    if (options.shared === true) settings[Setting.IsShared] = 1;
+    return settings;
+}

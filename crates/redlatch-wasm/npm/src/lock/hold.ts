@@ -1,0 +1,314 @@
+// A lock from its grant to its release or loss, with the promises that the application waits for.
+import { number } from "../base/arguments.js";
+import { keepProcess } from "../base/clock.js";
+import { ABOVE_GUARD, EventKind, Input, Setting } from "../base/constants.js";
+import {
+    AtRiskError,
+    InvalidRequestError,
+    LostError,
+    UnconfirmedError,
+    type Vote,
+    quoted,
+} from "../base/error.js";
+import { type EventName, publish } from "../base/events.js";
+import type { Signal } from "../base/node.js";
+import { check } from "../base/problem.js";
+import { encode } from "../base/text.js";
+import type { Context } from "../quorum/context.js";
+import { registerIfDue } from "../quorum/lists.js";
+import type { Call } from "./call.js";
+import { proofOfLoss } from "./check.js";
+import { Lifetime } from "./lifetime.js";
+import type { Round } from "./round.js";
+import { Sender } from "./sender.js";
+
+/** A lease that ends after `remaining` ms. @internal */
+export interface Adopted {
+    readonly token: string;
+    readonly remaining: number;
+    readonly fence?: number;
+    /** Whether this client has held it until now, and has published its grant. */
+    readonly isContinued?: boolean;
+    /** For each node, the answer that the first command waits for. */
+    readonly after?: readonly Promise<unknown>[];
+}
+
+/** The two ends of a promise. */
+export interface Promised {
+    resolve(): void;
+    reject(error: unknown): void;
+}
+
+export class Hold {
+    /** 0 if the lock has none. */
+    fence = 0;
+    token = "";
+    /** Whether the lock was held when last checked. Reading this does not check the clock. */
+    isHeld = false;
+    readonly ttl: number;
+    /** The longer of the ttl and the longest extension. */
+    longestTtl: number;
+    readonly isRenewed: boolean;
+    /** The names to show in messages and events. */
+    readonly resources: readonly string[];
+    readonly context: Context;
+    readonly sender: Sender;
+    readonly lifetime: Lifetime;
+    #isInternal: boolean | undefined;
+    #isAtRisk = false;
+    #loss: LostError | undefined;
+    #onLost: ((loss: LostError) => void)[] = [];
+    readonly #extensions: Promised[] = [];
+    #release: Promise<void> | undefined;
+    #releasing: Promised | undefined;
+    /** The first commands of the application's release. */
+    #releaseRound: Round | undefined;
+
+    constructor({ context, names, options, extras, settings }: Call) {
+        this.ttl = this.longestTtl = settings[Setting.Ttl] as number;
+        this.isRenewed = settings[Setting.MaxHold] !== undefined;
+        this.resources = extras.label ?? names;
+        this.context = context;
+        this.sender = new Sender(context, extras.observer);
+        this.lifetime = new Lifetime(this.sender, options.waitUntil);
+        this.#isInternal = extras.isInternal;
+    }
+
+    get isAtRisk(): boolean {
+        return this.remaining() > 0 && this.#isAtRisk;
+    }
+
+    get loss(): LostError | undefined {
+        this.remaining();
+        return this.#loss;
+    }
+
+    /** Whether the application waits for an event, other than the end of the lease. */
+    get isAwaited(): boolean {
+        const isBusy = this.isHeld
+            ? this.isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
+            : !this.lifetime.isBackground;
+        return isBusy || this.lifetime.onSettled.length > 0;
+    }
+
+    /**
+     * For how long the lock is held; finds out if it no longer is. Once it returned 0, it never
+     * returns more.
+     */
+    remaining(): number {
+        return this.isHeld ? this.context.core.remaining(this.sender.lock as number) : 0;
+    }
+
+    /** Why the lock cannot be used any more. */
+    notHeld(): Error {
+        return (
+            this.#loss ??
+            new InvalidRequestError(`the lock on ${quoted(this.resources)} was released`)
+        );
+    }
+
+    /** Takes over a lease. */
+    adopt(lease: Adopted, signal: Signal | undefined): Hold {
+        const { context, sender } = this;
+        this.token = lease.token;
+        this.fence = lease.fence ?? 0;
+        sender.after = [...(lease.after ?? [])];
+        // Before the module adopts it, which reports the loss at once if the lease has ended.
+        this.#begin();
+        if (!lease.isContinued) this.publishEvent("acquired");
+        const found = context.core.adopt(
+            sender.lock as number,
+            encode(this.token),
+            lease.remaining,
+        );
+        if (found !== 0) this.handOver();
+        check(found);
+        this.lifetime.outliveCaller(this.isRenewed, signal);
+        return this;
+    }
+
+    /** Makes a permit the application's. Over HTTP, it may send so many commands in all. */
+    keepPermit(maxCommands: number): void {
+        if (this.context.isHttp) this.sender.input(Input.Budget, maxCommands);
+        if (!this.#isInternal) return;
+        this.#isInternal = false;
+        if (this.isHeld) this.publishEvent("acquired");
+    }
+
+    /** Calls back as soon as the loss is known; never, if the lock is released before. */
+    onLost(listener: (loss: LostError) => void): void {
+        // The lease may have ended before its timer has fired. The getter reads the clock.
+        const { loss } = this;
+        if (loss) return listener(loss);
+        this.#onLost.push(listener);
+        keepProcess(this.lifetime.timer, this.isAwaited);
+    }
+
+    extend(ms = this.ttl): Promise<void> {
+        return new Promise((resolve, reject) => {
+            const { core, restartGuard } = this.context;
+            const ttl = Math.ceil(number("the duration", ms, 1));
+            if (restartGuard > 0 && ttl > Math.max(restartGuard, this.ttl))
+                throw new InvalidRequestError(ABOVE_GUARD);
+            // A lease that has ended must not come back, even if its timer has not fired yet.
+            if (this.remaining() === 0) return reject(this.notHeld());
+            this.#extensions.push({ resolve, reject });
+            check(core.extend(this.sender.lock as number, ttl));
+            this.longestTtl = Math.max(this.longestTtl, ttl);
+        });
+    }
+
+    /** Releases the lock; further calls return the same promise. */
+    release(): Promise<void> {
+        this.#release ??= new Promise((resolve, reject) => {
+            if (this.remaining() === 0) return reject(this.notHeld());
+            // Before the first release is sent: from then on, another client can get the lock.
+            this.isHeld = false;
+            this.#releasing = { resolve, reject };
+            this.#rejectExtensions();
+            this.sender.input(Input.Release);
+        });
+        return this.#release;
+    }
+
+    /** Stops, and leaves the keys to another client. */
+    handOver(): void {
+        this.detach();
+        // The module may have found the loss just now.
+        if (!this.#loss) this.publishEvent("released");
+    }
+
+    /** Stops, and leaves the keys to the hold that takes the lease over. */
+    detach(): void {
+        this.isHeld = false;
+        this.lifetime.isBackground = true;
+        this.#rejectExtensions();
+        this.sender.input(Input.Detach);
+    }
+
+    /**
+     * Asks the nodes whether they have the lock, and so reads a clock that stands still between
+     * I/O.
+     */
+    async check(names: readonly string[], nodeTimeout: number): Promise<number> {
+        if (this.remaining() === 0) throw this.notHeld();
+        const votes = await proofOfLoss(this.context, names, this.token, nodeTimeout);
+        // The key may be missing because the application released the lock during the check.
+        if (votes && this.remaining() > 0) {
+            this.#loss = new LostError(quoted(this.resources), votes, "gone");
+            this.sender.input(Input.Lose);
+        }
+        const remaining = this.remaining();
+        // The application would wait for a loss that never comes.
+        if (remaining === 0 && !this.#loss) throw this.notHeld();
+        return remaining;
+    }
+
+    /**
+     * Frees the memory of a lock whose request has ended. It sends nothing and settles no promise,
+     * because this runs in another request.
+     */
+    forget(): void {
+        if (this.isHeld || (this.#releasing && !this.lifetime.isBackground))
+            this.publishEvent("lost", { loss: "expired" });
+        if (this.isHeld) this.#loss = new LostError(quoted(this.resources), [], "expired");
+        this.sender.input(Input.Forget);
+        this.isHeld = false;
+        this.dropState();
+    }
+
+    publishEvent(event: EventName, more?: object): void {
+        if (this.#isInternal) return;
+        const { resources, fence } = this;
+        publish(event, () => ({ resources, ...(fence > 0 && { fence }), ...more }));
+    }
+
+    /** Registers the client's list of nodes, if that is due. */
+    registerList(): void {
+        registerIfDue(this.context, this.ttl, () => !this.lifetime.isBackground);
+    }
+
+    noteSent(): void {
+        if (this.#releasing) this.#releaseRound ??= this.sender.round;
+    }
+
+    /** Takes an event of the module. Those of an acquire are left to `Acquisition`. */
+    handleEvent(kind: EventKind, votes: readonly Vote[], time: number): void {
+        switch (kind) {
+            case EventKind.Granted:
+                this.#begin();
+                this.publishEvent("acquired");
+                return this.registerList();
+            case EventKind.Extended:
+                this.registerList();
+                this.#isAtRisk = false;
+                for (const { resolve } of this.#extensions.splice(0)) resolve();
+                return;
+            case EventKind.AtRisk:
+                this.#isAtRisk = true;
+                this.publishEvent("at-risk", { remaining: time });
+                if (this.#extensions.length > 0)
+                    this.#rejectExtensions(new AtRiskError(quoted(this.resources), votes, time));
+                return;
+            case EventKind.LostExpired:
+                return this.#lose("expired", votes);
+            case EventKind.LostGone:
+                return this.#lose("gone", votes);
+            case EventKind.LostMaxHold:
+                return this.#lose("maxHold", votes);
+            case EventKind.Released:
+            case EventKind.Unconfirmed:
+                this.publishEvent("released");
+                this.lifetime.enterBackground();
+                if (kind === EventKind.Released) this.#releasing?.resolve();
+                else if (this.#releasing) this.#confirmLate(this.#releasing, votes, time);
+        }
+    }
+
+    /** Runs after the module has closed the lock. */
+    dropState(): void {
+        const { latestGrants } = this.context;
+        this.sender.close();
+        // The promises of a call that has waited keep this object until the next full collection.
+        this.#releaseRound = undefined;
+        this.#onLost = [];
+        // A later lock on this resource may have been granted while this one cleaned up.
+        for (const name of this.resources)
+            if (latestGrants.get(name) === this) latestGrants.delete(name);
+    }
+
+    #begin(): void {
+        this.isHeld = true;
+        for (const name of this.resources) this.context.latestGrants.set(name, this);
+    }
+
+    /** Creates no error unless an extension is pending: its stack trace takes long. */
+    #rejectExtensions(error?: Error): void {
+        for (const { reject } of this.#extensions.splice(0)) reject((error ??= this.notHeld()));
+    }
+
+    /**
+     * The module gives up on a release by the clock, even if the process was too busy to read the
+     * answers. A majority that has deleted the key still confirms it, and rules out a loss.
+     */
+    #confirmLate({ resolve, reject }: Promised, votes: readonly Vote[], expiresIn: number): void {
+        const settle = (isConfirmed: boolean): void =>
+            isConfirmed
+                ? resolve()
+                : reject(new UnconfirmedError(quoted(this.resources), votes, expiresIn));
+        if (!this.#releaseRound) return settle(false);
+        this.#releaseRound.onVerdict(Math.floor(votes.length / 2) + 1, settle);
+    }
+
+    #lose(why: LostError["loss"], votes: readonly Vote[]): void {
+        // First, so that no listener below sees the lock as held.
+        this.isHeld = false;
+        this.lifetime.enterBackground();
+        // Only an extension that too few nodes accepted explains a loss.
+        this.#loss ??= new LostError(quoted(this.resources), this.#isAtRisk ? votes : [], why);
+        this.publishEvent("lost", { loss: why });
+        this.#rejectExtensions();
+        this.#releasing?.reject(this.#loss);
+        for (const listener of this.#onLost.splice(0)) listener(this.#loss);
+    }
+}

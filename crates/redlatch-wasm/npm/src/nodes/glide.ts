@@ -1,0 +1,77 @@
+import { sleep } from "../base/clock.js";
+import { nodeError } from "../base/node-error.js";
+import type { Node, Reply } from "../base/node.js";
+import { type Server, addressOf } from "./address.js";
+import { refuseLibrary } from "./library.js";
+import { PING_HINT, type Subscribe, nameIfAny, onEnd, rethrowWithAdvice } from "./shared.js";
+
+/** The part of a `GlideClient` that this package uses. */
+export interface GlideLike {
+    customCommand(args: string[]): Promise<unknown>;
+}
+
+/** Creates a node from a Valkey `GlideClient` and the configuration that it was created with. */
+export function glide(client: GlideLike, configuration: object, name?: string): Node {
+    if (!client.customCommand) refuseLibrary("glide", client);
+    const { addresses, databaseId }: { addresses?: Server[]; databaseId?: number } =
+        configuration ?? {};
+    return {
+        ...nameIfAny(name),
+        address: addressOf(addresses, databaseId),
+        prefersHashes: true,
+        logsErrors: true,
+        timeoutHint: PING_HINT,
+        send: (args) => client.customCommand(args).catch(rethrowWithCode) as Promise<Reply>,
+        // In a cluster, a server does not count the subscribers of the others.
+        ...(!("pubsubShardChannels" in client) && {
+            subscribe: glideSubscriber(client, configuration),
+        }),
+    };
+}
+
+const UNSUBSCRIBE_MS = 1000;
+
+/** GLIDE connects and subscribes again by itself. */
+function glideSubscriber(client: any, configuration: object): Subscribe {
+    return async (channel, listener, subscription) => {
+        const exact = 0;
+        const channels = new Set([channel]);
+        // The versions that can subscribe later repeat a rejected subscription of their
+        // configuration without a pause, thousands of times a second.
+        const isLater = "subscribeLazy" in client && "getSubscriptions" in client;
+        const pubsubSubscriptions = {
+            channelsAndPatterns: isLater ? {} : { [exact]: channels },
+            callback: ({ message }: { message: unknown }) => listener(`${message}`),
+        };
+        const own = await client.constructor.createClient({
+            ...configuration,
+            lazyConnect: false,
+            clientSideCache: undefined,
+            pubsubSubscriptions,
+        });
+        if (!isLater) return onEnd(subscription, () => own.close());
+        // These versions log an error if they are closed with a subscription.
+        onEnd(subscription, () => own.unsubscribe(null, UNSUBSCRIBE_MS).finally(() => own.close()));
+        // `subscribe`, which waits for the confirmation, repeats the command in the same way.
+        await own.subscribeLazy(channels);
+        for (let pause = 1; !subscription.signal.aborted; pause *= 2) {
+            await sleep(pause);
+            const { actualSubscriptions } = await own.getSubscriptions();
+            if (actualSubscriptions[exact]?.size > 0) return;
+        }
+    };
+}
+
+/** GLIDE replaces the codes of the server by words of its own. */
+function rethrowWithCode(error: Error): never {
+    const [, code] =
+        [
+            ["NoScriptError", "NOSCRIPT"],
+            ["PermissionDenied", "NOPERM"],
+        ].find(([word]) => error?.message?.includes(`${word}:`)) ?? [];
+    if (code) throw nodeError({ message: `${code} ${error.message}`, code });
+    // GLIDE's `requestTimeout` usually expires before the node timeout.
+    if (error?.name === "TimeoutError")
+        throw nodeError({ message: `${error.message}; ${PING_HINT}` });
+    return rethrowWithAdvice(error);
+}

@@ -1,0 +1,202 @@
+import { BATCH } from "../base/constants.js";
+import { InvalidRequestError, NodeError } from "../base/error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { type Server, addressOf } from "./address.js";
+import { corkOf } from "./cork.js";
+import { refuseLibrary } from "./library.js";
+import { watchLogin } from "./login.js";
+import { Reconnect } from "./reconnect.js";
+import { type Subscribe, isReadOnly, nameIfAny, onEnd } from "./shared.js";
+
+/** The part of an ioredis client or cluster that this package uses. */
+export interface IoredisLike {
+    call(command: string, ...args: any[]): Promise<unknown>;
+    readonly options?: object;
+}
+
+/** A client or a cluster of ioredis 4, whose declarations leave `call` out. */
+type Ioredis4 = { defineCommand: unknown };
+
+/** The ioredis options that this package reads. A cluster nests them in `redisOptions`. */
+interface Options {
+    host?: string;
+    port?: number;
+    path?: string;
+    db?: number;
+    /** Decides where the client connects, whatever the host is. */
+    Connector?: unknown;
+    sentinels?: readonly { host?: string; port?: number }[] | null;
+    /** The primary's name in Sentinel. */
+    name?: string;
+    keyPrefix?: unknown;
+    stringNumbers?: boolean;
+    enableAutoPipelining?: boolean;
+    socketTimeout?: number;
+    redisOptions?: Options;
+}
+
+/**
+ * A node that uses an existing ioredis client. There is no need to wait for a command that its
+ * queue holds back: a late answer does no harm.
+ */
+export function ioredis(client: IoredisLike | Ioredis4, name?: string): Node {
+    const redis = client as IoredisLike;
+    if (!redis.call && !isMock(redis)) refuseLibrary("ioredis", redis);
+    if (hasKeyPrefix(redis)) {
+        throw new InvalidRequestError(
+            "a client with a `keyPrefix` cannot lock, because it renames the library's own keys; give the prefix to `Redlatch`",
+        );
+    }
+    return { ...commands(redis, name), allowsBatches: true };
+}
+
+/** @internal */
+export function hasKeyPrefix(client: IoredisLike): boolean {
+    const { keyPrefix, redisOptions }: Options = client.options ?? {};
+    return Boolean(keyPrefix || redisOptions?.keyPrefix);
+}
+
+/** Creates a node from an ioredis client, even if the client has a key prefix. @internal */
+export function commands(client: IoredisLike, name?: string): Node {
+    const options: Options = client.options ?? {};
+    const { host, port, path, sentinels, name: primary, stringNumbers, redisOptions } = options;
+    const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
+    const sendOn = "commandQueue" in client ? senderOf(client) : call;
+    const cork = corkOf(client);
+    const refusal = watchLogin(client);
+    return {
+        // With Sentinel, `host` is unused and is the same for all clients.
+        ...nameIfAny(
+            name ??
+                path ??
+                (sentinels?.[0]
+                    ? `${sentinels[0].host}:${sentinels[0].port}/${primary}`
+                    : host && `${host}:${port}`),
+        ),
+        address: ioredisAddress(client, options),
+        prefersHashes: true,
+        // In a cluster, a server does not count the subscribers of the others.
+        ...("duplicate" in client &&
+            !("slots" in client) &&
+            !isMock(client) && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
+        ...(!(redisOptions ?? options).socketTimeout && {
+            timeoutHint: `if connections get dropped, set \`${"slots" in client ? "redisOptions." : ""}socketTimeout\` of ioredis`,
+        }),
+        send(args, options?: { signal: Signal; isRelease?: boolean }) {
+            if (refusal()) return Promise.reject(refusal());
+            cork(args);
+            const reply = sendOn(client, args, options?.isRelease);
+            return hasStringNumbers ? reply.then(withNumbers) : reply;
+        },
+    };
+}
+
+/** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */
+export function isMock(client: object): boolean {
+    const { call, defineCommand } = client as { call?: unknown; defineCommand?: unknown };
+    return call === undefined && "options" in client && typeof defineCommand === "function";
+}
+
+type Send = (client: any, command: readonly string[], isRelease?: boolean) => Promise<Reply>;
+
+let reconnects: WeakMap<object, Reconnect> | undefined;
+
+/** Sends on the one connection of a client, which is not a cluster or a mock. */
+function senderOf(client: any): Send {
+    reconnects ??= new WeakMap();
+    const reconnect = reconnects.get(client) ?? new Reconnect(client);
+    reconnects.set(client, reconnect);
+    return (_, command, isRelease) => {
+        const stream = client.status === "ready" && client.stream;
+        reconnect.noteSent(command);
+        return call(client, command).then(
+            (reply) =>
+                stream && stream !== client.stream
+                    ? afterRepetition(client, command, isRelease, reply)
+                    : reply,
+            (error) => {
+                if (isReadOnly(error)) reconnect.now();
+                throw error;
+            },
+        );
+    };
+}
+
+/** After any reconnect, ioredis repeats pending commands, which may then meet their own effect. */
+async function afterRepetition(
+    client: object,
+    [name, key = "", token]: readonly string[],
+    isRelease: boolean | undefined,
+    reply: Reply,
+): Promise<Reply> {
+    // The commands of a batch that has failed are sent again, one by one.
+    if (key === BATCH) throw new NodeError("the connection was replaced");
+    // The lock would take the missing key for a sign of its loss.
+    if (isRelease && `${reply}` === "0") return [1];
+    if (name !== "SET" || reply !== null) return reply;
+    return (await call(client, ["GET", key])) === token ? "OK" : null;
+}
+
+function call(client: any, command: readonly string[]): Promise<Reply> {
+    const args = command.slice(1);
+    // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without them it
+    // adds no prefix, and asks the wrong node of a cluster.
+    const name = (command[0] as string).toLowerCase();
+    if (isMock(client)) return client[name](...args);
+    if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
+    // An automatic pipeline of a cluster takes the hash of a script for its key, and then fails
+    // for keys on different servers.
+    if ("slots" in client)
+        return client
+            .pipeline()
+            [name](...args)
+            .exec()
+            .then(onlyReply);
+    // In an automatic pipeline of ioredis 4, `call` loses the name of the command.
+    return client[name](...args);
+}
+
+function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
+    if (error) throw error;
+    return reply;
+}
+
+/** Undoes `stringNumbers`. A text that looks like a number reads the same afterwards. */
+function withNumbers(reply: Reply): Reply {
+    if (Array.isArray(reply)) return reply.map(withNumbers);
+    const number = Number(reply);
+    return Number.isSafeInteger(number) && `${number}` === reply ? number : reply;
+}
+
+function ioredisAddress(client: object, options: Options): string | undefined {
+    const { host, path, db, sentinels, name, Connector } = options;
+    if (sentinels) return addressOf(sentinels, db, name);
+    const { startupNodes } = client as { startupNodes?: Server[] };
+    return addressOf(startupNodes ?? ((host || path) && !Connector ? [options] : undefined), db);
+}
+
+function ioredisSubscriber(client: any): Subscribe {
+    return async (channel, listener, subscription) => {
+        if (client.status === "end") return subscription.abort();
+        // The connection ends at its first failure.
+        const never = (): null => null;
+        const own = client.duplicate({
+            lazyConnect: true,
+            retryStrategy: never,
+            sentinelRetryStrategy: never,
+            disconnectTimeout: 0,
+        });
+        const end = (): void => subscription.abort();
+        own.on("error", end)
+            .on("close", end)
+            .on("message", (_: string, message: string) => listener(message));
+        // After a failover, the client has another server.
+        client.on("close", end);
+        onEnd(subscription, () => {
+            client.off("close", end);
+            own.disconnect();
+        });
+        await own.connect();
+        await own.subscribe(channel);
+    };
+}

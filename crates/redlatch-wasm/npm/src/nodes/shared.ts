@@ -1,0 +1,42 @@
+// Helpers that the adapters for Redis clients share.
+import { nodeError } from "../base/node-error.js";
+import type { Node, Subscription } from "../base/node.js";
+
+export type Subscribe = NonNullable<Node["subscribe"]>;
+
+/** For clients that have no option to keep a connection in use. */
+export const PING_HINT = "if idle connections get dropped, send a PING every 30 s";
+
+export function nameIfAny(name: string | undefined): { name?: string } {
+    return name ? { name } : {};
+}
+
+/** The first key of a command. */
+export function firstKey(args: readonly string[]): string | undefined {
+    return args[args[0]?.startsWith("EVAL") ? 3 : 1];
+}
+
+/** Whether a replica has refused to write. Redis 6 has the code in the middle of the message. */
+export function isReadOnly(error: unknown): boolean {
+    return /\b(READONLY|ReadOnly:)/.test(`${(error as Error | undefined)?.message}`);
+}
+
+/** Says what to do about a connection to a former primary. */
+export function rethrowWithAdvice(error: unknown): never {
+    if (!isReadOnly(error)) throw error;
+    const message =
+        "READONLY the server is a replica; if there was a failover, close the client and reconnect";
+    throw nodeError({ message, code: "READONLY" });
+}
+
+/**
+ * Closes a connection at the end of its subscription. Some clients throw if it is closed already.
+ */
+export function onEnd({ signal }: Subscription, close: () => unknown): void {
+    const quietly = (): void =>
+        void Promise.resolve()
+            .then(close)
+            .catch(() => {});
+    if (signal.aborted) quietly();
+    else signal.addEventListener("abort", quietly);
+}

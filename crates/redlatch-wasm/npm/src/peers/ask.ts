@@ -1,0 +1,41 @@
+import { wakeAfter } from "../base/clock.js";
+import { ASK_TIMEOUT } from "../base/constants.js";
+import { overdue } from "../base/node-error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { textOf } from "../base/text.js";
+
+/**
+ * Sends a command without modifying `args` or throwing synchronously. Stops trying other ways to
+ * call a script once `isWanted` returns false.
+ */
+export type Send = (
+    args: readonly string[],
+    options: { signal: Signal },
+    isWanted?: () => boolean,
+) => Promise<Reply>;
+
+/** Sends a command outside the lock protocol to one node. */
+export function ask(
+    node: Pick<Node, "send">,
+    args: string[],
+    timeout = ASK_TIMEOUT,
+): Promise<Reply> {
+    const controller = new AbortController();
+    return new Promise((resolve, reject) => {
+        const timer = wakeAfter(timeout, () => (controller.abort(overdue()), reject(overdue())));
+        node.send(args, { signal: controller.signal as Signal })
+            .then(resolve, reject)
+            .finally(() => clearTimeout(timer));
+    });
+}
+
+/**
+ * Sends a command outside the lock protocol to all nodes. Each result is a string, which is empty
+ * for a null reply, or `undefined` if the command failed.
+ */
+export function askAll(
+    { nodes }: { readonly nodes: readonly Node[] },
+    args: string[],
+): Promise<(string | undefined)[]> {
+    return Promise.all(nodes.map((node) => ask(node, args).then(textOf, () => undefined)));
+}

@@ -1,0 +1,111 @@
+// Calls scripts in whatever way a node allows. `ScriptCall` of the core decides, and a call is one
+// of its numbers.
+import {
+    BY_HASH,
+    BY_TEXT,
+    RELEASE,
+    SCRIPT_FAILED,
+    SCRIPT_MISSING,
+    SCRIPT_RECHECK,
+} from "../base/constants.js";
+import { NodeError } from "../base/error.js";
+import { nodeError } from "../base/node-error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { encode, hex } from "../base/text.js";
+import { type Core, withOutput } from "../base/wasm.js";
+import { ask } from "./ask.js";
+
+/** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
+const heads: Record<string, string[]> = {};
+/** The hashes of scripts with a header, by header and hash. */
+const hashes: Record<string, string> = {};
+
+export class ScriptCalls {
+    /** How often a script was called in another way. Later commands may have overtaken it then. */
+    retries = 0;
+    readonly #core: Core;
+    readonly #node: Node;
+    /** The way that has worked last. */
+    #remembered: number;
+    /**
+     * The scripts that the node was sent since it last lacked one. It probably lacks the others,
+     * too, and the second try of a release could come after the application's QUIT.
+     */
+    #loaded: Set<string> | undefined;
+    /** When to ask whether the node has got the current scripts, if it lacks them. */
+    #recheckAt = 0;
+
+    constructor(core: Core, node: Node) {
+        this.#core = core;
+        this.#node = node;
+        this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
+        this.#loaded = node.logsErrors ? new Set() : undefined;
+    }
+
+    async run(
+        args: readonly string[],
+        options: { signal: Signal },
+        isWanted?: () => boolean,
+    ): Promise<Reply> {
+        if (args[0] !== "EVALSHA") return this.#node.send([...args], options);
+        const sha1 = args[1] as string;
+        const { scriptHeader } = this.#node;
+        const first = this.#firstCall(sha1);
+        for (let call = first; ; this.retries += 1) {
+            try {
+                const sent = args.slice();
+                if (call !== BY_HASH) sent.splice(0, 2, ...this.#head(call, sha1));
+                if (scriptHeader && sent[1] === sha1) {
+                    sent[1] = hashes[scriptHeader + sha1] ??= await hashOf(
+                        scriptHeader + this.#head(BY_TEXT, sha1)[1],
+                    );
+                }
+                const reply = await this.#node.send(sent, options);
+                if (call !== first) this.#remember(call, sha1);
+                this.#loaded?.add(sha1);
+                return reply;
+            } catch (error) {
+                const { message } = nodeError(error);
+                call = this.#core.script_after(call, encode(sha1), encode(message));
+                if (call === SCRIPT_FAILED || isWanted?.() === false) throw error;
+                if (call === SCRIPT_MISSING) {
+                    const text = `has no scripts (run \`redlatch load-scripts\`): ${message}`;
+                    throw new NodeError(text, "NOPERM");
+                }
+            }
+        }
+    }
+
+    #firstCall(sha1: string): number {
+        const call = this.#remembered;
+        if (call === BY_HASH) return this.#loaded?.has(sha1) === false ? BY_TEXT : call;
+        if (this.#core.script_is_released(call) && performance.now() >= this.#recheckAt)
+            this.#recheck();
+        return call;
+    }
+
+    #remember(call: number, sha1: string): void {
+        this.#remembered = this.#core.script_remembered(call);
+        this.#recheckAt ||= performance.now() + SCRIPT_RECHECK;
+        const wasMissing = this.#remembered === BY_HASH && this.#head(call, sha1)[0] === "EVAL";
+        this.#loaded = wasMissing ? new Set() : undefined;
+    }
+
+    #recheck(): void {
+        this.#recheckAt = performance.now() + SCRIPT_RECHECK;
+        // Without keys, the script fails before it writes.
+        ask(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
+            const message = encode(nodeError(error).message);
+            this.#remembered = this.#core.script_after_probe(this.#remembered, message);
+        });
+    }
+
+    #head(call: number, sha1: string): string[] {
+        return (heads[call + sha1] ??=
+            withOutput((output) => this.#core.script_head(output, call, encode(sha1)))[1] ?? []);
+    }
+}
+
+async function hashOf(text: string): Promise<string> {
+    return hex(new Uint8Array(await crypto.subtle.digest("SHA-1", encode(text))));
+}

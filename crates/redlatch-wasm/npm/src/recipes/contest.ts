@@ -1,0 +1,163 @@
+// The competition of replicas for one run of a job. `Contest` of the core decides.
+import { sleep } from "../base/clock.js";
+import {
+    ASK_TIMEOUT,
+    LAST_EXTENSION,
+    MIN_KEEP,
+    OBSTACLES,
+    PAUSE,
+    Progress,
+    StepKind,
+} from "../base/constants.js";
+import { AcquireError, AtRiskError, BlockedError, OverloadedError, quoted } from "../base/error.js";
+import type { LockOptions } from "../base/options.js";
+import { endOfTurn } from "../base/runtime.js";
+import type { Core } from "../base/wasm.js";
+import type { Client } from "../client/client.js";
+import { finish } from "../client/work.js";
+import type { Extras } from "../lock/call.js";
+import type { Adopted } from "../lock/hold.js";
+import { Lock } from "../lock/lock.js";
+import type { Peer } from "../peers/peer.js";
+import type { Context } from "../quorum/context.js";
+import { inspectNodes, keyOf } from "../quorum/inspect.js";
+import { noQuorum } from "../quorum/votes.js";
+import { failureOf, keyIn, nextStep, pause, withCore } from "./shared.js";
+
+/** One replica's call for a run. @internal */
+export interface Entry {
+    readonly redlatch: Client;
+    readonly context: Context;
+    readonly name: string;
+    /** How long the nodes remember the run. */
+    readonly keep: number;
+    /** The ttl of the winner's lock. */
+    readonly ttl: number;
+    /** Without one, the call waits only through an outage. */
+    readonly maxWait: number | undefined;
+    readonly options: LockOptions & { wait: number };
+}
+
+type Skipped = "done" | "running";
+
+/** Takes the lock of a run, unless another client has won it. */
+export async function compete(entry: Entry): Promise<Lock | Skipped> {
+    const { context, keep, maxWait = -1 } = entry;
+    const { clock } = context;
+    const since = clock.performance();
+    let result = await attempt(entry, since, {});
+    if (result instanceof Lock) return result;
+    return withCore(context, async (contest) => {
+        contest.contest(keep, maxWait, clock.performance() - since, context.isHttp);
+        while (result instanceof AcquireError) {
+            contest.contest_failure(failureOf(context, result));
+            const next = await watch(entry, contest, result);
+            if (typeof next === "string") return next;
+            result = await attempt(entry, since, { isRetry: true, otherRequests: next });
+        }
+        return result;
+    });
+}
+
+/** Makes one attempt for a call that began at `since`. Resolves to its error if it has failed. */
+async function attempt(entry: Entry, since: number, extras: Extras): Promise<Lock | AcquireError> {
+    const { redlatch, context, name, keep, ttl, maxWait = 0, options } = entry;
+    const isClaim = keep >= MIN_KEEP;
+    let lock: Lock;
+    try {
+        lock = await redlatch.acquireLock(name, ttl, options, {
+            ...extras,
+            isSingleAttempt: true,
+            isClaim,
+            // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of
+            // the time beyond the wait is left for replicas that are late themselves.
+            beginBy: since + (keep + options.wait) / 2,
+            maxOutage: since + maxWait - context.clock.performance(),
+        });
+    } catch (error) {
+        if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
+        // Keep the next read out of the releases' request, so that a single job never needs
+        // `/pipeline`.
+        if (context.isHttp) await endOfTurn();
+        return error;
+    }
+    return isClaim ? prolong(entry, lock) : lock;
+}
+
+/**
+ * Watches the run after an attempt has failed with `error`, until another client has won it, or
+ * the next attempt is due. In that case, resolves to the number of requests that were spent.
+ */
+async function watch(entry: Entry, contest: Core, error: AcquireError): Promise<Skipped | number> {
+    const { context, name, options } = entry;
+    const { signal } = options;
+    for (;;) {
+        const step = nextStep((steps) => contest.contest_step(steps, 256 * Math.random()));
+        const [kind, after, asked, obstacle, spentRequests] = step;
+        if (after > 0) await pause(after, signal);
+        if (signal?.aborted) throw signal.reason;
+        if (kind === StepKind.Attempt) return spentRequests;
+        if (kind === StepKind.Done) return "done";
+        if (kind === StepKind.Running) return "running";
+        if (kind === StepKind.Fail) throw error;
+        if (kind === StepKind.Blocked)
+            throw new BlockedError(
+                `job \`${name}\` was not run: ${OBSTACLES[obstacle]}`,
+                error.votes,
+            );
+        const nodes = context.nodes.filter((_, index) => (asked >> index) & 1);
+        await readStateUntil(Progress.Enough, context, contest, name, nodes);
+    }
+}
+
+/**
+ * Reads a run's key on these nodes, until the contest reaches `goal` or every node has answered or
+ * timed out.
+ */
+export async function readStateUntil(
+    goal: Progress,
+    context: Context,
+    contest: Core,
+    name: string,
+    nodes: readonly Peer[],
+): Promise<Progress> {
+    let progress = Progress.Open;
+    await inspectNodes({ ...context, nodes }, [name], ASK_TIMEOUT, (answers, index) => {
+        const [key, node] = [keyIn(answers[index]), context.nodes.indexOf(nodes[index] as Peer)];
+        if (key) progress = contest.contest_sighting(...keyOf(key), node);
+        return progress >= goal;
+    });
+    return progress;
+}
+
+/** Turns a claim into a lock with the full ttl. If that fails, the claim is released. */
+async function prolong(entry: Entry, { resources, hold: claim }: Lock): Promise<Lock> {
+    const { redlatch, context, keep, ttl, options } = entry;
+    const { token, fence } = claim;
+    const remaining = claim.remaining();
+    if (remaining === 0) throw claim.notHeld();
+    // An extension that overtook the acquire would leave its node with the claim alone.
+    const lease: Adopted = {
+        token,
+        fence,
+        remaining,
+        isContinued: true,
+        after: claim.sender.latest,
+    };
+    const extras: Extras = { isWinner: ttl === keep };
+    const hold = redlatch.adoptHold(context, resources, ttl, options, lease, extras);
+    claim.detach();
+    for (;;) {
+        try {
+            await hold.extend();
+            return new Lock(resources, hold, options);
+        } catch (error) {
+            if (hold.remaining() <= LAST_EXTENSION) {
+                await finish(hold.release(), options);
+                if (!(error instanceof AtRiskError)) throw error;
+                throw noQuorum(context.core, quoted(resources), error.votes);
+            }
+        }
+        await sleep(PAUSE, true);
+    }
+}

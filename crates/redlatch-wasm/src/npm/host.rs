@@ -1,0 +1,220 @@
+//! A client, and the table of its locks with their hosts.
+
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use core::time::Duration;
+
+use redlatch_core::lists::Schedule;
+use redlatch_core::recipes::once::Contest;
+use redlatch_core::recipes::semaphore::Search;
+use redlatch_core::{
+    Command, Event, Fence, Instant, NodeList, NodeSet, OtherList, Quorum, Response, Session,
+};
+use wasm_bindgen::prelude::*;
+
+use super::events::{kind_of, report_responses};
+use super::imports::{Loop, TimeSource};
+use super::names::{EventKind, Op};
+use super::values::{bit, duration, millis, or_negative, write};
+use crate::clock::Clock;
+use crate::driver::{Driver, Host, Question, Target};
+
+/// All locks of one client. JavaScript would collect an object for each lock late or never, so they
+/// have numbers.
+#[wasm_bindgen]
+pub struct Core(pub(super) Rc<Client>);
+
+pub(super) struct Client {
+    source: TimeSource,
+    pub(super) quorum: Quorum,
+    pub(super) clock: Clock,
+    pub(super) list: RefCell<NodeList>,
+    pub(super) schedule: RefCell<Schedule>,
+    /// Nodes that have not answered since they were overdue.
+    pub(super) silent: Cell<NodeSet>,
+    locks: RefCell<Vec<Option<Rc<Driver<Js>>>>>,
+    /// Numbers of locks that are over.
+    free: RefCell<Vec<usize>>,
+    /// The state of a call of `once`, or for a permit. Each call uses a separate client, which the
+    /// garbage collector frees even if the request is cancelled.
+    pub(super) contest: RefCell<Option<Contest>>,
+    pub(super) search: RefCell<Option<Search>>,
+}
+
+/// The host of one lock.
+pub(super) struct Js {
+    this: Loop,
+    client: Rc<Client>,
+    number: usize,
+    /// Commands without an answer.
+    pending: RefCell<Vec<(u32, Command)>>,
+    last_id: Cell<u32>,
+    /// The command whose arguments JavaScript has.
+    encoded: Cell<Option<redlatch_core::Op>>,
+}
+
+/// The fallback for an invalid node count, which JavaScript has already ruled out.
+const ONE: Quorum = match Quorum::of(1) {
+    Ok(one) => one,
+    Err(_) => unreachable!(),
+};
+
+/// The most commands that a lock remembers. Some nodes never answer.
+const MAX_PENDING: usize = 64;
+
+#[wasm_bindgen]
+impl Core {
+    /// Creates a client of this many nodes, 1 to 16.
+    #[wasm_bindgen(constructor)]
+    pub fn new(source: TimeSource, nodes: usize) -> Self {
+        let quorum = Quorum::of(nodes).unwrap_or(ONE);
+        Self(Rc::new(Client {
+            source,
+            quorum,
+            clock: Clock::new(quorum),
+            silent: Cell::new(NodeSet::EMPTY),
+            list: RefCell::new(NodeList::unchecked(quorum)),
+            schedule: RefCell::default(),
+            locks: RefCell::default(),
+            free: RefCell::default(),
+            contest: RefCell::default(),
+            search: RefCell::default(),
+        }))
+    }
+}
+
+impl Client {
+    pub(super) fn now(&self) -> Instant {
+        self.clock.read(self.wall(), duration(self.source.performance()))
+    }
+
+    pub(super) fn nodes(&self, bits: u32) -> NodeSet {
+        self.quorum.nodes().iter().filter(|node| bits & bit(*node) != 0).collect()
+    }
+
+    pub(super) fn wall(&self) -> Duration {
+        duration(self.source.date())
+    }
+
+    pub(super) fn lock(&self, number: usize) -> Option<Rc<Driver<Js>>> {
+        self.locks.borrow().get(number)?.clone()
+    }
+
+    pub(super) fn close(&self, number: usize) {
+        if let Some(place) = self.locks.borrow_mut().get_mut(number) {
+            *place = None;
+            self.free.borrow_mut().push(number);
+        }
+    }
+
+    /// Removes and returns the pending command with this id.
+    pub(super) fn take(&self, lock: usize, id: u32) -> Option<(Rc<Driver<Js>>, Command)> {
+        let driver = self.lock(lock)?;
+        let mut pending = driver.host.pending.borrow_mut();
+        let place = pending.iter().position(|(other, _)| *other == id)?;
+        let (_, command) = pending.swap_remove(place);
+        drop(pending);
+        Some((driver, command))
+    }
+
+    /// Adds a lock, and returns its number.
+    pub(super) fn add(
+        self: &Rc<Self>,
+        this: Loop,
+        target: Target,
+        session: Session<JsValue>,
+    ) -> usize {
+        let mut locks = self.locks.borrow_mut();
+        let number = self.free.borrow_mut().pop().unwrap_or_else(|| {
+            locks.push(None);
+            locks.len() - 1
+        });
+        let host = Js {
+            this,
+            client: self.clone(),
+            number,
+            pending: RefCell::default(),
+            last_id: Cell::new(0),
+            encoded: Cell::new(None),
+        };
+        if let Some(place) = locks.get_mut(number) {
+            *place = Some(Driver::new(host, target, session));
+        }
+        number
+    }
+}
+
+impl Host for Js {
+    type Failure = JsValue;
+
+    fn now(&self) -> Instant {
+        self.client.now()
+    }
+
+    fn clock(&self) -> &Clock {
+        &self.client.clock
+    }
+
+    fn list(&self) -> &RefCell<NodeList> {
+        &self.client.list
+    }
+
+    fn warn(&self, other: OtherList) {
+        self.this.other_list(other.nodes, other.common.iter().map(bit).sum());
+    }
+
+    fn observe(&self, command: &Command, node_millis: u64) {
+        let client = &self.client;
+        client.clock.observe(client.now(), client.wall(), &command.id, node_millis);
+    }
+
+    fn send(driver: &Rc<Driver<Self>>, command: Command) {
+        let host = &driver.host;
+        if host.encoded.replace(Some(command.op)) != Some(command.op) {
+            driver.target.encode(Question::Op(&command.op), |args| write(&host.this, args));
+        }
+        let id = host.last_id.get().wrapping_add(1);
+        host.last_id.set(id);
+        let mut pending = host.pending.borrow_mut();
+        if pending.len() >= MAX_PENDING {
+            pending.drain(..1);
+        }
+        pending.push((id, command));
+        drop(pending);
+        let timeout = millis(command.deadline.saturating_duration_since(command.id.sent()));
+        host.this.send(id, command.id.node().index(), Op::of(&command.op) as u32, timeout);
+    }
+
+    fn report(driver: &Rc<Driver<Self>>, event: Event) {
+        let (Js { this, client, .. }, session) = (&driver.host, driver.session());
+        let (kind, time) = kind_of(event, &session, || client.now());
+        if let Event::Granted(lease) = event {
+            this.lease(lease.fence.map_or(0, Fence::get) as f64, &lease.token.to_hex());
+        } else {
+            let responses = client.quorum.nodes().iter().zip(session.responses());
+            let overdue = responses.filter(|(_, it)| matches!(it, Response::Overdue));
+            client.silent.set(client.silent.get().union(overdue.map(|(node, _)| node).collect()));
+        }
+        if !matches!(kind, EventKind::Granted | EventKind::Released | EventKind::Extended) {
+            report_responses(this, &session, matches!(event, Event::Retrying { .. }));
+        }
+        drop(session);
+        this.event(kind as u32, or_negative(time));
+    }
+
+    fn wake_after(driver: &Rc<Driver<Self>>, delay: Duration) {
+        driver.host.this.wake_after(millis(delay));
+    }
+
+    fn after_input(driver: &Rc<Driver<Self>>) {
+        let session = driver.session();
+        let (is_quiet, is_over) = (session.is_quiet(), session.is_over());
+        drop(session);
+        let Js { this, client, number, .. } = &driver.host;
+        if is_over {
+            client.close(*number);
+        }
+        this.after_input(is_quiet, is_over);
+    }
+}

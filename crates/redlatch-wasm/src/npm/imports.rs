@@ -1,0 +1,46 @@
+//! The objects of JavaScript that the module calls.
+
+use wasm_bindgen::prelude::*;
+
+#[wasm_bindgen]
+extern "C" {
+    /// `TimeSource` of clock.ts.
+    pub type TimeSource;
+    #[wasm_bindgen(method)]
+    pub fn date(this: &TimeSource) -> f64;
+    #[wasm_bindgen(method)]
+    pub fn performance(this: &TimeSource) -> f64;
+
+    /// `Output` of wasm.ts.
+    pub type Output;
+    /// Passes a list of strings as JSON, which JavaScript reads much faster than one at a time.
+    #[wasm_bindgen(method)]
+    pub fn receive(this: &Output, json: &[u8]);
+
+    /// `Steps` of recipes/shared.ts.
+    pub type Steps;
+    /// Passes the next step of a recipe: its kind, the pause before it, and its details.
+    #[wasm_bindgen(method)]
+    pub fn step(this: &Steps, kind: i32, after: f64, first: f64, second: f64, third: f64);
+
+    /// `LockLoop` of lock/loop.ts. Its output has the arguments of the commands that follow.
+    #[wasm_bindgen(extends = Output)]
+    pub type Loop;
+    #[wasm_bindgen(method)]
+    pub fn send(this: &Loop, id: u32, node: usize, op: u32, timeout: f64);
+    /// Passes one node's response for the next event. Calls are made in node order.
+    #[wasm_bindgen(method)]
+    pub fn response(this: &Loop, vote: u32, remaining: f64, failure: &JsValue);
+    /// Passes the lease that the next event grants.
+    #[wasm_bindgen(method)]
+    pub fn lease(this: &Loop, fence: f64, token: &[u8]);
+    #[wasm_bindgen(method)]
+    pub fn event(this: &Loop, event: u32, time: f64);
+    /// Reports that a client with `nodes` nodes holds this lock on those in the bit mask `common`.
+    #[wasm_bindgen(method, js_name = otherList)]
+    pub fn other_list(this: &Loop, nodes: usize, common: u32);
+    #[wasm_bindgen(method, js_name = wakeAfter)]
+    pub fn wake_after(this: &Loop, ms: f64);
+    #[wasm_bindgen(method, js_name = afterInput)]
+    pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool);
+}

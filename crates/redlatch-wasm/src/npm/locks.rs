@@ -1,0 +1,172 @@
+//! The methods with which JavaScript drives a lock.
+
+use alloc::rc::Rc;
+
+use redlatch_core::recipes::once;
+use redlatch_core::wire::Value;
+use redlatch_core::{Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
+use wasm_bindgen::prelude::*;
+
+use super::host::{Client, Core};
+use super::imports::Loop;
+use super::names::{Answer, Input};
+use super::problem::{Invalid, Problem};
+use super::settings::Settings;
+use super::values::{MAX_ITEMS, duration, millis, texts, value, write};
+use crate::driver::Target;
+
+#[wasm_bindgen]
+impl Core {
+    /// Checks the arguments of [`open`](Self::open). Returns the node timeout that the lock would
+    /// have, or a [`Problem`] below zero.
+    pub fn validate(&self, this: Loop, names: &[u8], settings: &[f64]) -> f64 {
+        let number = self.open(this, names, settings);
+        let Some(driver) = self.0.lock(number as usize) else { return number.into() };
+        self.0.close(number as usize);
+        millis(driver.session().config().node_timeout())
+    }
+
+    /// Creates a lock. Returns its number, or a [`Problem`] below zero.
+    pub fn open(&self, this: Loop, names: &[u8], settings: &[f64]) -> i32 {
+        match open(&self.0, this, names, &Settings(settings)) {
+            Ok(number) => number as i32,
+            Err(Invalid(problem)) => -(problem as i32),
+        }
+    }
+
+    /// Starts to acquire the lock, with 16 random bytes that are never used again. Returns a
+    /// [`Problem`].
+    pub fn acquire(&self, lock: usize, nonce: &[u8], has_fence: bool) -> u32 {
+        Invalid::number(acquire(&self.0, lock, nonce, has_fence))
+    }
+
+    /// Notes that the call had waited for so long before its acquire. Returns `false` if the lock
+    /// has no queue.
+    pub fn queue(&self, lock: usize, waited: f64) -> bool {
+        let Some(driver) = self.0.lock(lock) else { return false };
+        driver.session().set_waited(duration(waited));
+        driver.target.wire().is_ok_and(|wire| wire.can_queue())
+    }
+
+    /// Hands an [`Input`] to a lock, with the `number` that some of them have.
+    pub fn input(&self, lock: usize, input: u32, number: u32) {
+        let Some(driver) = self.0.lock(lock) else { return };
+        // An argument of the enum's type would add its check and its error to the module.
+        let is = |kind: Input| input == kind as u32;
+        if is(Input::Wake) {
+            return driver.wake();
+        } else if is(Input::Forget) {
+            return self.0.close(lock);
+        }
+        let (now, mut session) = (self.0.now(), driver.session());
+        // JavaScript tracks the phase, so wrong-phase errors are ignored.
+        match NodeId::new(number as usize) {
+            Some(node) if is(Input::Notify) => session.handle_notification(now, node),
+            _ if is(Input::Listen) => session.handle_listening(now, self.0.nodes(number)),
+            _ if is(Input::Budget) => session.set_max_commands(number),
+            _ if is(Input::Release) => _ = session.release(now),
+            _ if is(Input::Lose) => session.lose(now, Loss::Rejected),
+            _ if is(Input::Detach) => _ = session.hand_over(now),
+            _ => {}
+        }
+        drop(session);
+        driver.run();
+    }
+
+    /// As [`Session::extend_for`]. Returns a [`Problem`].
+    pub fn extend(&self, lock: usize, ttl: f64) -> u32 {
+        let Ok(ttl) = Ttl::new(duration(ttl)) else { return Problem::Ttl as u32 };
+        if let Some(driver) = self.0.lock(lock) {
+            let now = self.0.now();
+            // A loss is reported as an event.
+            let _not_held = driver.session().extend_for(now, ttl);
+            driver.run();
+        }
+        Problem::None as u32
+    }
+
+    /// Takes over the lease of a token, which has this much time left. Returns a [`Problem`].
+    pub fn adopt(&self, lock: usize, token: &[u8], remaining: f64) -> u32 {
+        let Ok(token) = Token::from_hex(token) else { return Problem::Token as u32 };
+        if let Some(driver) = self.0.lock(lock) {
+            let now = self.0.now();
+            let valid_until = now.saturating_add(duration(remaining));
+            let lease = Lease { token, fence: None, valid_until };
+            let mut session = driver.session();
+            *session = Session::adopt(*session.config(), now, &lease);
+            drop(session);
+            driver.run();
+        }
+        Problem::None as u32
+    }
+
+    /// For how long the lock is held, in whole ms. Once it was 0, it stays 0.
+    pub fn remaining(&self, lock: usize) -> f64 {
+        let Some(driver) = self.0.lock(lock) else { return 0.0 };
+        let Some((until, now)) = driver.held_until() else { return 0.0 };
+        let remaining = millis(until.saturating_duration_since(now)) as u64;
+        if remaining == 0 {
+            // R11: less than a millisecond is left, and JavaScript sees the end now.
+            driver.session().lose(now, Loss::Expired);
+            driver.run();
+        }
+        remaining as f64
+    }
+
+    /// Takes the answer to a command, and returns what it says, as an [`Answer`].
+    pub fn reply(&self, lock: usize, id: u32, answer: &[f64]) -> u32 {
+        let response = self.0.take(lock, id).map(|(driver, command)| {
+            let mut silent = self.0.silent.get();
+            silent.remove(command.id.node());
+            self.0.silent.set(silent);
+            driver.session().set_silent(silent);
+            let mut items = [Value::Nil; MAX_ITEMS];
+            driver.answer(&command, &value(answer, &mut items), || JsValue::UNDEFINED)
+        });
+        response.map_or(Answer::Pending, |response| Answer::of(&response)) as u32
+    }
+
+    /// Notes that there will be no answer to a command.
+    pub fn fail(&self, lock: usize, id: u32, failure: JsValue, is_denied: bool) {
+        if let Some((driver, command)) = self.0.take(lock, id) {
+            driver.fail(&command, failure, is_denied);
+        }
+    }
+}
+
+fn open(
+    client: &Rc<Client>,
+    this: Loop,
+    names: &[u8],
+    settings: &Settings<'_>,
+) -> Result<usize, Invalid> {
+    let (config, max_commands) = settings.config(client.quorum)?;
+    let dialect = settings.dialect(config.ttl()).map_err(|reason| {
+        write(&this, &[reason.as_bytes()]);
+        Problem::Refused
+    })?;
+    let config = if settings.is_claim() { once::claim(config) } else { config };
+    let target = Target { names: texts(names), key_prefix: settings.key_prefix(), dialect };
+    let wire = target.wire()?;
+    if config.is_shared() {
+        wire.check_shared()?;
+    }
+    let mut session = Session::new(config);
+    session.set_max_commands(max_commands);
+    Ok(client.add(this, target, session))
+}
+
+fn acquire(client: &Client, lock: usize, nonce: &[u8], has_fence: bool) -> Result<(), Invalid> {
+    let Some(driver) = client.lock(lock) else { return Ok(()) };
+    let nonce = nonce.try_into().map_err(|_| Problem::Nonce)?;
+    let proposal = if has_fence {
+        driver.target.check_fence()?;
+        Some(Proposal::from_unix_micros(client.clock.correct(client.wall()))?)
+    } else {
+        None
+    };
+    let now = client.now();
+    driver.session().acquire_on(now, &client.list.borrow(), nonce, proposal)?;
+    driver.run();
+    Ok(())
+}

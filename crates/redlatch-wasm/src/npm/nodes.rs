@@ -1,0 +1,181 @@
+//! The methods that concern a client's nodes: their list, their errors and their scripts.
+
+use core::time::Duration;
+
+use redlatch_core::lists::{self, Comparison, Registration};
+use redlatch_core::load::{self, WindowSize};
+use redlatch_core::recipes::Failure;
+use redlatch_core::wire::{Diagnosis, Dialect, KeyState, LISTS, ScriptCall, ScriptFailure};
+use redlatch_core::{Agreement, MAX_NODES, NodeId, NodeList};
+use wasm_bindgen::prelude::*;
+
+use super::constants::{FREE, SCRIPT_FAILED, SCRIPT_MISSING, SLOTS_MODULUS, UNDECIDED};
+use super::host::Core;
+use super::imports::Output;
+use super::problem::Invalid;
+use super::values::{bit, duration, link_of, or_negative, texts, write};
+use crate::driver::{Question, Target};
+
+#[wasm_bindgen]
+impl Core {
+    /// Stores the node list. The first lock waits for all nodes unless `is_in_a_hurry` is set.
+    ///
+    /// Takes the first four random bytes of the client's id, and returns them after
+    /// [`NodeList::mark`].
+    pub fn set_node_list(&self, addresses: &[u8], is_in_a_hurry: bool, id: u32) -> u32 {
+        let mut list = NodeList::new(self.0.quorum, texts(addresses).iter().map(|it| &**it));
+        if is_in_a_hurry {
+            list = list.with_first_wait(Duration::ZERO);
+        }
+        let mut id = id.to_be_bytes();
+        list.mark(&mut id);
+        self.0.list.replace(list);
+        u32::from_be_bytes(id)
+    }
+
+    /// As [`NodeList::needs_server_check`].
+    pub fn needs_server_check(&self) -> bool {
+        self.0.list.borrow().needs_server_check()
+    }
+
+    /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are those to
+    /// a [`Comparison`] or to `INFO server`. They rule out a duplicate only if `are_conclusive`.
+    pub fn same_server(&self, answers: &[u8], are_conclusive: bool) -> u32 {
+        let same = lists::same_server(&texts(answers));
+        if are_conclusive || same.is_some() {
+            self.0.list.borrow_mut().set_same_server(same.is_some());
+        }
+        same.map_or(0, |(one, other)| bit(one) | bit(other))
+    }
+
+    /// Returns the [`Failure`] that this error of a node stands for, and passes on the advice if
+    /// the error is known.
+    pub fn diagnose(&self, output: &Output, error: &[u8]) -> u32 {
+        let diagnosis = Diagnosis::of(error).inspect(|it| write(output, &[it.advice().as_bytes()]));
+        (match diagnosis {
+            Some(it) if it.is_suspension() => Failure::Suspended,
+            Some(it) if it.is_lasting() => Failure::Denied,
+            Some(_) | None => Failure::Outage,
+        }) as u32
+    }
+
+    /// As [`load::is_outage`].
+    pub fn is_outage(&self, errors: &[u8]) -> bool {
+        load::is_outage(&texts(errors))
+    }
+
+    /// As [`WindowSize::after`]; `took` is negative after an outage. A size is one number, which
+    /// has the slots below [`SLOTS_MODULUS`]. A new window follows from the size 0.
+    pub fn window_size(&self, link: u32, size: f64, took: f64, timeout: f64, waits: bool) -> f64 {
+        let (link, size, modulus) = (link_of(link), size as u64, u64::from(SLOTS_MODULUS));
+        let old =
+            WindowSize { slots: (size % modulus) as u32, base_micros: (size / modulus) as u32 };
+        let WindowSize { slots, base_micros } = match size {
+            0 => WindowSize::new(link),
+            _ => old.after(link, (took >= 0.0).then(|| duration(took)), duration(timeout), waits),
+        };
+        (u64::from(base_micros) * modulus + u64::from(slots)) as f64
+    }
+
+    /// Passes JavaScript the command that asks a node who holds a lock. Returns a `Problem`.
+    pub fn inspect_command(&self, output: &Output, names: &[u8], wants_fence: bool) -> u32 {
+        let target = Target { names: texts(names), key_prefix: 0, dialect: Dialect::SCRIPTS };
+        target.encode(Question::Inspect { wants_fence }, |args| write(output, args));
+        Invalid::number(target.wire().map_err(Into::into))
+    }
+
+    /// Passes on [`ScriptCall::head`]. JavaScript has a call as a number, which it only compares
+    /// and passes back.
+    pub fn script_head(&self, output: &Output, call: u16, sha1: &[u8]) {
+        if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
+            write(output, &[command.as_bytes(), script.as_bytes()]);
+        }
+    }
+
+    /// As [`ScriptCall::after`]. A failure is [`SCRIPT_FAILED`] or [`SCRIPT_MISSING`].
+    pub fn script_after(&self, call: u16, sha1: &[u8], error: &[u8]) -> i32 {
+        match ScriptCall::from_bits(call).after(sha1, error) {
+            Ok(call) => call.to_bits().into(),
+            Err(ScriptFailure::Forbidden | ScriptFailure::Other) => SCRIPT_FAILED,
+            Err(ScriptFailure::Missing) => SCRIPT_MISSING,
+        }
+    }
+
+    /// As [`ScriptCall::after_probe`].
+    pub fn script_after_probe(&self, call: u16, error: &[u8]) -> u16 {
+        ScriptCall::from_bits(call).after_probe(error).to_bits()
+    }
+
+    /// As [`ScriptCall::is_released`].
+    pub fn script_is_released(&self, call: u16) -> bool {
+        ScriptCall::from_bits(call).is_released()
+    }
+
+    /// As [`ScriptCall::remembered`].
+    pub fn script_remembered(&self, call: u16) -> u16 {
+        ScriptCall::from_bits(call).remembered().to_bits()
+    }
+
+    /// As [`Schedule::poll`]; negative if nothing is due.
+    pub fn poll_lists(&self, ttl: f64) -> f64 {
+        or_negative(self.0.schedule.borrow_mut().poll(self.0.now(), duration(ttl)))
+    }
+
+    /// Makes the next lock register the list.
+    pub fn postpone_lists(&self) {
+        self.0.schedule.borrow_mut().finish(false);
+    }
+
+    /// Passes JavaScript the parts of a node's command for a round of a [`Comparison`]. The first
+    /// round has no `answers`; the second has those to the first.
+    #[expect(clippy::too_many_arguments, reason = "a struct would be a class in every bundle")]
+    pub fn compare(
+        &self,
+        output: &Output,
+        node: usize,
+        key: &[u8],
+        client: &[u8],
+        addresses: &[u8],
+        answers: &[u8],
+        random: f64,
+        restart_guard: f64,
+        keep: f64,
+    ) {
+        let (addresses, answers) = (texts(addresses), texts(answers));
+        let mut comparison =
+            Comparison::new(self.0.quorum, addresses.iter().map(|it| &**it), random.to_bits());
+        let own =
+            Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
+        comparison.note_ids(&answers);
+        let Some(node) = NodeId::new(node) else { return };
+        // These replace `EVAL` and the text of the script.
+        write(output, &[b"EVALSHA", LISTS.sha1.as_bytes()]);
+        let mut count = 0;
+        comparison.encode(key, node, (!answers.is_empty()).then_some(&own), &mut |arg| {
+            count += 1;
+            if count > 2 {
+                write(output, &[arg]);
+            }
+        });
+    }
+
+    /// Returns the index of a node whose key has the majority's token and remaining time, or else
+    /// [`FREE`] or [`UNDECIDED`]. `sightings` has two numbers per node: an id for its token (0
+    /// without a key, negative without an answer), and the key's remaining time.
+    pub fn agree(&self, sightings: &[f64]) -> i32 {
+        let mut keys = [None; MAX_NODES];
+        for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {
+            *key = (*holder >= 0.0).then(|| KeyState {
+                holder: (*holder > 0.0).then_some(*holder as u64),
+                remaining: left.is_finite().then(|| duration(*left)),
+                fence: None,
+            });
+        }
+        let nodes = self.0.quorum.nodes().len();
+        match Agreement::of(self.0.quorum, &keys[..nodes]) {
+            Agreement::Held { node, .. } => node.index() as i32,
+            Agreement::Free => FREE,
+            Agreement::Undecided => UNDECIDED,
+        }
+    }
+}

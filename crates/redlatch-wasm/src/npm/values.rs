@@ -1,0 +1,103 @@
+//! Converts the values that JavaScript passes and gets.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use redlatch_core::NodeId;
+use redlatch_core::load::Link;
+use redlatch_core::wire::Value;
+
+use super::constants::END_OF_TEXT;
+use super::imports::Output;
+use super::names::Shape;
+
+const NANOS_PER_MILLI: f64 = 1e6;
+
+/// To the nearest nanosecond. Saturates, and `NaN` is 0. One copy keeps the module small.
+#[inline(never)]
+pub(super) fn duration(millis: f64) -> Duration {
+    Duration::from_nanos((millis * NANOS_PER_MILLI + 0.5) as u64)
+}
+
+#[inline(never)]
+pub(super) fn millis(duration: Duration) -> f64 {
+    duration.as_secs() as f64 * 1e3 + f64::from(duration.subsec_nanos()) / NANOS_PER_MILLI
+}
+
+pub(super) fn or_negative(duration: Option<Duration>) -> f64 {
+    duration.map_or(-1.0, millis)
+}
+
+pub(super) const fn link_of(number: u32) -> Link {
+    match number {
+        _ if number == Link::Sockets as u32 => Link::Sockets,
+        _ if number == Link::Pipelines as u32 => Link::Pipelines,
+        _ => Link::Requests,
+    }
+}
+
+pub(super) const fn bit(node: NodeId) -> u32 {
+    1 << node.index()
+}
+
+/// The longest array that a node answers to our commands, and one more.
+pub(super) const MAX_ITEMS: usize = 6;
+
+/// The answer in the protocol's form. Its first number is a [`Shape`]; without any, it is no answer
+/// to any of our commands.
+pub(super) fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a> {
+    let Some((shape, numbers)) = answer.split_first() else { return Value::Error(b"") };
+    for (item, number) in items.iter_mut().zip(numbers) {
+        *item = Value::Int(*number as i64);
+    }
+    let items = items.get(..numbers.len()).unwrap_or_default();
+    match (*shape as u32, items) {
+        (shape, [item]) if shape == Shape::Int as u32 => *item,
+        (shape, items) if shape == Shape::Array as u32 => Value::Array(items),
+        (shape, []) if shape == Shape::Ok as u32 => Value::Bytes(b"OK"),
+        (shape, []) if shape == Shape::Nil as u32 => Value::Nil,
+        _ => Value::Error(b""),
+    }
+}
+
+/// Splits the result of `encodeAll` in text.ts into its strings.
+pub(super) fn texts(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let (mut texts, mut rest) = (Vec::new(), bytes);
+    while let Some(end) = rest.iter().position(|byte| *byte == END_OF_TEXT) {
+        texts.push(rest[..end].to_vec());
+        rest = &rest[end + 1..];
+    }
+    texts
+}
+
+/// Passes a list of strings to JavaScript.
+#[inline(never)]
+pub(super) fn write(output: &Output, texts: &[&[u8]]) {
+    // The quotes are in place, and an escape has six bytes. A vector that grows needs more code.
+    let mut json = vec![b'"'; texts.iter().map(|text| 6 * text.len() + 3).sum::<usize>() + 1];
+    let mut end = 0;
+    for text in texts {
+        json[end] = b',';
+        end += 2;
+        for &byte in *text {
+            json[end] = byte;
+            if byte < b' ' || byte == b'"' || byte == b'\\' {
+                let low = b"0123456789abcdef"[usize::from(byte & 15)];
+                json[end..end + 6].copy_from_slice(&[
+                    b'\\',
+                    b'u',
+                    b'0',
+                    b'0',
+                    b'0' + (byte >> 4),
+                    low,
+                ]);
+                end += 5;
+            }
+            end += 1;
+        }
+        end += 1;
+    }
+    (json[0], json[end]) = (b'[', b']');
+    output.receive(&json[..=end]);
+}
