@@ -40,7 +40,7 @@ EDITS = {
     "reads-first": [("if node.set(", "if not node.get(resource) and node.set(")],
     "claims-cleanup": [('"caps": []', '"caps": ["cleanup"]')],
     "dies": [("except redis.RedisError", "except redis.TimeoutError")],
-    "gives-in": [("raise Failure(\"contended\",", GIVE_IN)],
+    "gives-in": [('raise Failure("contended",', GIVE_IN)],
     "extends": [('"caps": []', '"caps": ["extend", "check"]'), ("for line in", MORE_OPS)],
     "revives": [("if it ~=", "if it and it ~=")],
     "any-key": [("OWN + SET", "ANY + SET")],
@@ -168,10 +168,10 @@ def rehearse(has_bug: bool) -> bool:
 def find_bugs(seeds: range, is_sample: bool) -> bool:
     def is_found(run: tuple[int, int]) -> bool:
         traits, scenarios, words, _ = BUGS[run[0]]
-        _, failures = live(traits, run[1], "--scenario", scenarios, "--jobs", "1")
+        verdicts, failures = live(traits, run[1], "--scenario", scenarios, "--jobs", "1")
         found = any(word in line for word in words for line in failures)
         if not found:
-            print(f"missed: {traits}, in {scenarios} with seed {run[1]}", flush=True)
+            print(f"missed: {traits}, in {scenarios} with seed {run[1]}:", *verdicts, *failures)
         return found
 
     # In a sample, the commands themselves show the bug, however busy the machine is.
