@@ -386,7 +386,10 @@ const NPM: &str = "base nodes peers quorum lock client recipes drop-in fake modu
 /// The files whose imports, also those of types, lead into a higher folder or into a circle.
 fn misplaced_files(sources: &[(&str, &str)]) -> Vec<String> {
     let layer = |file: &str| match file.split_once('/') {
-        Some((folder, _)) => NPM.split(' ').position(|it| it == folder).expect("a known folder"),
+        Some((folder, _)) => {
+            let place = NPM.split(' ').position(|it| it == folder);
+            place.unwrap_or_else(|| panic!("the folder of {file} has no place in `NPM`"))
+        }
         None => usize::MAX,
     };
     let imports = |file: &str, text: &str| -> Vec<String> {

@@ -22,14 +22,15 @@ export function shortNames(folder, published, glue) {
         const isTagged = ts.isInterfaceDeclaration(owner) && ts.isInternalDeclaration(owner);
         return fileNames.includes(member.getSourceFile().fileName) && (ts.isClassDeclaration(owner) || isTagged);
     };
-    // A tagged member is in a class that users may extend, and one letter could be theirs, too.
-    const weightOf = (/** @type {ts.Node} */ member) => (ts.isInternalDeclaration(member) ? 0 : 1);
     // `others` are the names that must stay.
     const [uses, others] = [new Map(), new Set()];
     for (const node of program.getSourceFiles().flatMap((file) => (file.isDeclarationFile ? [] : nodesOf(file)))) {
         const members = ts.isIdentifier(node) ? membersOf(checker, node) : undefined;
-        if (members?.length > 0 && members.every(isInternal)) uses.set(node.text, (uses.get(node.text) ?? 0) + weightOf(members[0]));
-        else if (members) others.add(node.text);
+        if (members?.length > 0 && members.every(isInternal)) {
+            // A tagged member is in a class that users see, and one letter could be theirs, too.
+            const weight = members.some((it) => ts.isInternalDeclaration(it)) ? -1000 : 1;
+            uses.set(node.text, (uses.get(node.text) ?? 0) + weight);
+        } else if (members) others.add(node.text);
     }
     for (const path of [...published, glue])
         for (const node of nodesOf(ts.createSourceFile(path, ts.sys.readFile(path), ts.ScriptTarget.Latest))) {

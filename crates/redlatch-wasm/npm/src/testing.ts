@@ -80,7 +80,8 @@ export class FakeRedlatch extends Redlatch {
         locks?: readonly string[],
     ): Options {
         const options = super.withDefaults(given);
-        return locks?.every(this.#isHopeless) ? { ...options, maxAttempts: 1 } : options;
+        if (!locks?.every(this.#isHopeless)) return options;
+        return { ...options, maxAttempts: Math.min(options.maxAttempts ?? 1, 1) };
     }
 
     /** @internal */
@@ -90,6 +91,7 @@ export class FakeRedlatch extends Redlatch {
         options: LockOptions,
         extras: Extras,
     ): Promise<Hold> {
+        if (extras.isClaim) this.#node.expectClaim(this.#prefix + names[0]);
         const lock = await super.acquireHold(names, ttl, options, {
             ...extras,
             ...(names.some(this.#isHopeless) && { isSingleAttempt: true }),

@@ -195,8 +195,20 @@ test("with frozen timers, the test double claims a job, and ends the calls that 
     const [redlatch, wait] = [new FakeRedlatch(), { wait: 60_000 }];
     // Only the lock of a winner outlasts its `keep`, by the time of its claim.
     assert.equal(await once(redlatch, "job", 1, DAY, async () => (await redlatch.inspect("job@1")).remaining), DAY + 5000);
+    const [failing, rival] = [() => Promise.reject(new Error("failed")), assert.fail].map((work) => runOnce(redlatch, "job", 4, DAY, work));
+    await assert.rejects(failing, /failed/);
+    assert.equal((await rival).state, "running");
+    await redlatch.acquire("job@5", 1000);
+    assert.equal((await runOnce(redlatch, "job", 5, DAY, assert.fail)).state, "running");
     redlatch.contend("permits#1");
     await assert.rejects(new Semaphore(redlatch, "permits", 1).acquire(DAY, wait), ContendedError);
+    for (const ticks of [3, 6, 9]) {
+        const begun = once(redlatch, "ticks", ticks, DAY, () => "ran");
+        for (let tick = 0; tick < ticks; tick += 1) await null;
+        redlatch.fail();
+        assert.equal(await begun, "ran");
+        redlatch.reset();
+    }
     assert.equal(await once(redlatch, "job", 2, DAY, () => (redlatch.fail(), "ran")), "ran");
     assert.match(warning.mock.calls.at(-1).arguments[0], /too few nodes have confirmed/);
     for (const options of [{}, wait]) await assert.rejects(once(redlatch, "job", 3, DAY, options, assert.fail), { name: "NoQuorumError" });
@@ -219,6 +231,11 @@ for (const options of [{}, { keyPrefix: "lock:", restartGuard: DAY, recoverAfter
         assert.equal(await isDone(redlatch, "job", 1), true);
     });
 }
+
+test("a subclass of the client may have fields of one letter", () => {
+    const client = new FakeRedlatch();
+    assert.deepEqual([..."abcdefghijklmnopqrstuvwxyz"].filter((name) => name in client || name.toUpperCase() in client), []);
+});
 
 test("the test double checks its options, and follows their clock", async () => {
     assert.throws(() => new FakeRedlatch({ prefix: "lock:" }), /no option `prefix`/);

@@ -71,7 +71,7 @@ pub(super) fn texts(bytes: &[u8]) -> Vec<Vec<u8>> {
     texts
 }
 
-/// Passes a list of strings to JavaScript.
+/// Passes one or more strings to JavaScript.
 #[inline(never)]
 pub(super) fn write(output: &Output, texts: &[&[u8]]) {
     // The quotes are in place, and an escape has six bytes. A vector that grows needs more code.

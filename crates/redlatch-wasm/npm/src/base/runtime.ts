@@ -2,7 +2,7 @@
 import { type Timer, sleep, wakeAfter } from "./clock.js";
 import { MAX_INVOCATIONS } from "./constants.js";
 
-/** The services of the runtime that a Worker forbids at global scope. @internal */
+/** The services of the runtime that a Worker lacks at global scope, and tests replace. @internal */
 export interface Platform {
     wakeAfter(ms: number, wake: () => void): Timer;
     /** Unless it `isAwaited`, the pause keeps no process alive. */

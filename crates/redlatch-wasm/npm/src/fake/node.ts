@@ -19,8 +19,9 @@ import {
 } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import type { Node, Reply } from "../base/node.js";
-import { endOfTurn } from "../base/runtime.js";
 import { READERS } from "../quorum/inspect.js";
+
+const BEYOND_CLAIM_MS = 10_000;
 
 export function markOf(token: string): string {
     return token.slice(0, -DONE_MARK.length) + DONE_MARK;
@@ -30,6 +31,13 @@ export class MemoryNode implements Node {
     readonly name = "fake";
     readonly prefersHashes = true;
     readonly keys = new Map<string, { value: string; until: number }>();
+    /**
+     * The keys of the runs that were claimed. To a rival, a lock on them looks like a winner's. It
+     * would wait for the end of a claim, and the test's timers may stand still.
+     */
+    readonly #runs = new Set<string | undefined>();
+    /** The runs whose claim is under way. An outage spares them, or they would wait for its end. */
+    readonly #claiming = new Set<string | undefined>();
     isDown = false;
     #fence = 0;
     /** For each key, until when its readers hold it. */
@@ -46,14 +54,23 @@ export class MemoryNode implements Node {
         this.keys.set(key, { value, until: this.clock.date() + ttl });
     }
 
+    /** Notes that the client begins to claim the run with this key. */
+    expectClaim(key: string): void {
+        this.#runs.add(key);
+        this.#claiming[this.isDown ? "delete" : "add"](key);
+    }
+
     async send([command, first = "", second = "", ...rest]: string[]): Promise<Reply> {
-        if (this.isDown) throw new NodeError("the test makes this node fail");
+        if (this.isDown && !this.#claiming.has(command === "EVALSHA" ? rest[0] : first))
+            throw new NodeError("the test makes this node fail");
         if (command === "EVALSHA") {
+            // The winner extends its claim, and the others read the key.
+            if (first === EXTEND || first === INSPECT) this.#claiming.delete(rest[0]);
             const keys = rest.splice(0, Number(second));
             const names = keys.filter((key) => !key.startsWith("redlatch:"));
-            // A rival sees no claim that is about to become a lock, or it would wait for a timer.
-            if (first === INSPECT && this.#left(names[0] ?? "") > 0) await endOfTurn();
-            return this.#script(first, names, rest);
+            // Only the reads of operators ask for the fence, which is a second key.
+            const isRival = first === INSPECT && keys.length === 1 && this.#runs.has(keys[0]);
+            return this.#script(first, names, rest, isRival ? BEYOND_CLAIM_MS : 0);
         }
         const before = this.get(first);
         if (command === "MGET") return [first, second, ...rest].map((key) => this.get(key));
@@ -64,11 +81,11 @@ export class MemoryNode implements Node {
         return rest.includes("GET") ? before : "OK";
     }
 
-    #script(sha1: string, names: string[], args: string[]): Reply {
+    #script(sha1: string, names: string[], args: string[], minLeft: number): Reply {
         const [token = "", ttl = "", _count, proposal] = args;
         const taken = names.find((name) => this.get(name) !== null);
         const left = taken === undefined ? 0 : this.#left(taken);
-        const pttl = left === Infinity ? -1 : left;
+        const pttl = left === Infinity ? -1 : Math.max(left, minLeft);
         const own = names.filter((name) => this.get(name) === token);
         const isOwn = own.length === names.length;
         switch (sha1) {

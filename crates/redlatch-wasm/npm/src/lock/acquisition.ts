@@ -52,7 +52,8 @@ export class Acquisition implements Waiter {
             };
             this.#promised = {
                 resolve: () => (done(), resolve()),
-                reject: (error) => (done(), reject(error)),
+                // Without an error, it was the application that gave up.
+                reject: (error) => (done(), reject(error ?? signal?.reason)),
             };
             try {
                 // A signal that has aborted already never calls its listeners.
@@ -102,8 +103,7 @@ export class Acquisition implements Waiter {
             case EventKind.Cancelled:
                 attempts.end();
                 // Rejects only after the releases: the caller may exit, or ask for the lock again.
-                this.#afterCleanup = () =>
-                    this.#promised?.reject(this.#call.options.signal?.reason);
+                this.#afterCleanup = () => this.#promised?.reject(undefined);
                 return;
         }
         const error = this.#errorOf(kind, votes, time);
