@@ -157,20 +157,20 @@ impl<'a> Rig<'a> {
 }
 
 #[test]
-fn the_scripts_dialect_allocates_nothing() {
+fn no_dialect_allocates() {
     let proposal = Proposal::from_unix_micros(1_700_000_000_000_000).ok();
     let guarded = Dialect::Scripts {
         restart_guard: Some(Ttl::MAX),
         fence_retention: Dialect::FENCE_RETENTION,
     };
-    let keys: [&[&[u8]]; 2] = [&[b"report"], &[b"{order:7}:stock", b"{order:7}:invoice"]];
-    for nodes in NODES {
-        for (dialect, keys) in [(Dialect::SCRIPTS, keys[0]), (guarded, keys[1])] {
-            for proposal in [None, proposal] {
-                let mut rig = Rig::new(nodes, keys, dialect);
-                let count = allocations(|| rig.live(proposal));
-                assert_eq!(count, 0, "{nodes} nodes, {dialect:?}, {proposal:?}");
-            }
+    let [one, two]: [&[&[u8]]; 2] = [&[b"report"], &[b"{order:7}:stock", b"{order:7}:invoice"]];
+    let scripts = [None, proposal].map(|it| [(Dialect::SCRIPTS, one, it), (guarded, two, it)]);
+    let plain = COMPARES.map(|compare| (Dialect::Plain { compare }, one, None));
+    for &(dialect, keys, proposal) in scripts.iter().flatten().chain(&plain) {
+        for nodes in NODES {
+            let mut rig = Rig::new(nodes, keys, dialect);
+            let count = allocations(|| rig.live(proposal));
+            assert_eq!(count, 0, "{nodes} nodes, {dialect:?}, {proposal:?}");
         }
     }
 }
@@ -183,17 +183,6 @@ fn waiting_in_a_queue_allocates_nothing() {
         let retry = Retry::attempts(NonZeroU32::new(2).expect("two"));
         rig.lock = Lock::new(rig.lock.config().with_retry(retry));
         assert_eq!(allocations(|| rig.wait()), 0, "{nodes} nodes");
-    }
-}
-
-#[test]
-fn the_plain_dialect_allocates_nothing() {
-    for nodes in NODES {
-        for compare in COMPARES {
-            let mut rig = Rig::new(nodes, &[b"report"], Dialect::Plain { compare });
-            let count = allocations(|| rig.live(None));
-            assert_eq!(count, 0, "{nodes} nodes, {compare:?}");
-        }
     }
 }
 

@@ -125,15 +125,6 @@ proptest! {
     }
 }
 
-#[test]
-fn stories_that_once_went_wrong_go_well() {
-    for (finding, story) in told::told() {
-        if let Err(failure) = play(&story) {
-            panic!("{finding}: {failure}");
-        }
-    }
-}
-
 /// The canaries: an oracle that lets one of these pass sees nothing.
 mod the_oracle_sees {
     use super::*;
@@ -173,19 +164,17 @@ mod the_oracle_sees {
     }
 
     #[test]
-    fn a_lease_that_is_longer_or_shorter_than_its_promises() {
-        for change in [Instant::saturating_add, Instant::saturating_sub] {
-            let (mut run, lease) = held();
-            let valid_until = change(lease.valid_until, Duration::from_nanos(1));
-            wrong(run.oracle.check_lease(0, Some(Lease { valid_until, ..lease }), true), "(R1)");
+    fn a_lease_that_is_too_long_too_short_over_or_from_nowhere() {
+        let ((_, lease), nano) = (held(), Duration::from_nanos(1));
+        let end = lease.valid_until;
+        for (now, lease, rule) in [
+            (0, Lease { valid_until: end.saturating_add(nano), ..lease }, "(R1)"),
+            (0, Lease { valid_until: end.saturating_sub(nano), ..lease }, "(R1)"),
+            (end.as_nanos(), lease, "(R11)"),
+            (0, Lease { token: Token::new([9; 16], 1), ..lease }, "nowhere"),
+        ] {
+            wrong(held().0.oracle.check_lease(now, Some(lease), true), rule);
         }
-    }
-
-    #[test]
-    fn a_lease_that_outlives_its_end() {
-        let (mut run, lease) = held();
-        let end = lease.valid_until.as_nanos();
-        wrong(run.oracle.check_lease(end, Some(lease), true), "(R11)");
     }
 
     #[test]
@@ -193,13 +182,6 @@ mod the_oracle_sees {
         let (mut run, lease) = held();
         run.oracle.check_lease(0, None, true).expect("it may end");
         wrong(run.oracle.check_lease(0, Some(lease), true), "given up");
-    }
-
-    #[test]
-    fn a_lease_out_of_nowhere() {
-        let (mut run, lease) = held();
-        let token = Token::new([9; 16], 1);
-        wrong(run.oracle.check_lease(0, Some(Lease { token, ..lease }), true), "nowhere");
     }
 
     #[test]

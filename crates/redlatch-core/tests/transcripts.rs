@@ -42,8 +42,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redlatch_core::{
-    Cause, Command, Config, Drift, Event, Fence, Instant, Lease, Lock, Loss, NodeId, NodeSet, Op,
-    Proposal, Quorum, Released, Renewal, Reply, Retry, Tally, Token, Ttl, WrongPhase,
+    Cause, Command, Config, Drift, Event, Fence, Instant, Lease, Lock, Loss, NodeId, Op, Proposal,
+    Quorum, Released, Renewal, Reply, Retry, Tally, Token, Ttl, WrongPhase,
 };
 
 const NONCE: [u8; 16] = [0xA5; 16];
@@ -169,7 +169,8 @@ fn play(story: &str) -> Result<String, String> {
                 None => Err("no config stands before the first input".to_owned()),
             },
             (None, Some(settings)) => configured(settings).map(|config| {
-                player = Some(Player::new(config));
+                let (lock, now) = (Lock::new(config), Instant::ZERO);
+                player = Some(Player { lock, now, handed_out: Vec::new(), held_until: None });
             }),
             (None, None) if line.is_empty() || line.starts_with('#') => Ok(()),
             (None, None) => Err(format!("{line:?} is neither input nor output")),
@@ -188,15 +189,6 @@ struct Player {
 }
 
 impl Player {
-    fn new(config: Config) -> Self {
-        Self {
-            lock: Lock::new(config),
-            now: Instant::ZERO,
-            handed_out: Vec::new(),
-            held_until: None,
-        }
-    }
-
     fn step(&mut self, input: &str, played: &mut String) -> Result<(), String> {
         let (at, rest) = input.split_once(' ').unwrap_or((input, ""));
         if at == "wake" {
@@ -206,13 +198,11 @@ impl Player {
             self.now = instant(at)?;
             let fields = Fields::parse(rest)?;
             let first = *fields.words.first().ok_or("an input is missing")?;
-            match node_names(first) {
-                Ok(nodes) => return self.replies(&nodes, &fields, played),
-                Err(_) => {
-                    if let Err(error) = self.call(first, &fields)? {
-                        played.push_str(&format!("  error: {error}\n"));
-                    }
-                }
+            if let Some(nodes) = node_names(first) {
+                return self.replies(&nodes, &fields, played);
+            }
+            if let Err(error) = self.call(first, &fields)? {
+                played.push_str(&format!("  error: {error}\n"));
             }
         }
         self.drain(played, true);
@@ -290,16 +280,12 @@ impl Player {
 
     /// Writes down the outputs, and with the last of them when a timeout is due.
     fn drain(&mut self, played: &mut String, last: bool) {
-        let mut alike: Vec<Command> = Vec::new();
-        while let Some(command) = self.lock.poll_command() {
-            self.handed_out.push((self.now, command));
-            if alike.last().is_some_and(|before| described(before) != described(&command)) {
-                write_commands(&alike, played);
-                alike.clear();
-            }
-            alike.push(command);
+        let commands: Vec<_> = std::iter::from_fn(|| self.lock.poll_command()).collect();
+        self.handed_out.extend(commands.iter().map(|command| (self.now, *command)));
+        for alike in commands.chunk_by(|one, other| described(one) == described(other)) {
+            let nodes = names(alike.iter().map(|command| command.id.node()));
+            played.push_str(&format!("  {nodes} {}\n", described(&alike[0])));
         }
-        write_commands(&alike, played);
         let held_until = self.lock.lease().map(|lease| lease.valid_until);
         let event = self.lock.poll_event();
         if let Some(event) = &event {
@@ -309,18 +295,13 @@ impl Player {
         }
         self.held_until = held_until;
         if last {
+            assert_eq!(self.lock.is_idle(), self.lock.poll_timeout().is_none(), "{played}");
             played.push_str(&match self.lock.poll_timeout() {
                 Some(at) => format!("  wake {}\n", time(at)),
                 None => "  rest\n".to_owned(),
             });
         }
     }
-}
-
-fn write_commands(alike: &[Command], played: &mut String) {
-    let Some(command) = alike.first() else { return };
-    let nodes: Vec<_> = alike.iter().map(|command| format!("{:?}", command.id.node())).collect();
-    played.push_str(&format!("  {} {}\n", nodes.join(","), described(command)));
 }
 
 const fn kind_of(op: &Op) -> &'static str {
@@ -334,21 +315,16 @@ const fn kind_of(op: &Op) -> &'static str {
 
 /// A command without its node.
 fn described(command: &Command) -> String {
-    let (token, details) = match command.op {
-        Op::Acquire { token, ttl, proposal: None } => (token, ttl_of(ttl)),
-        Op::Acquire { token, ttl, proposal: Some(proposal) } => {
-            (token, format!("{} propose={}", ttl_of(ttl), proposal.fence()))
+    let details = match command.op {
+        Op::Acquire { ttl, proposal: Some(proposal), .. } => {
+            format!(" ttl={} propose={}", ttl.as_millis(), proposal.fence())
         }
-        Op::Seal { token, fence } => (token, fence_of(Some(fence))),
-        Op::Extend { token, ttl } => (token, ttl_of(ttl)),
-        Op::Release { token, .. } => (token, String::new()),
+        Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } => format!(" ttl={}", ttl.as_millis()),
+        Op::Seal { fence, .. } => fence_of(Some(fence)),
+        Op::Release { .. } => String::new(),
     };
-    let kind = kind_of(&command.op);
-    format!("{kind} t{}{details} by {}", token.attempt(), time(command.deadline))
-}
-
-fn ttl_of(ttl: Ttl) -> String {
-    format!(" ttl={}", ttl.as_millis())
+    let (kind, attempt) = (kind_of(&command.op), command.op.token().attempt());
+    format!("{kind} t{attempt}{details} by {}", time(command.deadline))
 }
 
 fn fence_of(fence: Option<Fence>) -> String {
@@ -405,11 +381,12 @@ fn tally_of(tally: &Tally) -> String {
         ("unknown", tally.unknown),
         ("quarantined", tally.quarantined),
     ];
-    let told = |(name, nodes): (&str, NodeSet)| {
-        let nodes: Vec<_> = nodes.iter().map(|node| format!("{node:?}")).collect();
-        if nodes.is_empty() { String::new() } else { format!("; {name} {}", nodes.join(",")) }
-    };
-    sets.map(told).concat()
+    let sets = sets.into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    sets.map(|(name, nodes)| format!("; {name} {}", names(nodes.iter()))).collect()
+}
+
+fn names(nodes: impl Iterator<Item = NodeId>) -> String {
+    nodes.map(|node| format!("{node:?}")).collect::<Vec<_>>().join(",")
 }
 
 fn time(at: Instant) -> String {
@@ -438,12 +415,8 @@ fn token(name: &str) -> Result<Token, String> {
     Ok(Token::new(NONCE, attempt.ok_or(format!("{name:?} is no token"))?))
 }
 
-fn node_names(names: &str) -> Result<Vec<NodeId>, String> {
-    let node = |name: &str| {
-        let index = name.strip_prefix('n').and_then(|index| index.parse().ok());
-        index.and_then(NodeId::new).ok_or(format!("{name:?} is no node"))
-    };
-    names.split(',').map(node).collect()
+fn node_names(names: &str) -> Option<Vec<NodeId>> {
+    names.split(',').map(|name| NodeId::new(name.strip_prefix('n')?.parse().ok()?)).collect()
 }
 
 /// The words of a line, and its `name=value` pairs.

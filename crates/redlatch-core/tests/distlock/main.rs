@@ -4,12 +4,15 @@
 //! The nodes here are a model of one key each. What only a real server can show is left to the
 //! tests with real ones: 55 and 57 (what an append-only file survives), 56 (a key's time runs on
 //! while its server is down). Where randomness and time come from (10, 71) is the drivers' part.
+//!
+//! Four sentences have their tests elsewhere: 7 (the commands) in `wire/arguments.rs`, 43 (a
+//! release goes to all nodes) in `rules/release.rs`, 64 (a late extension) in `rules/hold.rs`, and
+//! 71 (a clock that is set back) in `rules/acquire.rs`.
 
 use std::collections::BTreeSet;
 
-use redlatch_core::wire::{Compare, Dialect, Form, Keys, RELEASE, Wire};
 use redlatch_core::{
-    Cause, Config, Event, Lock, Loss, Op, Released, Renewal, Retry, Token, Ttl, WrongPhase,
+    Cause, Config, Event, Lock, Loss, Op, Released, Renewal, Retry, Ttl, WrongPhase,
 };
 
 #[path = "../support/mod.rs"]
@@ -30,15 +33,6 @@ fn held(nodes: usize) -> (World, Client) {
     assert!(holder.acquire(&mut world));
     (world, holder)
 }
-
-fn encoded(dialect: Dialect, op: &Op) -> Vec<Vec<u8>> {
-    let wire = Wire::new(Keys::new(&[b"stock"]).expect("one name"), dialect).expect("one key");
-    let mut buffer = [0; 512];
-    let args = wire.encode(op, Form::Text, &mut buffer).expect("it fits");
-    args.as_slice().iter().map(|part| part.to_vec()).collect()
-}
-
-const PLAIN: Dialect = Dialect::Plain { compare: Compare::Script };
 
 /// (1) At any moment at most one client holds the lock.
 #[test]
@@ -102,28 +96,13 @@ fn a_lock_is_released_while_a_majority_of_nodes_is_up() {
     assert!(client(5, 2).acquire(&mut world));
 }
 
-/// (7) To acquire is one command that sets the key only if it is absent, with an expiry in ms.
-#[test]
-fn acquiring_sets_the_key_only_if_absent_and_with_an_expiry() {
-    let op = Op::Acquire { token: token(1), ttl: config(1).ttl(), proposal: None };
-    let args = encoded(PLAIN, &op);
-    assert_eq!(args[0], b"SET");
-    assert_eq!(args[1], b"stock");
-    assert_eq!(args[2], token(1).to_hex());
-    assert_eq!(args[3..], [b"NX".to_vec(), b"PX".to_vec(), b"1000".to_vec()]);
-}
-
 /// (8) There is no moment at which the key exists without an expiry: whatever sets a lock key, sets
-/// it with one.
+/// it with one. `wire/arguments.rs` shows that for the plain dialect.
 #[test]
 fn a_lock_key_never_exists_without_an_expiry() {
     let acquire = redlatch_core::wire::ACQUIRE.text;
     assert!(acquire.contains("redis.call('SET',KEYS[1],ARGV[1],'PX',ARGV[2])"));
     assert!(acquire.matches("'SET',KEYS[1]").count() == 1);
-    let op = Op::Extend { token: token(1), ttl: config(1).ttl() };
-    for compare in [Compare::Delex, Compare::Delifeq] {
-        assert!(encoded(Dialect::Plain { compare }, &op).contains(&b"PX".to_vec()));
-    }
 }
 
 /// (9) The value is unique over all clients and all requests.
@@ -152,19 +131,10 @@ fn a_lock_value_has_twenty_bytes() {
 }
 
 /// (11, 12, 13) Release deletes the key only if it holds our value, in one step on the server; a
-/// plain DEL, which would remove the next holder's lock, is never sent.
+/// plain DEL, which would remove the next holder's lock, is never sent. `wire/arguments.rs` has
+/// the commands.
 #[test]
 fn releasing_deletes_the_key_only_if_it_holds_our_value() {
-    let op = Op::Release { token: token(1), position: None };
-    let hex = token(1).to_hex().to_vec();
-    let [script, delex, delifeq] = [Compare::Script, Compare::Delex, Compare::Delifeq]
-        .map(|compare| encoded(Dialect::Plain { compare }, &op));
-    assert_eq!(script[..2], [b"EVAL".to_vec(), RELEASE.text.as_bytes().to_vec()]);
-    assert_eq!(script[5], hex);
-    assert_eq!(delex, [b"DELEX".to_vec(), b"stock".to_vec(), b"IFEQ".to_vec(), hex.clone()]);
-    assert_eq!(delifeq, [b"DELIFEQ".to_vec(), b"stock".to_vec(), hex]);
-    assert_eq!(encoded(Dialect::SCRIPTS, &op), script);
-
     let (mut world, mut slow) = held(3);
     let mut next = client(3, 2);
     let late = world.now;
@@ -239,9 +209,7 @@ fn a_minority_of_votes_is_not_a_lock() {
     for nodes in 1..=16 {
         for held in 0..=nodes {
             let mut world = World::of(nodes);
-            for node in &mut world.nodes[..held] {
-                node.key = Some((Token::new([0xEE; 16], 1), ms(500)));
-            }
+            world.occupy(held);
             let got = client(nodes, 1).acquire(&mut world);
             assert_eq!(got, nodes - held > nodes / 2, "{held} of {nodes} are taken");
         }
@@ -260,9 +228,8 @@ fn a_majority_that_came_too_late_is_not_a_lock() {
     world.pass(VALIDITY);
     for (command, reply) in commands.iter().zip(replies) {
         slow.lock.handle_reply(world.now, command.id, reply);
-        let undo = slow.drain();
         assert!(!slow.holds(&world));
-        slow.exchange(&mut world, undo);
+        slow.exchange(&mut world, Vec::new());
     }
     assert!(slow.failed_with().is_some());
     assert_eq!(world.keys_of(&slow), 0);
@@ -274,9 +241,7 @@ fn a_majority_that_came_too_late_is_not_a_lock() {
 fn a_failed_acquisition_unlocks_every_node() {
     let mut world = World::of(5);
     let mut ours = client(5, 1);
-    for node in &mut world.nodes[..3] {
-        node.key = Some((Token::new([0xEE; 16], 1), ms(500)));
-    }
+    world.occupy(3);
     let commands = ours.begin(&world);
     // Node 4 takes the key, but its reply is lost.
     world.tell(&commands[4]);
@@ -326,8 +291,7 @@ fn contenders_that_split_the_votes_resolve_by_retrying() {
     }
     for (name, command, reply) in replies {
         contenders[name].lock.handle_reply(world.now, command.id, reply);
-        let undo = contenders[name].drain();
-        contenders[name].exchange(&mut world, undo);
+        contenders[name].exchange(&mut world, Vec::new());
     }
     let retries: BTreeSet<_> =
         contenders.iter().map(|one| one.lock.poll_timeout().unwrap()).collect();
@@ -361,19 +325,6 @@ fn the_retry_delay_is_longer_than_a_round_of_requests() {
     assert_eq!((Retry::MIN_DELAY, Retry::MAX_DELAY), (millis(10), millis(200)));
 }
 
-/// (43) Release goes to all nodes, whether or not the client believes to have the key there.
-#[test]
-fn releasing_asks_every_node() {
-    let mut world = World::of(5);
-    world.take_down([4]);
-    world.nodes[3].key = Some((Token::new([0xEE; 16], 1), ms(500)));
-    let mut ours = client(5, 1);
-    assert!(ours.acquire(&mut world));
-    ours.sent.clear();
-    ours.lock.release(world.now).unwrap();
-    assert_eq!(targets(&ours.drain()), set(0..5));
-}
-
 /// (44) To release what is not held is harmless.
 #[test]
 fn releasing_a_lock_that_is_not_held_changes_nothing() {
@@ -402,28 +353,24 @@ fn a_released_lock_can_be_acquired_at_once() {
     assert_eq!(world.now, ms(0));
 }
 
-/// Two holders, the second with a node that forgot the first: of a lock on three nodes of which the
-/// first holder got 0 and 1.
-fn after_a_restart(world: &mut World) -> (Client, Client) {
-    let (mut first, mut second) = (client(3, 1), client(3, 2));
+/// Three nodes, and client 1, which got nodes 0 and 1. Then node 1 has restarted without its data.
+fn after_a_restart(proposal: Option<u64>) -> (World, Client) {
+    let (mut world, mut first) = (World::of(3), client(3, 1));
     world.take_down([2]);
-    let commands = first.begin_fenced(world, 1_000);
-    first.exchange(world, commands);
-    assert!(first.holds(world));
+    assert!(first.propose(&mut world, proposal));
     world.nodes[2].is_down = false;
     world.forget(1);
-    world.pass(10);
-    let commands = second.begin_fenced(world, 11_000);
-    second.exchange(world, commands);
-    (first, second)
+    (world, first)
 }
 
 /// (6, 54, 60, 68) A node that comes back without its keys, or as a replica that did not have them
 /// yet, lets a second client win: Redlock alone cannot prevent it. The fence tells the two apart.
 #[test]
 fn a_node_that_lost_its_data_can_break_exclusion_and_the_fence_shows_it() {
-    let mut world = World::of(3);
-    let (first, second) = after_a_restart(&mut world);
+    let (mut world, first) = after_a_restart(Some(1_000));
+    let mut second = client(3, 2);
+    world.pass(10);
+    second.propose(&mut world, Some(11_000));
     assert!(first.holds(&world) && second.holds(&world), "the hazard");
     let fence = |client: &Client| client.lock.lease().unwrap().fence;
     assert!(fence(&first) < fence(&second));
@@ -433,12 +380,7 @@ fn a_node_that_lost_its_data_can_break_exclusion_and_the_fence_shows_it() {
 /// lock that was active has expired.
 #[test]
 fn a_restarted_node_counts_again_only_after_the_longest_ttl() {
-    let mut world = World::of(3);
-    let mut first = client(3, 1);
-    world.take_down([2]);
-    assert!(first.acquire(&mut world));
-    world.nodes[2].is_down = false;
-    world.forget(1);
+    let (mut world, first) = after_a_restart(None);
     world.nodes[1].quarantined_until = world.now.saturating_add(millis(TTL));
     for name in 2..100 {
         assert!(!client(3, name).acquire(&mut world));
@@ -483,19 +425,6 @@ fn an_extension_needs_the_votes_of_a_majority() {
     assert!(matches!(ours.events.last(), Some(Event::Lost { loss: Loss::Rejected, .. })));
 }
 
-/// (64) An extension that comes after the validity time extends nothing.
-#[test]
-fn an_extension_that_came_too_late_is_not_valid() {
-    let (mut world, mut ours) = held(3);
-    world.pass(VALIDITY - 1);
-    ours.lock.extend(world.now).unwrap();
-    let commands = ours.drain();
-    world.pass(1);
-    ours.exchange(&mut world, commands);
-    assert!(matches!(ours.events.last(), Some(Event::Lost { .. })));
-    assert!(!ours.holds(&world));
-}
-
 /// (67) The number of extensions is limited, or others would never get the lock.
 #[test]
 fn the_number_of_extensions_is_limited() {
@@ -524,17 +453,4 @@ fn a_wall_clock_jump_on_a_majority_of_nodes_can_break_exclusion() {
         assert_eq!(theirs.acquire(&mut world), both, "{jumps} jumped");
         assert!(ours.holds(&world), "and cannot know");
     }
-}
-
-/// (71) A clock that is set back changes no validity.
-#[test]
-fn a_clock_that_is_set_back_does_not_change_the_validity() {
-    let mut world = World::of(3);
-    let mut ours = client(3, 1);
-    world.pass(5_000);
-    assert!(ours.acquire(&mut world));
-    ours.lock.handle_timeout(ms(1));
-    assert_eq!(ours.lock.lease().unwrap().valid_until, ms(5_000 + VALIDITY));
-    ours.lock.handle_timeout(ms(5_000 + VALIDITY));
-    assert!(!ours.lock.is_valid(ms(1)));
 }

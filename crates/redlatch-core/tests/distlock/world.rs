@@ -77,6 +77,12 @@ impl World {
         }
     }
 
+    /// Gives the keys of the first `count` nodes to another client.
+    pub(crate) fn occupy(&mut self, count: usize) {
+        let key = Some((Token::new([0xEE; 16], 1), ms(500)));
+        self.nodes[..count].iter_mut().for_each(|node| node.key = key);
+    }
+
     pub(crate) fn tell(&mut self, command: &Command) -> Option<Reply> {
         let node = &mut self.nodes[command.id.node().index()];
         (!node.is_down).then(|| node.apply(self.now, &command.op))
@@ -118,32 +124,32 @@ impl Client {
         self.drain()
     }
 
-    pub(crate) fn begin_fenced(&mut self, world: &World, proposal: u64) -> Vec<Command> {
-        let proposal = Proposal::from_unix_micros(proposal).expect("a proposal");
-        self.lock.acquire(world.now, self.nonce, Some(proposal)).expect("idle");
-        self.drain()
+    pub(crate) fn acquire(&mut self, world: &mut World) -> bool {
+        self.propose(world, None)
     }
 
-    pub(crate) fn acquire(&mut self, world: &mut World) -> bool {
-        let commands = self.begin(world);
-        self.exchange(world, commands);
-        self.lock.is_valid(world.now)
+    /// Acquires, with a fence if there is a proposal. Returns whether it holds the lock.
+    pub(crate) fn propose(&mut self, world: &mut World, proposal: Option<u64>) -> bool {
+        let proposal = proposal.map(|it| Proposal::from_unix_micros(it).expect("a proposal"));
+        self.lock.acquire(world.now, self.nonce, proposal).expect("idle");
+        self.exchange(world, Vec::new());
+        self.holds(world)
     }
 
     pub(crate) fn extend(&mut self, world: &mut World) {
         self.lock.extend(world.now).expect("held");
-        let commands = self.drain();
-        self.exchange(world, commands);
+        self.exchange(world, Vec::new());
     }
 
     pub(crate) fn release(&mut self, world: &mut World) {
         self.lock.release(world.now).expect("held");
-        let commands = self.drain();
-        self.exchange(world, commands);
+        self.exchange(world, Vec::new());
     }
 
-    /// Delivers `commands` and all that follow from them, at once; nodes that are down say nothing.
+    /// Delivers `commands`, those that the lock still has, and all that follow from them, at once.
+    /// Nodes that are down say nothing.
     pub(crate) fn exchange(&mut self, world: &mut World, mut commands: Vec<Command>) {
+        commands.extend(self.drain());
         while let Some(command) = (!commands.is_empty()).then(|| commands.remove(0)) {
             if let Some(reply) = world.tell(&command) {
                 self.lock.handle_reply(world.now, command.id, reply);
@@ -156,8 +162,7 @@ impl Client {
     pub(crate) fn wake(&mut self, world: &mut World) {
         world.now = self.lock.poll_timeout().expect("something is due").max(world.now);
         self.lock.handle_timeout(world.now);
-        let commands = self.drain();
-        self.exchange(world, commands);
+        self.exchange(world, Vec::new());
     }
 
     pub(crate) fn drain(&mut self) -> Vec<Command> {

@@ -30,6 +30,7 @@ pub(crate) struct Handed {
     pub(crate) extensions: usize,
 }
 
+#[derive(Default)]
 pub(crate) struct Oracle {
     setup: Setup,
     /// Every token seen, oldest first.
@@ -132,21 +133,8 @@ enum Said {
 
 impl Oracle {
     pub(crate) fn new(setup: &Setup) -> Self {
-        Self {
-            setup: setup.clone(),
-            tokens: Vec::new(),
-            acquire: None,
-            position: None,
-            nonce: [0; 16],
-            queued: [None; MAX_NODES],
-            called: [false; MAX_NODES],
-            wait: None,
-            listens_to: NodeSet::first(setup.nodes),
-            listening: false,
-            is_early: false,
-            is_called: false,
-            is_tidy: true,
-        }
+        let listens_to = NodeSet::first(setup.nodes);
+        Self { setup: setup.clone(), listens_to, is_tidy: true, ..Self::default() }
     }
 
     fn of(&mut self, token: &Token) -> Option<&mut History> {

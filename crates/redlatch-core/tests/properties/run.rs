@@ -78,7 +78,7 @@ pub(crate) fn play(story: &Story) -> Result<Vec<Line>, Failure> {
 
 impl Run {
     pub(crate) fn new(setup: &Setup) -> Self {
-        let config = setup.config().expect("setups are legal");
+        let config = setup.config_of(setup.nodes).expect("setups are legal");
         let mut run = Self {
             setup: setup.clone(),
             lock: Lock::new(config),
@@ -220,11 +220,9 @@ impl Run {
         if is_late && matches!(reply, Reply::Accepted { .. }) && !is_release && self.tidy {
             let node = handed.command.id.node();
             let token = handed.command.op.token();
-            let undone = self.handed[before..].iter().any(|handed| match handed.command.op {
-                Op::Release { token: released, .. } => {
-                    handed.command.id.node() == node && undoes(&released, &token)
-                }
-                Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => false,
+            let undone = self.handed[before..].iter().any(|Handed { command, .. }| {
+                let is_release = matches!(command.op, Op::Release { .. });
+                is_release && command.id.node() == node && undoes(&command.op.token(), &token)
             });
             ensure!(
                 undone,

@@ -85,11 +85,7 @@ impl Setup {
         self.node_timeout.min(self.validity() - self.min_validity)
     }
 
-    pub(crate) fn config(&self) -> Result<Config, Box<dyn core::error::Error>> {
-        self.config_of(self.nodes)
-    }
-
-    /// The same for another number of nodes.
+    /// Returns the configuration for this number of nodes.
     pub(crate) fn config_of(&self, nodes: usize) -> Result<Config, Box<dyn core::error::Error>> {
         let max_attempts = self.max_attempts.and_then(NonZeroU32::new);
         let retry = match (max_attempts, self.wait.map(Duration::from_nanos)) {

@@ -1,138 +1,100 @@
 //! Stories that once went wrong, at their shortest.
 
+use crate::run::play;
 use crate::story::{Answer, Drain, MILLI, Number, Setup, Step, Story, What, When};
 
 const YES: Answer = Answer::Accepted(Number::Above(0));
 const NO: Answer = Answer::Rejected(None, Number::None);
 const ACQUIRE: What = What::Acquire { proposal: None };
-
-/// Each with what went wrong.
-pub(crate) fn told() -> [(&'static str, Story); 8] {
-    [
-        ("the failure of one acquire was told as the answer to the next", another_acquire()),
-        ("a lease was told to be at risk after its release", at_risk_after_release()),
-        ("a node whose vote came late was never asked again, the lock never idle", late_vote()),
-        ("an extension waited for a node that it had not asked", node_not_asked()),
-        ("the oracle took a call for older than the attempt that was due before it", late_call()),
-        ("a waiter that was gone was put into a queue, where nobody took it out", gone_waiter()),
-        ("whoever gave up at the moment of a rejection was put into the queues", late_release()),
-        ("whoever gave up when the next attempt was due left a node alone", release_when_due()),
-    ]
-}
+const QUEUES: What = What::QueuePosition { since: Some(1) };
 
 /// The wait of the first acquire is over when the second one begins.
-fn another_acquire() -> Story {
+#[test]
+fn the_failure_of_one_acquire_is_not_the_answer_to_the_next() {
     let setup = Setup { wait: Some(200 * MILLI), ..Setup::default() };
-    let steps = vec![
-        step(When::Now, ACQUIRE),
-        step(When::Timeout(0), What::Timeout),
-        step(When::MuchLater(2), ACQUIRE),
-    ];
-    Story { setup, steps }
+    let again = Step { when: When::MuchLater(2), ..now(ACQUIRE) };
+    goes_well(setup, &[now(ACQUIRE), due(What::Timeout), again]);
 }
 
 /// An extension misses at the very moment of the release.
-fn at_risk_after_release() -> Story {
-    let steps = vec![
-        step(When::Now, ACQUIRE),
-        step(When::Now, all(YES)),
-        step(When::Now, What::Extend),
-        step(When::Timeout(0), What::Release),
-    ];
-    Story { setup: Setup::default(), steps }
+#[test]
+fn a_lease_is_not_at_risk_after_its_release() {
+    goes_well(Setup::default(), &[now(ACQUIRE), all(YES), now(What::Extend), due(What::Release)]);
 }
 
 /// The node timeout is longer than the keys live. One of two nodes rejects, both confirm the
 /// release, then the other one's yes arrives, and the application gives up.
-fn late_vote() -> Story {
-    let setup = Setup {
-        nodes: 2,
-        node_timeout: u64::MAX,
-        max_attempts: Some(2),
-        min_delay: 10 * MILLI,
-        ..Setup::default()
-    };
-    let steps = vec![
-        step(When::Now, ACQUIRE),
-        step(When::Now, What::Answers { nodes: 1, answer: NO }),
-        step(When::Now, What::Answer { which: 0, answer: YES }),
-        step(When::Now, What::Answer { which: 0, answer: YES }),
-        step(When::Now, all(YES)),
-        step(When::Now, What::Release),
-    ];
-    Story { setup, steps }
+#[test]
+fn a_node_whose_vote_comes_late_is_asked_again() {
+    let setup = Setup { node_timeout: u64::MAX, ..retrying(2, 2) };
+    let yes = || now(What::Answer { which: 0, answer: YES });
+    goes_well(setup, &[now(ACQUIRE), of(1, NO), yes(), yes(), all(YES), now(What::Release)]);
 }
 
 /// A grant before the third acquire was handed out, and an extension to two nodes, one of them
 /// silent.
-fn node_not_asked() -> Story {
+#[test]
+fn an_extension_does_not_wait_for_a_node_that_it_has_not_asked() {
+    let acquire = Step { drain: Drain::Majority, ..now(ACQUIRE) };
+    let grant = Step { drain: Drain::Commands(0), ..all(YES) };
     let setup = Setup { nodes: 3, ..Setup::default() };
-    let steps = vec![
-        Step { drain: Drain::Majority, ..step(When::Now, ACQUIRE) },
-        Step { drain: Drain::Commands(0), ..step(When::Now, all(YES)) },
-        step(When::Now, What::Extend),
-        step(When::Now, What::Answers { nodes: 1, answer: YES }),
-    ];
-    Story { setup, steps }
+    goes_well(setup, &[acquire, grant, now(What::Extend), of(1, YES)]);
 }
 
 /// A call comes when the next attempt is due anyway, and that attempt is rejected.
-fn late_call() -> Story {
-    let setup = Setup { max_attempts: Some(3), min_delay: 10 * MILLI, ..Setup::default() };
-    let steps = vec![
-        step(When::Now, What::QueuePosition { since: Some(1) }),
-        step(When::Now, ACQUIRE),
-        step(When::Now, all(NO)),
-        step(When::Timeout(0), What::Calls { nodes: 1 }),
-        step(When::Now, all(NO)),
-        step(When::Timeout(0), What::Timeout),
-    ];
-    Story { setup, steps }
+#[test]
+fn the_oracle_takes_a_call_for_later_than_the_attempt_that_was_due() {
+    let call = due(What::Calls { nodes: 1 });
+    let steps = [now(QUEUES), now(ACQUIRE), all(NO), call, all(NO), due(What::Timeout)];
+    goes_well(retrying(1, 3), &steps);
 }
 
 /// The yes of an acquire that was given up arrives while the next one is under way.
-fn gone_waiter() -> Story {
-    let steps = vec![
-        step(When::Now, What::QueuePosition { since: Some(1) }),
-        step(When::Now, ACQUIRE),
-        step(When::Timeout(0), What::Timeout),
-        step(When::Now, all(NO)),
-        step(When::Now, ACQUIRE),
-        step(When::Now, What::Repeat { which: 2, answer: YES }),
-    ];
-    Story { setup: Setup::default(), steps }
+#[test]
+fn a_waiter_that_is_gone_is_not_put_into_a_queue() {
+    let late = now(What::Repeat { which: 2, answer: YES });
+    let steps = [now(QUEUES), now(ACQUIRE), due(What::Timeout), all(NO), now(ACQUIRE), late];
+    goes_well(Setup::default(), &steps);
 }
 
 /// The attempt has run out of time when the application gives up, and no timer has fired.
-fn late_release() -> Story {
-    let setup = Setup { max_attempts: Some(2), nodes: 3, ..Setup::default() };
-    let steps = vec![
-        step(When::Now, What::QueuePosition { since: Some(1) }),
-        step(When::Now, ACQUIRE),
-        step(When::Now, What::Answers { nodes: 1, answer: NO }),
-        step(When::Now, What::Answers { nodes: 2, answer: YES }),
-        step(When::Timeout(0), What::Release),
-    ];
-    Story { setup, steps }
+#[test]
+fn a_waiter_that_gives_up_at_the_moment_of_a_rejection_does_not_queue() {
+    let setup = Setup { min_delay: 0, ..retrying(3, 2) };
+    goes_well(setup, &[now(QUEUES), now(ACQUIRE), of(1, NO), of(2, YES), due(What::Release)]);
 }
 
 /// One node of three has the key, none has confirmed that it is gone.
-fn release_when_due() -> Story {
-    let setup =
-        Setup { max_attempts: Some(2), nodes: 3, min_delay: 10 * MILLI, ..Setup::default() };
-    let steps = vec![
-        step(When::Now, ACQUIRE),
-        step(When::Now, What::Answers { nodes: 1, answer: YES }),
-        step(When::Timeout(0), What::Timeout),
-        step(When::Timeout(0), What::Release),
-    ];
-    Story { setup, steps }
+#[test]
+fn a_waiter_that_gives_up_when_its_next_attempt_is_due_releases_every_node() {
+    goes_well(retrying(3, 2), &[now(ACQUIRE), of(1, YES), due(What::Timeout), due(What::Release)]);
 }
 
-fn step(when: When, what: What) -> Step {
-    Step { when, what, drain: Drain::Everything }
+#[track_caller]
+fn goes_well(setup: Setup, steps: &[Step]) {
+    if let Err(failure) = play(&Story { setup, steps: steps.to_vec() }) {
+        panic!("{failure}");
+    }
 }
 
-fn all(answer: Answer) -> What {
-    What::Answers { nodes: u16::MAX, answer }
+fn retrying(nodes: usize, attempts: u32) -> Setup {
+    Setup { nodes, max_attempts: Some(attempts), min_delay: 10 * MILLI, ..Setup::default() }
+}
+
+fn now(what: What) -> Step {
+    Step { when: When::Now, what, drain: Drain::Everything }
+}
+
+/// At the time for which the lock has set its timer.
+fn due(what: What) -> Step {
+    Step { when: When::Timeout(0), ..now(what) }
+}
+
+/// The answer of the nodes whose bits are set.
+fn of(nodes: u16, answer: Answer) -> Step {
+    now(What::Answers { nodes, answer })
+}
+
+fn all(answer: Answer) -> Step {
+    of(u16::MAX, answer)
 }

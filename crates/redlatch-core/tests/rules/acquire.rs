@@ -1,8 +1,7 @@
 //! One attempt: promises, votes, and the decision.
 
 use redlatch_core::{
-    Cause, Command, Drift, Event, Lock, Loss, NodeId, Op, Proposal, Quorum, Reply, Retry, Tally,
-    Verdict,
+    Cause, Command, Drift, Event, Lock, Loss, NodeId, Op, Proposal, Reply, Retry, Tally,
 };
 
 use crate::support::*;
@@ -38,25 +37,16 @@ fn drift_is_taken_off_and_rounded_up() {
 
 /// R2
 #[test]
-fn a_grant_that_comes_at_the_end_of_its_validity_is_none() {
-    let config = config(1).with_node_timeout(millis(5_000)).unwrap();
-    for (reply_at, granted) in [(VALIDITY - 1, true), (VALIDITY, false), (VALIDITY + 1, false)] {
-        let mut rig = Rig::acquiring(config);
-        rig.at(reply_at).answer(0, YES);
-        assert_eq!(matches!(rig.event(), Some(Event::Granted(_))), granted, "at {reply_at} ms");
-        assert_eq!(rig.lock.lease().is_some(), granted);
-    }
-}
-
-/// R2
-#[test]
 fn a_grant_leaves_more_than_the_least_validity() {
-    let config = config(1).with_node_timeout(millis(5_000)).unwrap();
-    let config = config.with_min_validity(millis(700)).unwrap();
-    for (reply_at, granted) in [(VALIDITY - 701, true), (VALIDITY - 700, false)] {
-        let mut rig = Rig::acquiring(config);
-        rig.at(reply_at).answer(0, YES);
-        assert_eq!(matches!(rig.event(), Some(Event::Granted(_))), granted, "at {reply_at} ms");
+    let usual = config(1).with_node_timeout(millis(5_000)).unwrap();
+    let demanding = usual.with_min_validity(millis(700)).unwrap();
+    for (config, end) in [(usual, VALIDITY), (demanding, VALIDITY - 700)] {
+        for reply_at in [end - 1, end, end + 1] {
+            let mut rig = Rig::acquiring(config);
+            rig.at(reply_at).answer(0, YES);
+            let granted = matches!(rig.event(), Some(Event::Granted(_)));
+            assert_eq!([granted, rig.lock.lease().is_some()], [reply_at < end; 2], "{reply_at} ms");
+        }
     }
 }
 
@@ -121,20 +111,21 @@ fn a_lost_attempt_is_undone_on_every_node_whatever_it_answered() {
 /// R4: the ways out of acquiring, one by one.
 #[test]
 fn every_way_out_of_acquiring_releases() {
-    let ways: [(&str, Step); 4] = [
-        ("rejected", |rig| rig.answers(0..2, NO)),
-        ("unknown", |rig| rig.answers(0..2, UNKNOWN)),
-        ("silent", |rig| rig.timeout_at(NODE_TIMEOUT)),
-        ("cancelled", |rig| rig.release().unwrap()),
+    let ways: [(&str, usize, Step); _] = [
+        ("rejected", 3, |rig| rig.answers(0..2, NO)),
+        ("unknown", 3, |rig| rig.answers(0..2, UNKNOWN)),
+        ("silent", 3, |rig| rig.timeout_at(NODE_TIMEOUT)),
+        ("cancelled", 3, |rig| rig.release().unwrap()),
+        // R16: the node may have taken the key before it restarted.
+        ("quarantined", 2, |rig| rig.answer(0, quarantined(700))),
     ];
-    for (name, leave) in ways {
-        let mut rig = Rig::acquiring(config(3));
+    for (name, nodes, leave) in ways {
+        println!("{name}");
+        let mut rig = Rig::acquiring(config(nodes));
         rig.commands();
         leave(&mut rig);
-        let commands = rig.commands();
-        assert_eq!(targets(&commands), set(0..3), "{name}");
-        assert!(commands.iter().all(|command| released(command) == Some(token(1))), "{name}");
-        assert!(!rig.is_valid(), "{name}");
+        rig.assert_releases(1, 0..nodes);
+        assert!(!rig.is_valid());
     }
 }
 
@@ -150,104 +141,92 @@ fn a_node_that_was_never_asked_is_not_asked_to_release() {
     assert_eq!(targets(&released), targets(&[first, second]));
 }
 
-/// R5
 #[test]
-fn unknown_is_not_a_yes() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answer_in_turn(&[YES, UNKNOWN]);
-    assert_eq!(rig.event(), None);
-    rig.answer(2, UNKNOWN);
-    assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::NoQuorum, .. })));
-}
-
-/// R5
-#[test]
-fn unknown_is_not_a_no() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answers([0, 1, 2], UNKNOWN);
-    let (cause, tally) = rig.failed();
-    assert_eq!(cause, Cause::NoQuorum, "nobody is said to hold it");
-    // Two of three decide, so the third reply was not waited for.
-    assert_eq!(tally, Tally { unknown: set([0, 1]), ..Tally::default() });
-}
-
-/// R5: a driver may report an error and then, from a command that it repeated, an answer.
-#[test]
-fn not_knowing_ends_when_an_answer_comes() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answer(0, UNKNOWN);
-    rig.answer(0, YES);
-    rig.answer(1, YES);
-    rig.granted();
-}
-
-/// R7
-#[test]
-fn a_repeated_yes_counts_once() {
-    let mut rig = Rig::acquiring(config(3));
-    for _ in 0..5 {
-        rig.answer(0, YES);
-    }
-    assert_eq!(rig.event(), None);
-    assert_eq!(rig.lock.lease(), None);
-    rig.answer(1, YES);
-    rig.granted();
-}
-
-/// R7
-#[test]
-fn a_repeated_no_counts_once() {
-    let mut rig = Rig::acquiring(config(3));
-    for _ in 0..5 {
-        rig.answer(0, NO);
-    }
-    assert_eq!(rig.event(), None);
-}
-
-/// R7: a yes or a no stands, whatever comes after it.
-#[test]
-fn an_answer_is_not_taken_back() {
-    for (first, second) in [(YES, NO), (YES, UNKNOWN), (NO, YES), (NO, UNKNOWN)] {
+fn each_node_has_one_vote_for_a_grant() {
+    let stories: [Replies<'_>; _] = [
+        // R5: a driver may report an error and then, from a command that it repeated, an answer.
+        &[(0, UNKNOWN), (0, YES), (1, YES)],
+        // R7: a yes counts once, and it stands whatever comes after it.
+        &[(0, YES), (0, YES), (0, YES), (0, YES), (0, YES), (1, YES)],
+        &[(0, YES), (0, NO), (1, YES)],
+        &[(0, YES), (0, UNKNOWN), (1, YES)],
+        // R16: a quarantine does not matter while enough other nodes vote.
+        &[(0, quarantined(700)), (1, YES), (2, YES)],
+    ];
+    for replies in stories {
         let mut rig = Rig::acquiring(config(3));
-        rig.answer(0, first);
-        rig.answer(0, second);
-        rig.answer(1, first);
-        let granted = matches!(rig.event(), Some(Event::Granted(_)));
-        assert_eq!(granted, first == YES, "{first:?}, then {second:?}");
+        rig.decide(replies);
+        assert!(matches!(rig.event(), Some(Event::Granted(_))), "{replies:?}");
     }
 }
 
-/// R7: a reply to attempt 1 is no vote in attempt 2.
 #[test]
-fn a_yes_to_an_earlier_attempt_is_no_vote() {
-    let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(9_000))));
-    let first = rig.commands();
-    rig.answers([0, 1], NO);
-    rig.answers([0, 1, 2], NO);
-    rig.sleep();
-    let second = rig.commands();
-    assert!(matches!(second.last().unwrap().op, Op::Acquire { token: t, .. } if t == token(2)));
-    for command in &first {
-        rig.reply(command, YES);
+fn a_failed_attempt_names_its_cause_and_the_first_answer_of_each_node() {
+    let contended = |after: Option<u64>| Cause::Contended { retry_after: after.map(millis) };
+    let closed = |remaining| Cause::Quarantined { remaining: millis(remaining) };
+    let stories: [(Replies<'_>, Cause); _] = [
+        // R5: unknown is neither a yes nor a no.
+        (&[(0, YES), (1, UNKNOWN), (2, UNKNOWN)], Cause::NoQuorum),
+        (&[(0, UNKNOWN), (1, UNKNOWN)], Cause::NoQuorum),
+        // R7: a no counts once, and it stands whatever comes after it.
+        (&[(0, NO), (0, NO), (0, NO), (0, NO), (0, NO), (1, NO)], contended(None)),
+        (&[(0, NO), (0, YES), (1, NO)], contended(None)),
+        (&[(0, NO), (0, UNKNOWN), (1, NO)], contended(None)),
+        // R16: a quarantine counts as unknown, until the first of the nodes votes again.
+        (&[(0, YES), (1, quarantined(700)), (2, quarantined(400))], closed(400)),
+        (&[(0, UNKNOWN), (1, quarantined(700))], closed(700)),
+        // R16: a holder is the cause if there would be a majority without it.
+        (&[(0, quarantined(700)), (1, no(50))], contended(Some(700))),
+        (&[(0, no(50)), (1, no(60))], contended(Some(60))),
+        (&[(0, no(50)), (1, UNKNOWN)], contended(None)),
+    ];
+    for (replies, cause) in stories {
+        let mut rig = Rig::acquiring(config(3));
+        rig.decide(replies);
+        assert_eq!(rig.failed(), (cause, tally_of(replies)), "{replies:?}");
     }
-    assert!(!rig.is_valid());
-    assert!(matches!(rig.event(), Some(Event::Retrying { .. })));
-    assert_eq!(rig.event(), None);
 }
 
-/// R7: nor does an earlier attempt's no harm.
-#[test]
-fn a_no_to_an_earlier_attempt_is_no_vote() {
-    let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(9_000))));
-    let first = rig.commands();
-    rig.answers([0, 1], NO);
-    rig.answers([0, 1, 2], NO);
-    rig.sleep();
-    for command in &first {
-        rig.reply(command, NO);
+/// Counts the first reply of each node.
+fn tally_of(replies: Replies<'_>) -> Tally {
+    let who = |is_it: fn(&Reply) -> bool| {
+        let first = |node| replies.iter().find(|it| it.0 == node);
+        set((0..16).filter(|node| first(*node).is_some_and(|it| is_it(&it.1))))
+    };
+    Tally {
+        accepted: who(|it| matches!(it, Reply::Accepted { .. })),
+        rejected: who(|it| matches!(it, Reply::Rejected { .. })),
+        unknown: who(|it| matches!(it, Reply::Unknown | Reply::Quarantined { .. })),
+        quarantined: who(|it| matches!(it, Reply::Quarantined { .. })),
     }
-    rig.answers([0, 1], YES);
-    assert!(rig.is_valid());
+}
+
+#[test]
+fn an_attempt_that_is_repeated_names_the_nodes_too() {
+    let replies = [(4, YES), (0, no(80)), (3, UNKNOWN), (1, quarantined(60))];
+    let mut rig = Rig::acquiring(config(5));
+    rig.decide(&replies);
+    let Some(Event::Retrying { tally, .. }) = rig.event() else { panic!("not lost") };
+    assert_eq!((tally, tally.answered()), (tally_of(&replies), set([0, 1, 3, 4])));
+}
+
+/// R7
+#[test]
+fn a_reply_to_an_earlier_attempt_is_no_vote() {
+    for reply in [YES, NO] {
+        let mut rig = Rig::acquiring(config(3).with_retry(Retry::within(millis(9_000))));
+        let first = rig.commands();
+        rig.answers([0, 1], NO);
+        rig.answers([0, 1, 2], NO);
+        rig.sleep();
+        let second = rig.commands();
+        assert!(matches!(second.last().unwrap().op, Op::Acquire { token: t, .. } if t == token(2)));
+        first.iter().for_each(|command| rig.reply(command, reply));
+        rig.retrying();
+        assert_eq!((rig.is_valid(), rig.event()), (false, None), "{reply:?}");
+        second.iter().filter(|it| is_acquire(it)).take(2).for_each(|it| rig.reply(it, YES));
+        assert!(rig.is_valid(), "{reply:?}");
+    }
 }
 
 /// R7: commands of another lock with more nodes stand for replies of nobody we know.
@@ -268,28 +247,13 @@ fn a_reply_of_an_unknown_node_changes_nothing() {
 
 /// R8
 #[test]
-fn a_majority_is_granted_without_waiting_for_the_rest() {
+fn an_attempt_ends_as_soon_as_a_majority_has_accepted_or_is_out_of_reach() {
     for nodes in 1..=16 {
-        let mut rig = Rig::acquiring(config(nodes));
-        for node in 0..=nodes / 2 {
-            assert_eq!(rig.event(), None, "{node} of {nodes} are no majority");
-            rig.answer(node, YES);
-        }
-        assert!(matches!(rig.event(), Some(Event::Granted(_))), "{nodes} nodes");
-    }
-}
-
-/// R8
-#[test]
-fn an_attempt_is_lost_as_soon_as_a_majority_is_out_of_reach() {
-    for nodes in 1..=16 {
-        let blocking = nodes - (nodes / 2 + 1) + 1;
-        let mut rig = Rig::acquiring(config(nodes));
-        for node in 0..blocking {
-            assert_eq!(rig.event(), None, "{node} of {nodes} do not block");
-            rig.answer(node, NO);
-        }
-        assert!(matches!(rig.event(), Some(Event::Failed { .. })), "{nodes} nodes");
+        let [mut won, mut lost] = [(); 2].map(|()| Rig::acquiring(config(nodes)));
+        won.decide(&each(0..=nodes / 2, YES));
+        assert!(matches!(won.event(), Some(Event::Granted(_))), "{nodes} nodes");
+        lost.decide(&each(0..nodes - nodes / 2, NO));
+        assert!(matches!(lost.event(), Some(Event::Failed { .. })), "{nodes} nodes");
     }
 }
 
@@ -297,18 +261,9 @@ fn an_attempt_is_lost_as_soon_as_a_majority_is_out_of_reach() {
 #[test]
 fn a_tie_is_lost() {
     for nodes in (2..=16).step_by(2) {
-        let half = nodes / 2;
-        let tally =
-            Tally { accepted: set(0..half), rejected: set(half..nodes), ..Tally::default() };
-        assert_eq!(Quorum::of(nodes).unwrap().verdict(&tally), Verdict::Failed);
-
         let mut rig = Rig::acquiring(config(nodes));
-        rig.answers(0..half, YES);
-        rig.answers(half..nodes, NO);
-        assert!(
-            matches!(rig.event(), Some(Event::Retrying { cause: Cause::Contended { .. }, .. })),
-            "{half} of {nodes}"
-        );
+        rig.decide(&[each(0..nodes / 2, YES), each(nodes / 2..nodes, NO)].concat());
+        assert!(matches!(rig.retrying().1, Cause::Contended { .. }), "{nodes} nodes");
         assert!(!rig.is_valid());
     }
 }
@@ -364,15 +319,6 @@ fn if_every_node_is_silent_the_attempt_ends_at_its_deadline() {
     }
 }
 
-/// R8, R9: the majority decides; a node that hangs costs no time at all.
-#[test]
-fn one_node_that_hangs_delays_nothing() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.at(1).answer(0, YES);
-    rig.at(2).answer(2, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(VALIDITY));
-}
-
 /// R8: a grant needs the reply, a loss the deadline; nothing else ends an attempt.
 #[test]
 fn an_early_timeout_changes_nothing() {
@@ -392,7 +338,9 @@ fn every_kind_of_command_has_the_node_timeout() {
     let mut rig = Rig::new(config);
     rig.at(10).acquire_fenced(500);
     let acquire = rig.last_to(0);
-    assert_eq!((acquire.deadline, acquire.op), (ms(80), acquire_op(1, Some(500))));
+    let (ttl, proposal) = (config.ttl(), Proposal::from_unix_micros(500).ok());
+    assert_eq!(acquire.op, Op::Acquire { token: token(1), ttl, proposal });
+    assert_eq!(acquire.deadline, ms(80));
     rig.at(20).answer(0, yes(500));
     rig.at(30).answer(1, yes(501));
     let seal = rig.last_to(0);
@@ -434,45 +382,6 @@ fn no_deadline_is_beyond_what_the_round_is_good_for() {
     assert!(matches!(rig.event(), Some(Event::Lost { loss: Loss::Expired, .. })));
 }
 
-/// R16
-#[test]
-fn a_node_in_quarantine_counts_as_unknown() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answer_in_turn(&[YES, quarantined(700)]);
-    assert_eq!(rig.event(), None, "neither yes nor no");
-    rig.answer(2, quarantined(400));
-    let (cause, tally) = rig.failed();
-    assert_eq!(cause, Cause::Quarantined { remaining: millis(400) }, "until the first votes again");
-    assert_eq!(tally.unknown, set([1, 2]));
-    assert_eq!(tally.quarantined, set([1, 2]), "by name");
-}
-
-/// R16: while enough others vote, it is only noted.
-#[test]
-fn a_majority_that_votes_is_granted_beside_a_quarantine() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answer(0, quarantined(700));
-    rig.answers([1, 2], YES);
-    rig.granted();
-}
-
-/// R16: a holder is the cause while there would be a majority without it; else the quarantine is.
-#[test]
-fn a_quarantine_does_not_hide_a_holder() {
-    let stories: [(&[Reply], bool); 4] = [
-        (&[quarantined(700), no(50)], true),
-        (&[no(50), no(60)], true),
-        (&[no(50), UNKNOWN], true),
-        (&[UNKNOWN, quarantined(700)], false),
-    ];
-    for (replies, contended) in stories {
-        let mut rig = Rig::acquiring(config(3));
-        rig.answer_in_turn(replies);
-        let (cause, _) = rig.failed();
-        assert_eq!(matches!(cause, Cause::Contended { .. }), contended, "{replies:?}: {cause:?}");
-    }
-}
-
 /// R16: nor is a quarantine the cause where there would be no majority without it either.
 #[test]
 fn a_quarantine_does_not_explain_the_silence_of_all_others() {
@@ -480,15 +389,6 @@ fn a_quarantine_does_not_explain_the_silence_of_all_others() {
     rig.answer(0, quarantined(700));
     rig.sleep();
     assert_eq!(rig.failed().0, Cause::NoQuorum);
-}
-
-/// R16: a node in quarantine may have taken the key before it restarted, so it is released as well.
-#[test]
-fn a_node_in_quarantine_is_released_too() {
-    let mut rig = Rig::acquiring(config(2));
-    rig.commands();
-    rig.answer(0, quarantined(700));
-    assert_eq!(targets(&rig.commands()), set(0..2));
 }
 
 /// R17
@@ -521,7 +421,8 @@ fn time_that_goes_backwards_revives_nothing() {
 
     let mut rig = Rig::held(config(3));
     rig.timeout_at(VALIDITY - 1);
-    assert!(rig.at(0).is_valid());
+    rig.timeout_at(1);
+    assert_eq!((rig.at(0).is_valid(), rig.lock.lease().unwrap().valid_until), (true, ms(VALIDITY)));
     assert!(!rig.lock.is_valid(ms(VALIDITY)));
 }
 
@@ -534,33 +435,4 @@ fn an_old_now_does_not_make_a_lease_valid() {
     assert!(rig.lock.is_valid(ms(0)));
     let _ = rig.lock.extend(ms(VALIDITY));
     assert!(!rig.lock.is_valid(ms(0)));
-}
-
-fn acquire_op(attempt: u32, proposal_micros: Option<u64>) -> Op {
-    Op::Acquire {
-        token: token(attempt),
-        ttl: config(1).ttl(),
-        proposal: proposal_micros.and_then(|micros| Proposal::from_unix_micros(micros).ok()),
-    }
-}
-
-/// The tallies say who answered what.
-#[test]
-fn a_lost_attempt_names_the_nodes() {
-    let mut rig = Rig::acquiring(config(5));
-    rig.answer(4, YES);
-    rig.answer(0, no(80));
-    rig.answer(3, Reply::Unknown);
-    rig.answer(1, quarantined(60));
-    let Some(Event::Retrying { tally, .. }) = rig.event() else { panic!("not lost") };
-    assert_eq!(
-        tally,
-        Tally {
-            accepted: set([4]),
-            rejected: set([0]),
-            unknown: set([1, 3]),
-            quarantined: set([1])
-        }
-    );
-    assert_eq!(tally.answered(), set([0, 1, 3, 4]));
 }

@@ -14,8 +14,7 @@ fn every_configuration_allows_a_grant() {
         for nodes in [1, 2, 16] {
             let config = Config::new(Quorum::of(nodes).unwrap(), ttl).unwrap();
             let most = config.validity().saturating_sub(Duration::from_nanos(1));
-            let mut rig = Rig::new(config.with_min_validity(most).unwrap());
-            rig.acquire();
+            let mut rig = Rig::acquiring(config.with_min_validity(most).unwrap());
             rig.answers(0..=nodes / 2, YES);
             assert!(matches!(rig.event(), Some(Event::Granted(_))), "{nodes} nodes, {ttl:?}");
             assert!(config.with_min_validity(config.validity()).is_err());

@@ -1,6 +1,6 @@
 //! Fences: one number that a majority is registered for (R15).
 
-use redlatch_core::{Cause, Command, Event, Fence, Loss, Op, Proposal, Reply};
+use redlatch_core::{Cause, Command, Event, Fence, Lease, Loss, Op, Proposal, Reply};
 
 use crate::support::*;
 
@@ -30,12 +30,8 @@ fn assert_seals(rig: &mut Rig, number: u64, nodes: impl IntoIterator<Item = usiz
 }
 
 fn proposal(command: &Command) -> u64 {
-    match command.op {
-        Op::Acquire { proposal: Some(proposal), .. } => proposal.fence().get(),
-        Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. } => {
-            panic!("nothing is proposed by {command:?}")
-        }
-    }
+    let Op::Acquire { proposal: Some(proposal), .. } = command.op else { panic!("{command:?}") };
+    proposal.fence().get()
 }
 
 /// R15: the usual case.
@@ -43,24 +39,29 @@ fn proposal(command: &Command) -> u64 {
 fn one_round_is_enough_when_a_majority_answers_one_number() {
     for nodes in 1..=16 {
         let mut rig = fenced(nodes);
-        rig.answers(0..nodes / 2, yes(100));
-        assert_eq!(rig.event(), None);
-        rig.answer(nodes - 1, yes(100));
+        rig.decide(&each((0..nodes / 2).chain([nodes - 1]), yes(100)));
         assert_eq!(rig.granted().fence, Fence::new(100));
         assert!(rig.commands().is_empty(), "{nodes} nodes");
     }
 }
 
-/// R15: which number that is, is free.
+/// R8, R15
 #[test]
-fn the_number_of_a_majority_is_the_fence_whatever_others_answer() {
-    let mut rig = fenced(5);
-    rig.answer(0, yes(130));
-    rig.answers([1, 2], yes(100));
-    rig.commands();
-    assert_eq!(rig.event(), None, "three hold it, but no three one number");
-    rig.answer(3, yes(100));
-    assert_eq!(rig.granted().fence, Fence::new(100));
+fn the_fence_is_the_first_number_that_a_majority_answers() {
+    let stories: [(&[u64], Replies<'_>, u64); _] = [
+        // It need not be the largest number.
+        (&[130, 100, 100], &[(3, yes(100))], 100),
+        // Nodes 0 and 1 have lost the token, but 2 and 4 can still be sealed to the number of 3.
+        (&[100, 101, 102], &[(0, NO), (1, NO), (3, yes(103)), (4, yes(103)), (2, yes(103))], 103),
+        // R5: an error in a seal is neither a yes nor a no.
+        (&[100, 105, 101], &[(0, UNKNOWN), (2, UNKNOWN), (3, yes(105)), (4, yes(105))], 105),
+    ];
+    for (numbers, replies, fence) in stories {
+        let mut rig = fenced(5);
+        rig.answer_in_turn(&numbers.iter().copied().map(yes).collect::<Vec<_>>());
+        rig.decide(replies);
+        assert_eq!(rig.granted().fence, Fence::new(fence), "{numbers:?}");
+    }
 }
 
 /// R15
@@ -98,12 +99,7 @@ fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
 #[test]
 fn only_nodes_that_hold_the_token_are_sealed() {
     let mut rig = fenced(5);
-    rig.answer_in_turn(&[
-        Reply::Rejected { remaining: None, fence: Fence::new(300) },
-        yes(105),
-        yes(100),
-        yes(105),
-    ]);
+    rig.answer_in_turn(&[rejected_at(300), yes(105), yes(100), yes(105)]);
     assert_seals(&mut rig, 105, [2]);
     // A node that answers later and is behind is sealed as well; the largest number of a rejection
     // is not ours to take.
@@ -111,18 +107,6 @@ fn only_nodes_that_hold_the_token_are_sealed() {
     assert_seals(&mut rig, 105, [4]);
     rig.answer(4, yes(105));
     assert_eq!(rig.granted().fence, Fence::new(105));
-}
-
-/// R15: counting a node that answered more than m gave one fence twice.
-#[test]
-fn a_node_that_answers_more_raises_the_mark_for_the_others() {
-    let mut rig = sealing();
-    assert_seals(&mut rig, 105, [0]);
-    rig.answer(0, yes(107));
-    assert_eq!(rig.event(), None, "n0 is not registered for 105, and n1 not for 107");
-    assert_seals(&mut rig, 107, [1]);
-    rig.answer(1, yes(107));
-    assert_eq!(rig.granted().fence, Fence::new(107));
 }
 
 /// R15: also if it is a node that answers late.
@@ -153,30 +137,12 @@ fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
 fn an_old_unknown_does_not_answer_a_newer_seal() {
     let mut rig = sealing();
     let old = rig.last_to(0);
+    rig.commands();
     rig.answer(2, yes(110));
-    assert_seals_of(&rig.commands(), 110);
+    assert_seals(&mut rig, 110, [0, 1]);
     rig.reply(&old, UNKNOWN);
-    rig.answer(1, UNKNOWN);
-    assert_eq!(rig.event(), None, "node 0 has not answered to 110 yet");
-    rig.answer(0, yes(110));
+    rig.decide(&[(1, UNKNOWN), (0, yes(110))]);
     assert_eq!(rig.granted().fence, Fence::new(110));
-}
-
-fn assert_seals_of(commands: &[Command], number: u64) {
-    let newest = commands
-        .iter()
-        .filter(|command| matches!(command.op, Op::Seal { fence, .. } if fence.get() == number));
-    assert_eq!(newest.count(), 2);
-}
-
-/// R15: the token is gone from that key; another majority may still do.
-#[test]
-fn a_node_that_refuses_a_seal_does_not_count_any_more() {
-    let mut rig = sealing();
-    rig.answer(0, NO);
-    assert_eq!(rig.event(), None, "node 2 may make a majority");
-    rig.answer(2, yes(105));
-    assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
 /// R8, R15
@@ -189,20 +155,6 @@ fn a_rejected_seal_loses_the_attempt_if_no_other_majority_is_left() {
     rig.answer(0, NO);
     rig.failed();
     rig.assert_releases(1, 0..3);
-}
-
-/// R8: a majority of the rest can still be registered for a number above the mark.
-#[test]
-fn rejected_seals_do_not_lose_an_attempt_that_can_still_be_won() {
-    let mut rig = fenced(5);
-    rig.answer_in_turn(&[yes(100), yes(101), yes(102)]);
-    rig.answers([0, 1], NO);
-    assert_eq!(rig.event(), None, "2, 3 and 4 are a majority");
-    rig.answer(3, yes(103));
-    assert_eq!(rig.event(), None, "2 can be sealed to 103, and 4 as well");
-    rig.answer(4, yes(103));
-    rig.answer(2, yes(103));
-    assert_eq!(rig.granted().fence, Fence::new(103));
 }
 
 /// R9
@@ -227,31 +179,6 @@ fn a_seal_may_outlast_the_silence_of_other_nodes() {
     assert_eq!(rig.sleep(), ms(NODE_TIMEOUT));
     assert_eq!(rig.event(), None, "node 2 is unknown now, node 0 still being sealed");
     rig.at(180).answer(0, yes(105));
-    assert_eq!(rig.granted().fence, Fence::new(105));
-}
-
-/// R2, R15: sealing is a part of the attempt and of its budget.
-#[test]
-fn a_seal_that_ends_after_the_validity_is_too_late() {
-    let config = config(2).with_min_validity(millis(VALIDITY - 50)).unwrap();
-    let mut rig = Rig::new(config);
-    rig.acquire_fenced(100);
-    rig.at(20).answer(0, yes(100));
-    rig.at(30).answer(1, yes(105));
-    assert_eq!(rig.last_to(0).deadline, ms(50), "not 130");
-    assert_eq!(rig.sleep(), ms(50));
-    assert_eq!(rig.failed().0, Cause::TooLate, "a majority had it, in vain");
-}
-
-/// R15, R5: an error in a seal is neither yes nor no.
-#[test]
-fn an_unknown_seal_waits_for_the_others() {
-    let mut rig = fenced(5);
-    rig.answer_in_turn(&[yes(100), yes(105), yes(101)]);
-    rig.answer(0, UNKNOWN);
-    rig.answer(2, UNKNOWN);
-    assert_eq!(rig.event(), None, "3 and 4 are silent");
-    rig.answers([3, 4], yes(105));
     assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
@@ -282,15 +209,10 @@ fn a_lock_without_a_proposal_has_no_fence() {
 #[test]
 fn a_repeated_answer_registers_a_node_once() {
     let mut rig = fenced(3);
-    for _ in 0..3 {
-        rig.answer(0, yes(100));
-    }
+    rig.answers([0; 3], yes(100));
     assert_eq!(rig.event(), None);
     rig.answer(1, yes(105));
-    for _ in 0..3 {
-        let seal = rig.last_to(0);
-        rig.reply(&seal, yes(104));
-    }
+    rig.answers([0; 3], yes(104));
     assert_eq!(rig.event(), None, "104 is neither");
 }
 
@@ -310,13 +232,11 @@ fn a_proposal_above_2_to_the_52_is_rejected() {
 
 /// An attempt that was lost, with its two releases answered, and the next one's proposal.
 fn next_proposal(first: u64, replies: &[Reply], at: u64) -> u64 {
-    let retry = attempts_every(2, at);
-    let mut rig = Rig::new(config(3).with_retry(retry));
+    let mut rig = Rig::new(config(3).with_retry(attempts_every(2, at)));
     rig.acquire_fenced(first);
     rig.answer_in_turn(replies);
     rig.answers(0..3, YES);
-    rig.sleep();
-    assert_eq!(rig.now(), ms(at));
+    assert_eq!(rig.sleep(), ms(at));
     proposal(&rig.last_to(0))
 }
 
@@ -355,24 +275,25 @@ fn a_new_acquire_proposes_what_it_was_given() {
 
 /// R15, R10
 #[test]
-fn a_lease_keeps_its_fence_through_extensions_and_late_answers() {
+fn a_lease_keeps_its_token_and_its_fence_through_extensions_and_late_answers() {
     let mut rig = fenced(3);
-    rig.answers([0, 1], yes(100));
-    assert_eq!(rig.granted().fence, Fence::new(100));
+    let identity = |lease: Lease| (lease.token, lease.fence);
+    rig.answers([0, 1], yes(101));
+    assert_eq!(identity(rig.granted()), (token(1), Fence::new(101)));
     rig.answer(2, yes(170));
-    assert_eq!(rig.lock.lease().unwrap().fence, Fence::new(100));
+    assert_eq!(rig.lock.lease().unwrap().fence, Fence::new(101));
     rig.at(300).extend().unwrap();
+    assert_eq!(rig.last_to(0).op, Op::Extend { token: token(1), ttl: config(3).ttl() });
     rig.answers([1, 2], YES);
-    assert_eq!(rig.lease_told().fence, Fence::new(100));
+    assert_eq!(identity(rig.lease_told()), (token(1), Fence::new(101)));
 }
 
 /// R15, R1: what the node that rejected its seal promised is worth nothing.
 #[test]
 fn a_rejected_seal_takes_the_nodes_promise_back() {
     let mut rig = sealing();
-    rig.answer(0, NO);
-    rig.answer(2, yes(105));
-    rig.granted();
+    rig.decide(&[(0, NO), (2, yes(105))]);
+    assert_eq!(rig.granted().fence, Fence::new(105), "nodes 1 and 2 are a majority");
     // One of 1 and 2 is extended; 0 has no promise to make up for the other one.
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);

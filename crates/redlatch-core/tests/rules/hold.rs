@@ -15,6 +15,15 @@ fn is_extend(command: &Command) -> bool {
     matches!(command.op, Op::Extend { .. })
 }
 
+/// A lock whose extension at 200 ms got no answer in time, and the commands of that extension.
+fn missed() -> (Rig, Vec<Command>) {
+    let mut rig = Rig::extending(config(3), 200);
+    let round = rig.commands();
+    rig.timeout_at(200 + NODE_TIMEOUT);
+    assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
+    (rig, round)
+}
+
 /// R1: a node that answers after the grant promises as well, which an extension can build on.
 #[test]
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
@@ -34,10 +43,7 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
 /// R1: also a yes that comes after its own command's deadline, and with no vote left to give.
 #[test]
 fn a_yes_after_its_deadline_is_still_a_promise() {
-    let mut rig = Rig::extending(config(3), 200);
-    let round = rig.commands();
-    rig.timeout_at(200 + NODE_TIMEOUT);
-    assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
+    let (mut rig, round) = missed();
     rig.at(400).reply(&round[0], YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY));
     rig.at(401).reply(&round[1], YES);
@@ -89,42 +95,24 @@ fn partial_extensions_add_up() {
 /// R7: it is a promise of its node, but the round that it answers is over.
 #[test]
 fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
-    let mut rig = Rig::extending(config(3), 200);
-    let first = rig.commands();
-    rig.timeout_at(200 + NODE_TIMEOUT);
-    assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
+    let (mut rig, first) = missed();
     rig.at(400).extend().unwrap();
     rig.reply(&first[0], YES);
     rig.reply(&first[1], YES);
     assert_eq!(rig.event(), None, "no vote");
     assert_eq!(valid_until(&rig), ms(200 + VALIDITY), "but promises");
     rig.reply(&first[2], NO);
-    rig.answer(0, YES);
-    assert_eq!(rig.event(), None);
-    rig.answer(1, YES);
+    rig.decide(&each([0, 1], YES));
     assert_eq!(rig.lease_told().valid_until, ms(400 + VALIDITY));
 }
 
-/// R7
-#[test]
-fn a_repeated_answer_to_an_extension_counts_once() {
-    let mut rig = Rig::extending(config(3), 200);
-    for _ in 0..4 {
-        rig.answer(0, YES);
-    }
-    assert_eq!(rig.event(), None);
-    assert_eq!(valid_until(&rig), ms(VALIDITY));
-}
-
-/// R8: extension by extension, for every n.
+/// R7, R8: a repeated answer counts once.
 #[test]
 fn an_extension_takes_a_majority_and_no_more() {
-    for nodes in 1..=16 {
+    let majorities = (1..=16).map(|nodes| (nodes, each(0..=nodes / 2, YES)));
+    for (nodes, replies) in majorities.chain([(3, each([0, 0, 0, 0, 1], YES))]) {
         let mut rig = Rig::extending(config(nodes), 300);
-        for node in 0..=nodes / 2 {
-            assert_eq!(rig.event(), None);
-            rig.answer(node, YES);
-        }
+        rig.decide(&replies);
         assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY), "{nodes} nodes");
     }
 }
@@ -158,21 +146,6 @@ fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
     assert_eq!(rig.sleep(), ms(200 + NODE_TIMEOUT));
     assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
     assert!(rig.lock.poll_timeout() > Some(ms(200 + NODE_TIMEOUT)), "nothing more is due");
-}
-
-/// R10
-#[test]
-fn an_extension_keeps_the_token_and_the_fence() {
-    let mut rig = Rig::new(config(1));
-    rig.acquire_fenced(40);
-    rig.answer(0, yes(41));
-    let before = rig.lease_told();
-    rig.at(100).extend().unwrap();
-    let Op::Extend { token, ttl } = rig.last_to(0).op else { panic!("not extended") };
-    assert_eq!((token, ttl), (before.token, config(1).ttl()));
-    rig.answer(0, YES);
-    let after = rig.lease_told();
-    assert_eq!((after.token, after.fence), (before.token, before.fence));
 }
 
 /// R10: whatever is answered, nodes are only ever asked to extend.
@@ -209,10 +182,7 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
 /// R1, R10: what was sent before a rejection proves nothing after it; what was sent later does.
 #[test]
 fn a_yes_from_before_a_rejection_is_no_promise() {
-    let mut rig = Rig::extending(config(3), 200);
-    let first = rig.commands();
-    rig.timeout_at(200 + NODE_TIMEOUT);
-    assert!(matches!(rig.event(), Some(Event::AtRisk { .. })));
+    let (mut rig, first) = missed();
     rig.at(400).extend().unwrap();
     rig.answer(0, NO);
     rig.reply(&first[0], YES);
@@ -340,8 +310,7 @@ fn every_input_tells_the_loss_before_it_does_anything_else() {
         rig.at(VALIDITY);
         assert!(!rig.is_valid(), "{name}: even before the input");
         input(&mut rig);
-        let (lease, _) = rig.lost();
-        assert_eq!(lease.valid_until, ms(VALIDITY), "{name}");
+        assert_eq!(rig.lost().0.valid_until, ms(VALIDITY), "{name}");
         assert!(!rig.is_valid(), "{name}");
         assert_eq!(rig.lock.lease(), None, "{name}");
     }
@@ -432,49 +401,21 @@ fn a_lease_is_renewed_again_and_again() {
     assert!(rig.now() > ms(100 * VALIDITY / 3));
 }
 
-/// R14: however willing the nodes.
-#[test]
-fn renewal_is_bounded_by_the_longest_hold() {
-    let mut rig = Rig::new(renewed(3, 2_500));
-    rig.at(100).acquire();
-    rig.at(140).answers(0..3, YES);
-    rig.lease_told();
-    let end = ms(140 + 2_500);
-    loop {
-        rig.sleep();
-        assert!(rig.lock.lease().is_none_or(|lease| lease.valid_until <= end));
-        if rig.lock.lease().is_none() {
-            break;
-        }
-        rig.answers(0..3, YES);
-        assert!(rig.lease_told().valid_until <= end);
-    }
-    assert_eq!(rig.now(), end, "not a moment earlier, either");
-    let (lease, loss) = rig.lost();
-    assert_eq!((lease.valid_until, loss), (end, Loss::MaxHold));
-    assert!(targets(&rig.commands()).contains(node(0)));
-}
-
-/// R14: a hold that is shorter than the first validity.
-#[test]
-fn a_hold_that_ends_before_the_ttl_is_not_renewed() {
-    let mut rig = Rig::acquiring(renewed(3, 300));
-    rig.answers(0..3, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(300));
-    rig.commands();
-    assert_eq!(rig.sleep(), ms(300));
-    assert_eq!(rig.lost().1, Loss::MaxHold);
-}
-
 /// R14: no extension is asked for that the hold cannot use.
 #[test]
-fn the_last_renewal_is_the_one_that_reaches_the_longest_hold() {
-    let mut rig = Rig::held(renewed(1, 1_200));
-    rig.sleep();
-    rig.answer(0, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(1_200));
-    rig.commands();
-    assert_eq!(rig.sleep(), ms(1_200), "and none after it");
+fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
+    for (nodes, max_hold, renewals) in [(3, 300, 0), (3, VALIDITY, 0), (1, 1_200, 1)] {
+        let mut rig = Rig::acquiring(renewed(nodes, max_hold));
+        for _ in 0..renewals {
+            rig.answers(0..nodes, YES);
+            rig.granted();
+            rig.sleep();
+        }
+        rig.answers(0..nodes, YES);
+        assert_eq!(rig.lease_told().valid_until, ms(max_hold));
+        assert_eq!(rig.sleep(), ms(max_hold));
+        assert_eq!(rig.lost().1, Loss::MaxHold, "{max_hold} ms");
+    }
 }
 
 /// R14: also an extension that the application asks for.
@@ -483,13 +424,6 @@ fn an_extension_does_not_reach_beyond_the_longest_hold() {
     let mut rig = Rig::extending(renewed(1, 1_200), 900);
     rig.answer(0, YES);
     assert_eq!(rig.lease_told().valid_until, ms(1_200));
-}
-
-/// R14
-#[test]
-fn a_lease_that_ends_with_the_longest_hold_is_not_renewed() {
-    let rig = Rig::held(renewed(3, VALIDITY));
-    assert_eq!(rig.lock.poll_timeout(), Some(ms(VALIDITY)));
 }
 
 /// R14: missed renewals are tried again like any other extension.
@@ -512,28 +446,11 @@ fn handed_over() -> Lease {
     Lease { token: token(4), fence: redlatch_core::Fence::new(77), valid_until: ms(VALIDITY) }
 }
 
-/// R10: the new holder goes on with the same token, and the same fence.
-#[test]
-fn an_adopted_lease_is_held_and_extends() {
-    let mut rig = Rig::of(Lock::adopt(config(3), ms(300), &handed_over()), ms(300));
-    assert!(rig.is_valid());
-    assert_eq!(rig.lock.lease(), Some(handed_over()));
-    assert_eq!(rig.event(), None);
-    rig.extend().unwrap();
-    let commands = rig.commands();
-    assert_eq!(targets(&commands), set(0..3));
-    assert!(commands.iter().all(|command| matches!(
-        command.op,
-        Op::Extend { token: t, .. } if t == token(4)
-    )));
-    rig.answers([0, 1], YES);
-    assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY));
-}
-
 /// R1: nobody knows which majority promised, so any minority's extension adds nothing.
 #[test]
 fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
     let mut rig = Rig::of(Lock::adopt(config(5), ms(300), &handed_over()), ms(300));
+    assert_eq!((rig.is_valid(), rig.lock.lease()), (true, Some(handed_over())));
     rig.extend().unwrap();
     rig.answers([0, 1], YES);
     rig.answers([2, 3, 4], UNKNOWN);
@@ -548,8 +465,7 @@ fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
 fn a_lapsed_lease_that_is_adopted_is_lost_at_once() {
     for now in [VALIDITY, VALIDITY + 1, 10 * VALIDITY] {
         let mut rig = Rig::of(Lock::adopt(config(3), ms(now), &handed_over()), ms(now));
-        let (lease, loss) = rig.lost();
-        assert_eq!((lease, loss), (handed_over(), Loss::Expired));
+        assert_eq!(rig.lost(), (handed_over(), Loss::Expired));
         assert!(!rig.is_valid());
         assert_eq!(targets(&rig.commands()), set(0..3), "and released, in case it is there");
     }

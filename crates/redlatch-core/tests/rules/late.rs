@@ -38,28 +38,28 @@ fn a_late_yes_is_released_when_idle() {
     assert!(rig.lock.is_idle());
 }
 
-/// R6: also if the node has a release on its way, which the acquire may have overtaken.
+/// R6, R9: such a release has as much time as any other.
 #[test]
 fn a_late_yes_is_released_while_waiting_and_while_releasing() {
-    for (config, is_confirmed) in [(retrying(), true), (retrying(), false), (config(3), false)] {
+    let lose_again: Step = |rig| {
+        rig.sleep();
+        rig.answers([0, 1], NO);
+    };
+    let stories: [(Config, Step, u64); _] = [
+        (retrying(), |rig| rig.answer(2, NO), 20),
+        (config(3).with_retry(attempts_every(2, 800)), |rig| rig.answer(2, NO), 500),
+        // The node has a release on its way, which the acquire may have overtaken.
+        (retrying(), |_| {}, 20),
+        (config(3), |_| {}, 40),
+        (retrying(), lose_again, 50),
+    ];
+    for (config, meanwhile, at) in stories {
         let (mut rig, late) = lost_but_for_node_2(config);
-        if is_confirmed {
-            rig.answer(2, NO);
-        }
+        meanwhile(&mut rig);
         assert!(!rig.lock.is_idle());
-        assert_one_more_release(rig.at(20), &late, YES);
+        assert_one_more_release(rig.at(at), &late, YES);
+        assert_eq!(rig.last_to(2).deadline, ms(at + NODE_TIMEOUT));
     }
-}
-
-/// R6, R3: the release of the earlier token cannot take what the next attempt gets.
-#[test]
-fn a_late_yes_is_released_during_the_next_attempt() {
-    let (mut rig, late) = lost_but_for_node_2(retrying());
-    rig.sleep();
-    assert!(matches!(rig.last_to(2).op, Op::Acquire { .. }));
-    assert_one_more_release(&mut rig, &late, YES);
-    rig.answers([0, 1], YES);
-    assert!(rig.is_valid(), "the attempt goes on");
 }
 
 /// R6: of an attempt that came after it, or of a later `acquire`.
@@ -71,15 +71,6 @@ fn a_late_yes_is_released_while_a_later_attempt_holds() {
     assert_one_more_release(&mut rig, &late, YES);
     assert!(rig.is_valid());
     assert_eq!(rig.lock.lease().unwrap().token, token(2));
-}
-
-/// R6: the attempt after it is waiting for the third.
-#[test]
-fn a_late_yes_is_released_while_waiting_for_a_third_attempt() {
-    let (mut rig, late) = lost_but_for_node_2(retrying());
-    rig.sleep();
-    rig.answers([0, 1], NO);
-    assert_one_more_release(&mut rig, &late, YES);
 }
 
 /// R6: what is being released is a later attempt's.
@@ -159,23 +150,6 @@ fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     assert!(!rig.is_valid());
 }
 
-/// R6, R12: the one more release is asked for again if it is not answered, while nothing else goes
-/// on.
-#[test]
-fn a_late_release_is_repeated_until_the_node_answers() {
-    let (mut rig, late) = lost_but_for_node_2(config(3));
-    rig.answer(2, NO);
-    rig.at(70).reply(&late, YES);
-    rig.commands();
-    rig.answer(2, UNKNOWN);
-    assert_eq!(rig.sleep(), ms(70 + NODE_TIMEOUT));
-    rig.assert_releases(1, [2]);
-    rig.answer(2, YES);
-    assert!(rig.lock.is_idle());
-    assert_eq!(rig.event().map(|event| matches!(event, Event::Failed { .. })), Some(true));
-    assert_eq!(rig.event(), None, "the application was not waiting for it");
-}
-
 /// R6: an acquire that is answered at the last moment kept its key until its ttl from then on.
 #[test]
 fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
@@ -187,18 +161,6 @@ fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
         last = rig.sleep();
     }
     assert_eq!(last, ms(5_000 + EXPIRY));
-}
-
-/// R6, R9: a release that is sent late has as much time as any other.
-#[test]
-fn a_late_release_has_the_whole_node_timeout() {
-    let retry = attempts_every(2, 800);
-    let (mut rig, late) = lost_but_for_node_2(config(3).with_retry(retry));
-    rig.answer(2, NO);
-    rig.commands();
-    rig.at(500).reply(&late, YES);
-    let commands = rig.commands();
-    assert_eq!(commands[0].deadline, ms(500 + NODE_TIMEOUT));
 }
 
 /// R6, R7: no transport keeps commands in order, so a release that overtook its acquire found

@@ -26,10 +26,15 @@ impl Client {
         Self { list, session, now: ms(0), commands: vec![], events: vec![] }
     }
 
+    fn acquiring(list: NodeList) -> Self {
+        let mut client = Self::new(list);
+        client.acquire(0, config(3));
+        client
+    }
+
     /// A client whose first acquire is over. These nodes have rejected it for a holder on `other`.
     fn having_seen(other: &str, nodes: &[usize]) -> Self {
-        let mut client = Self::new(list("a b c"));
-        client.acquire(0, config(3));
+        let mut client = Self::acquiring(list("a b c"));
         for node in 0..3 {
             if nodes.contains(&node) { client.reject(node, other) } else { client.accept(node) }
         }
@@ -113,8 +118,7 @@ fn a_digest_depends_on_the_addresses_and_not_on_their_order() {
     }
     assert_eq!(digest("a  c"), 0x4242_4242, "an address is missing, so nothing is marked");
 
-    let mut client = Client::new(list("a b c"));
-    client.acquire(0, config(3));
+    let client = Client::acquiring(list("a b c"));
     let nonce = client.commands[0].op.token().nonce();
     assert_eq!(nonce[..4], digest("a b c").to_be_bytes());
     assert_eq!(nonce[4..], Rig::NONCE[4..]);
@@ -133,8 +137,7 @@ fn only_a_holder_whose_majorities_may_miss_ours_fails_an_attempt_that_has_a_majo
         (unchecked, "c d e", true),
     ] {
         for order in [[0, 1, 2], [2, 0, 1]] {
-            let mut client = Client::new(ours);
-            client.acquire(0, config(3));
+            let mut client = Client::acquiring(ours);
             for node in order {
                 if node == 2 { client.reject(node, holder) } else { client.accept(node) }
             }
@@ -210,8 +213,7 @@ fn the_first_acquire_waits_as_long_again_as_its_majority_took_and_at_least_its_f
         (millis(200), 1, NODE_TIMEOUT),
         (Duration::ZERO, 40, 40),
     ] {
-        let mut client = Client::new(list("a b c").with_first_wait(first_wait));
-        client.acquire(0, config(3));
+        let mut client = Client::acquiring(list("a b c").with_first_wait(first_wait));
         assert_eq!(client.granted_without_c(majority_at), ms(granted_at), "{first_wait:?}");
         client.acquire(1_000, config(3));
         assert_eq!(client.granted_without_c(1_001), ms(1_001), "the second does not wait");
@@ -264,8 +266,7 @@ fn a_node_that_had_the_token_asks_for_a_check_until_the_servers_are_known_to_dif
     let mut had_token = Hints::default();
     had_token.may_have_had_token = true;
     for is_same in [false, true] {
-        let mut client = Client::new(list("a b c"));
-        client.acquire(0, config(3));
+        let mut client = Client::acquiring(list("a b c"));
         client.accept(0);
         assert!(!client.list.needs_server_check());
         client.answer(1, YES, had_token);

@@ -1,5 +1,5 @@
 //! Every rule of the protocol, by name: the tests of R1 to R20, by life cycle, through the public
-//! API.
+//! API. The stories in `tests/transcripts` are not repeated here.
 
 mod acquire;
 mod config;

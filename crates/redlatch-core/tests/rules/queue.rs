@@ -70,33 +70,26 @@ fn without_a_place_nothing_is_queued() {
     assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)]);
 }
 
-/// R18: what no release mends is no reason to queue.
+/// R18: only a lock that goes on waiting for another holder queues.
 #[test]
-fn only_a_contended_attempt_queues() {
-    for reply in [UNKNOWN, quarantined(50)] {
-        let mut rig = acquiring(3, attempts(2));
-        rig.answers([0, 1], reply);
-        assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)], "{reply:?}");
+fn other_ends_of_an_attempt_leave_the_queues() {
+    let grant_and_release: Step = |rig| {
+        rig.answers([0, 1], YES);
+        rig.release().unwrap();
+    };
+    let ends: [(&str, u32, Step); _] = [
+        ("no answer", 2, |rig| rig.answers([0, 1], UNKNOWN)),
+        ("quarantined", 2, |rig| rig.answers([0, 1], quarantined(50))),
+        ("the last try", 1, |rig| rig.answers([0, 1], NO)),
+        ("cancelled", 2, |rig| rig.release().unwrap()),
+        // R12: a holder has no position, and its release hands over.
+        ("released", 1, grant_and_release),
+    ];
+    for (name, count, end) in ends {
+        let mut rig = acquiring(3, attempts(count));
+        end(&mut rig);
+        assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)], "{name}");
     }
-}
-
-/// R12, R18: a holder has no position, and its release hands over.
-#[test]
-fn a_holder_and_whoever_gives_up_leave_the_queues() {
-    let mut rig = acquiring(3, attempts(1));
-    rig.answers([0, 1], YES);
-    rig.commands();
-    rig.release().unwrap();
-    assert_eq!(told(&rig.commands()), [("leave", 1)]);
-
-    let mut last = acquiring(3, attempts(1));
-    last.answers([0, 1], NO);
-    assert_eq!(told(&last.commands()), [("acquire", 1), ("leave", 1)], "it was the last try");
-
-    let mut cancelled = acquiring(3, attempts(2));
-    cancelled.commands();
-    cancelled.release().unwrap();
-    assert_eq!(told(&cancelled.commands()), [("leave", 1)]);
 }
 
 /// R18: a majority of calls begins the next attempt, at once; a minority begins nothing.
@@ -289,18 +282,14 @@ fn whoever_lost_to_silence_is_deaf() {
 /// R18: whoever is going to be called has no need to ask; but it does not rely on it.
 #[test]
 fn a_waiter_in_a_majority_of_queues_asks_seldom() {
-    for told in 0..=5 {
-        let mut rig = waiting(5);
+    for (nodes, told) in (0..=5).map(|told| (5, told)).chain([(3, 3)]) {
+        let mut rig = waiting(nodes);
         let before = rig.lock.poll_timeout();
         rig.answers(0..told, YES);
-        rig.answers(told..5, NO);
+        rig.answers(told..nodes, NO);
         let at = rig.lock.poll_timeout().expect("polling is the safety net");
         if told < 3 {
-            assert_eq!(
-                before,
-                Some(at.min(ms(NODE_TIMEOUT))),
-                "{told} nodes have a position for it"
-            );
+            assert_eq!(before, Some(at.min(ms(NODE_TIMEOUT))), "it is in {told} queues");
         } else {
             assert!((ms(2_000)..=ms(4_000)).contains(&at), "{at:?}");
         }
@@ -333,7 +322,7 @@ fn a_place_moves_no_limit() {
     rig.lock.set_queue_position(Some(SINCE));
     rig.acquire();
     rig.answers([0, 1], NO);
-    let at = rig.retrying().0;
+    let (at, mut late) = (rig.retrying().0, rig.clone());
     rig.answers(0..3, YES);
     assert_eq!(rig.lock.poll_timeout(), Some(at), "an attempt after 400 ms would come too late");
 
@@ -350,16 +339,10 @@ fn a_place_moves_no_limit() {
     assert_eq!(rig.commands(), []);
 
     // Nor one after the wait.
-    let mut rig = Rig::new(config(3).with_retry(short));
-    rig.lock.set_queue_position(Some(SINCE));
-    rig.acquire();
-    rig.answers([0, 1], NO);
-    rig.retrying();
-    rig.commands();
-    rig.at(350);
-    rig.notify(0..2);
-    assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::Contended { .. }, .. })));
-    assert_eq!(told(&rig.commands()), [("leave", 1)]);
+    late.commands();
+    late.at(350).notify(0..2);
+    assert!(matches!(late.failed().0, Cause::Contended { .. }));
+    assert_eq!(told(&late.commands()), [("leave", 1)]);
 }
 
 /// R18: no node keeps a key for one that does not come, as far as it can be told.
@@ -368,7 +351,7 @@ fn a_wait_that_ends_without_a_grant_leaves_every_queue() {
     let mut rig = waiting(5);
     rig.answers(0..5, YES);
     rig.release().unwrap();
-    assert!(matches!(rig.event(), Some(Event::Failed { cause: Cause::Cancelled, .. })));
+    assert_eq!(rig.failed().0, Cause::Cancelled);
     let commands = rig.commands();
     assert_eq!((told(&commands), targets(&commands)), (vec![("leave", 1)], set(0..5)));
     rig.answers(0..5, NO);
@@ -395,8 +378,7 @@ fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
 /// R18, R6: the node may have run the two releases in either order, whichever it answers first.
 #[test]
 fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
-    type Ending = fn(&mut Rig);
-    let endings: [(&str, Ending); 4] = [
+    let endings: [(&str, Step); 4] = [
         ("leaving", |rig| rig.release().unwrap()),
         ("left", |rig| {
             rig.release().unwrap();
@@ -447,24 +429,15 @@ fn a_late_release_queues_as_its_waiter_does() {
 
 /// R18: a call finds a lock in any phase, or none that still wants it.
 #[test]
-fn calls_outside_a_wait_change_nothing() {
-    let idle = Rig::new(config(3));
-    let held = Rig::held(config(3));
-    let mut releasing = Rig::held(config(3));
+fn calls_outside_a_wait_and_calls_of_unknown_nodes_change_nothing() {
+    let (idle, held) = (Rig::new(config(3)), Rig::held(config(3)));
+    let mut releasing = held.clone();
     releasing.release().unwrap();
-    for mut rig in [idle, held, releasing] {
+    for (mut rig, nodes) in [(idle, 0..3), (held, 0..3), (releasing, 0..3), (waiting(3), 3..16)] {
         let before = rig.lock;
-        rig.notify(0..3);
+        rig.notify(nodes);
         assert_eq!(rig.lock, before);
     }
-}
-
-#[test]
-fn calls_of_unknown_nodes_change_nothing() {
-    let mut rig = waiting(3);
-    let before = rig.lock;
-    rig.notify(3..16);
-    assert_eq!(rig.lock, before);
 }
 
 /// R18: calls of one wait are none of the next.
@@ -502,15 +475,6 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// The reply that puts a waiter into a queue is a yes, also where there was nothing to delete; and
-/// the node owes nothing after it.
-#[test]
-fn a_node_that_has_a_place_owes_nothing() {
-    let mut rig = waiting(3);
-    rig.answers(0..3, Reply::Accepted { fence: None });
-    assert!(rig.lock.poll_timeout() >= Some(ms(400)), "nobody is asked again before");
-}
-
 /// R5, R18: of two clients with half of the nodes each, the one that waited for a silent node would
 /// keep its half for that time.
 #[test]
@@ -518,10 +482,7 @@ fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));
     rig.lock.set_silent(set(4..5));
     rig.acquire();
-    rig.answers([0, 1], YES);
-    rig.answer(2, NO);
-    assert_eq!(rig.event(), None, "node 3 may still answer");
-    rig.answer(3, NO);
+    rig.decide(&[(0, YES), (1, YES), (2, NO), (3, NO)]);
     rig.retrying();
 
     let mut alone = queuing(5, attempts(9));

@@ -1,6 +1,6 @@
 //! Giving a lock up: on purpose, and what follows.
 
-use redlatch_core::{Cause, Config, Event, Released, WrongPhase};
+use redlatch_core::{Config, Event, Released, WrongPhase};
 
 use crate::support::*;
 
@@ -11,11 +11,11 @@ fn releasing(config: Config, at: u64) -> Rig {
     rig
 }
 
+#[track_caller]
 fn outcome(rig: &mut Rig) -> Released {
-    match rig.event() {
-        Some(Event::Released(released)) => released,
-        other => panic!("not released, but {other:?}"),
-    }
+    let event = rig.event();
+    let Some(Event::Released(released)) = event else { panic!("{event:?}") };
+    released
 }
 
 /// R12: nothing has been handed out yet.
@@ -62,9 +62,7 @@ fn a_release_goes_to_rejected_and_silent_nodes_too() {
 fn a_majority_that_is_free_of_the_token_confirms_the_release() {
     for replies in [[YES, YES], [YES, NO], [NO, NO]] {
         let mut rig = releasing(config(3), 0);
-        rig.answer(2, replies[0]);
-        assert_eq!(rig.event(), None, "one is no majority");
-        rig.answer(0, replies[1]);
+        rig.decide(&[(2, replies[0]), (0, replies[1])]);
         assert_eq!(outcome(&mut rig), Released::Confirmed);
         assert!(!rig.lock.is_idle(), "one node still owes an answer");
         rig.answer(1, YES);
@@ -74,24 +72,21 @@ fn a_majority_that_is_free_of_the_token_confirms_the_release() {
     }
 }
 
-/// R5: told as soon as a majority can no longer confirm.
 #[test]
-fn unknown_is_never_counted_as_released() {
-    let mut rig = releasing(config(3), 50);
-    rig.answer_in_turn(&[YES, UNKNOWN]);
-    assert_eq!(rig.event(), None);
-    rig.answer(2, quarantined(30));
-    assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(EXPIRY) });
-}
-
-/// R5, R7: nor does it take back what the same node said before.
-#[test]
-fn an_unknown_after_a_yes_changes_nothing() {
-    let mut rig = releasing(config(3), 0);
-    rig.answer(0, YES);
-    rig.answer(0, UNKNOWN);
-    rig.answer(1, YES);
-    assert_eq!(outcome(&mut rig), Released::Confirmed);
+fn each_node_has_one_vote_for_a_release() {
+    let unconfirmed = Released::Unconfirmed { expires_at: ms(EXPIRY) };
+    let stories: [(Replies<'_>, Released); _] = [
+        // R5: unknown never counts as released, and it ends the wait once no majority can confirm.
+        (&[(0, YES), (1, UNKNOWN), (2, quarantined(30))], unconfirmed),
+        // R7: nor does it take back a yes of the same node, or make room for a second one.
+        (&[(0, YES), (0, UNKNOWN), (1, YES)], Released::Confirmed),
+        (&[(0, YES), (0, UNKNOWN), (0, YES), (1, YES)], Released::Confirmed),
+    ];
+    for (replies, released) in stories {
+        let mut rig = releasing(config(3), 50);
+        rig.decide(replies);
+        assert_eq!(outcome(&mut rig), released, "{replies:?}");
+    }
 }
 
 /// R9: release waits no longer for a node than any other command.
@@ -170,18 +165,6 @@ fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
     assert_eq!(rig.lock.poll_event(), Some(Event::Released(Released::Confirmed)));
 }
 
-/// R5, R7: an unknown that comes after the node's yes takes nothing back.
-#[test]
-fn a_confirmation_is_not_taken_back() {
-    let mut rig = releasing(config(3), 0);
-    rig.answer(0, YES);
-    rig.answer(0, UNKNOWN);
-    rig.answer(0, YES);
-    assert_eq!(rig.event(), None, "one node, however often");
-    rig.answer(1, YES);
-    assert_eq!(outcome(&mut rig), Released::Confirmed);
-}
-
 /// R12: the last extension that may have been carried out counts.
 #[test]
 fn an_unconfirmed_release_names_when_the_last_key_expires() {
@@ -215,21 +198,6 @@ fn only_what_is_held_or_being_acquired_is_released() {
     rig.answer(0, YES);
     assert_eq!(rig.release(), Err(WrongPhase::Idle));
     assert!(rig.commands().len() == 2, "one acquire and one release");
-}
-
-/// R4: in the middle of an attempt, with a yes on its way.
-#[test]
-fn a_release_while_acquiring_cancels_and_undoes() {
-    let mut rig = Rig::acquiring(config(3));
-    rig.answer(0, YES);
-    rig.commands();
-    rig.release().unwrap();
-    let (cause, tally) = rig.failed();
-    assert_eq!((cause, tally.accepted), (Cause::Cancelled, set([0])));
-    assert_eq!(targets(&rig.commands()), set(0..3));
-    rig.answers(0..3, YES);
-    assert!(rig.lock.is_idle());
-    assert_eq!(rig.event(), None);
 }
 
 /// R12: a lock can be used again as soon as all nodes are free of the token.

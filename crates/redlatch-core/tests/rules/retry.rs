@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::{Cause, Config, Event, Instant, Lock, Op, Reply, Retry};
+use redlatch_core::{Cause, Event, Lock, Op, Reply, Retry};
 
 use crate::support::*;
 
@@ -38,9 +38,11 @@ fn attempts_bound_the_retries() {
 
 /// R13: a count of one means that nothing is tried again, which is also the default.
 #[test]
-fn never_means_one_attempt() {
-    assert_eq!(config(3).retry(), Retry::never());
-    assert_eq!(attempts(1), Retry::never());
+fn a_configuration_has_one_attempt_or_the_policy_that_it_was_given() {
+    assert_eq!([config(3).retry(), attempts(1)], [Retry::never(); 2]);
+    let retry = attempts(3).with_delays(millis(1), millis(2));
+    assert_eq!(config(3).with_retry(retry).retry(), retry);
+    assert_ne!(Retry::within(millis(1)), Retry::within(millis(2)));
 }
 
 /// R13
@@ -67,16 +69,12 @@ fn a_wait_bounds_the_retries() {
 /// R13: whichever is exhausted first.
 #[test]
 fn a_wait_and_attempts_bound_the_retries_together() {
-    let mut few = Rig::acquiring(
-        config(1).with_retry(Retry::within(millis(60_000)).with_max_attempts(NonZeroU32::MIN)),
-    );
-    reject(&mut few);
-    few.failed();
-
-    let hurried = Retry::within(millis(5)).with_max_attempts(NonZeroU32::MAX);
-    let mut short = Rig::acquiring(config(1).with_retry(hurried));
-    reject(&mut short);
-    short.failed();
+    for (wait, count) in [(60_000, NonZeroU32::MIN), (5, NonZeroU32::MAX)] {
+        let retry = Retry::within(millis(wait)).with_max_attempts(count);
+        let mut rig = Rig::acquiring(config(1).with_retry(retry));
+        reject(&mut rig);
+        rig.failed();
+    }
 }
 
 /// R13: the failure is told in the very call that makes it certain.
@@ -170,48 +168,22 @@ fn a_timer_that_fires_after_the_wait_begins_no_attempt() {
 /// R13: the ceiling doubles with every try, up to the longest delay.
 #[test]
 fn delays_are_a_random_share_of_a_growing_ceiling() {
-    let (min, max) = (10, 160);
-    let mut seen = [BTreeSet::new(), BTreeSet::new(), BTreeSet::new()];
-    for nonce in 0..=255 {
-        let mut lock =
-            Lock::new(config(1).with_retry(attempts(8).with_delays(millis(min), millis(max))));
-        let mut now = ms(0);
-        lock.acquire(now, nonce_of(nonce), None).unwrap();
-        for tries in 1..8_u32 {
-            let at = lose(&mut lock, now, NO).expect("a further try");
-            let delay = at.saturating_duration_since(now);
-            let ceiling = millis((min << tries).min(max));
-            assert!((millis(min)..=ceiling).contains(&delay), "{delay:?} after {tries} tries");
-            if let Some(seen) = seen.get_mut(tries as usize - 1) {
-                seen.insert(delay);
-            }
-            now = at;
-            lock.handle_timeout(now);
-        }
-    }
-    for (delays, ceiling) in seen.iter().zip([20, 40, 80]) {
-        assert!(delays.len() > 200, "waiters do not wake together");
-        assert!(delays.last() > Some(&millis(ceiling * 9 / 10)), "the whole ceiling is used");
+    let retry = attempts(8).with_delays(millis(10), millis(160));
+    let callers: Vec<_> = (0..=255).map(|caller| delays(retry, caller, NO)).collect();
+    for (index, ceiling) in [20, 40, 80, 160, 160, 160, 160].into_iter().enumerate() {
+        let seen: BTreeSet<_> = callers.iter().map(|delays| delays[index]).collect();
+        assert!(seen.iter().all(|it| (millis(10)..=millis(ceiling)).contains(it)), "{seen:?}");
+        assert!(seen.len() > 200, "waiters do not wake together");
+        assert!(seen.last() > Some(&millis(ceiling * 9 / 10)), "the whole ceiling is used");
     }
 }
 
 /// R13: delays that begin at nothing grow as well.
 #[test]
 fn a_ceiling_of_nothing_grows() {
-    let retry = attempts(12).with_delays(Duration::ZERO, millis(200));
-    let mut lock = Lock::new(config(1).with_retry(retry));
-    let mut now = ms(0);
-    lock.acquire(now, nonce_of(1), None).unwrap();
-    let mut longest = Duration::ZERO;
-    for tries in 1..12_u32 {
-        let at = lose(&mut lock, now, NO).expect("a further try");
-        let delay = at.saturating_duration_since(now);
-        assert!(delay <= millis((1 << tries).min(200)), "{delay:?} after {tries} tries");
-        longest = longest.max(delay);
-        now = at;
-        lock.handle_timeout(now);
-    }
-    assert!(longest > millis(50), "{longest:?}");
+    let delays = delays(attempts(12).with_delays(Duration::ZERO, millis(200)), 1, NO);
+    assert!((1..12).all(|tries| delays[tries - 1] <= millis((1 << tries).min(200))), "{delays:?}");
+    assert!(delays.iter().max() > Some(&millis(50)), "{delays:?}");
 }
 
 /// R13: the first attempt is made in full, however short the wait, unless it was asked to end in
@@ -235,14 +207,10 @@ fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
 /// holders mostly release early, so the waiter's own delay caps it.
 #[test]
 fn a_waiter_waits_until_a_majority_can_be_free() {
-    let config = config(1).with_retry(attempts(2).with_delays(millis(10), millis(200)));
+    let retry = attempts(2).with_delays(millis(10), millis(200));
     let mut earlier = BTreeSet::new();
-    for nonce in 0..=255 {
-        let delay = |reply| {
-            let mut lock = Lock::new(config);
-            lock.acquire(ms(0), nonce_of(nonce), None).unwrap();
-            lose(&mut lock, ms(0), reply).unwrap().saturating_duration_since(ms(0))
-        };
+    for caller in 0..=255 {
+        let delay = |reply| delays(retry, caller, reply)[0];
         let own = delay(NO);
         for useful in [1, 12, 15, 19, 300] {
             let told = delay(no(useful));
@@ -263,8 +231,11 @@ fn a_waiter_waits_until_a_majority_can_be_free() {
 #[test]
 fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
     // Replies of nodes in order, until the attempt is lost; then what is told.
-    let stories: [(usize, &[Reply], Option<u64>); 9] = [
+    let rejected = |remaining| Reply::Rejected { remaining: Some(remaining), fence: None };
+    let stories: [(usize, &[Reply], Option<u64>); _] = [
         (1, &[no(70)], Some(70)),
+        // A wait that is a fraction of a millisecond too short would waste an attempt.
+        (1, &[rejected(Duration::from_nanos(2_000_001))], Some(3)),
         (3, &[no(70), no(30)], Some(70)),
         (5, &[no(90), no(30), no(60)], Some(90)),
         // A key that this attempt got is free as soon as it is given back.
@@ -279,24 +250,12 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
     ];
     for (nodes, replies, useful) in stories {
         let mut rig = Rig::acquiring(config(nodes));
-        for (node, reply) in replies.iter().enumerate() {
-            assert_eq!(rig.event(), None, "{replies:?} lost early");
-            rig.answer(node, *reply);
-        }
+        rig.decide(&replies.iter().copied().enumerate().collect::<Vec<_>>());
         let cause = Cause::Contended { retry_after: useful.map(millis) };
         let is_split = replies.contains(&YES);
         let lost = if is_split { rig.retrying().1 } else { rig.failed().0 };
         assert_eq!(lost, cause, "{replies:?}");
     }
-}
-
-/// R13: a wait that is a fraction too short is a wasted try.
-#[test]
-fn a_remaining_time_is_rounded_up_to_whole_milliseconds() {
-    let mut rig = Rig::acquiring(config(1));
-    let remaining = Some(Duration::from_nanos(2_000_001));
-    rig.answer(0, Reply::Rejected { remaining, fence: None });
-    assert_eq!(rig.failed().0, Cause::Contended { retry_after: Some(millis(3)) });
 }
 
 /// R13: a time that is beyond all reason is no reason to wait for it.
@@ -326,24 +285,7 @@ fn delays_of_zero_still_undo_first() {
 #[test]
 fn delays_that_are_the_wrong_way_round_are_the_shortest() {
     let retry = attempts(2).with_delays(millis(50), millis(7));
-    let mut rig = Rig::acquiring(config(1).with_retry(retry));
-    rig.answer(0, NO);
-    assert_eq!(rig.retrying().0, ms(50));
-}
-
-/// R4, R13: what one attempt took is given back before the next one asks.
-#[test]
-fn a_lost_attempt_is_undone_before_the_next_one_begins() {
-    let mut rig = Rig::acquiring(config(3).with_retry(attempts(2)));
-    rig.commands();
-    rig.answer(0, YES);
-    rig.answers([1, 2], NO);
-    rig.assert_releases(1, 0..3);
-    rig.answers(0..3, YES);
-    rig.sleep();
-    rig.answers(0..2, YES);
-    rig.retrying();
-    assert_eq!(rig.lease_told().token, token(2));
+    assert_eq!(delays(retry, 1, NO), [millis(50)]);
 }
 
 /// R13: the state between two attempts is neither held nor idle.
@@ -358,42 +300,16 @@ fn a_waiting_lock_is_busy_and_not_held() {
     assert_eq!(rig.lock.poll_timeout(), Some(rig.retrying().0));
 }
 
-/// R13, R4: cancelled while waiting, the lock has nothing left but what it is already undoing.
-#[test]
-fn a_release_while_waiting_ends_the_retries() {
-    let mut rig = Rig::acquiring(config(3).with_retry(attempts(9)));
-    rig.answers([0, 1], NO);
-    rig.commands();
-    rig.retrying();
-    rig.release().unwrap();
-    assert_eq!(rig.failed().0, Cause::Cancelled);
-    assert!(rig.commands().is_empty(), "its releases were handed out before");
-    rig.answers(0..3, NO);
-    assert!(rig.lock.is_idle());
-    assert_eq!(rig.lock.poll_timeout(), None);
-}
-
-/// Lets the one node of `lock` give `reply`, drains, and tells when the next attempt begins.
-fn lose(lock: &mut Lock, now: Instant, reply: Reply) -> Option<Instant> {
-    let command = lock.poll_command().expect("an acquire");
-    lock.handle_reply(now, command.id, reply);
-    let release = lock.poll_command().expect("its release");
-    let event = lock.poll_event();
-    lock.handle_reply(now, release.id, NO);
-    let Some(Event::Retrying { at, .. }) = event else { return None };
-    Some(at)
-}
-
-/// Nonces of 256 callers.
-const fn nonce_of(caller: u8) -> [u8; 16] {
-    [caller, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
-}
-
-/// A configuration returns the retry policy that it was given.
-#[test]
-fn a_configuration_reads_back() {
-    let retry = attempts(3).with_delays(millis(1), millis(2));
-    let config: Config = config(3).with_retry(retry);
-    assert_eq!(config.retry(), retry);
-    assert_ne!(Retry::within(millis(1)), Retry::within(millis(2)));
+/// Returns the delays between the attempts of a caller to whom the only node gives this reply.
+fn delays(retry: Retry, caller: u8, reply: Reply) -> Vec<Duration> {
+    let (mut lock, mut delays) = (Lock::new(config(1).with_retry(retry)), Vec::new());
+    lock.acquire(ms(0), u128::from(caller).to_le_bytes(), None).expect("the lock is idle");
+    let mut rig = Rig::of(lock, ms(0));
+    loop {
+        rig.answer(0, reply);
+        rig.answer(0, NO);
+        let Some(Event::Retrying { at, .. }) = rig.event() else { return delays };
+        delays.push(at.saturating_duration_since(rig.now()));
+        assert_eq!(rig.sleep(), at);
+    }
 }

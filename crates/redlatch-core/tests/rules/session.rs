@@ -76,8 +76,7 @@ impl Driven {
 
     fn timeout_at(&mut self, millis: u64) {
         self.now = ms(millis);
-        self.session.handle_timeout(self.now);
-        self.drain();
+        self.input(|it| it.handle_timeout(ms(millis)));
     }
 
     fn responses(&self) -> Vec<Response<&&'static str>> {
@@ -399,8 +398,7 @@ fn a_late_yes_to_an_earlier_attempt_does_not_renew_the_limit() {
         let next = driven.session.poll_timeout().map_or(0, |at| at.as_nanos().div_ceil(1_000_000));
         if driven.now < ms(150) && next > 150 {
             driven.now = ms(150);
-            driven.session.handle_reply(driven.now, late.id, YES);
-            driven.drain();
+            driven.input(|it| it.handle_reply(ms(150), late.id, YES));
         } else {
             driven.timeout_at(next);
         }

@@ -64,6 +64,11 @@ pub(crate) const fn token(attempt: u32) -> Token {
     Token::new(Rig::NONCE, attempt)
 }
 
+/// The same reply of each of these nodes.
+pub(crate) fn each(nodes: impl IntoIterator<Item = usize>, reply: Reply) -> Vec<(usize, Reply)> {
+    nodes.into_iter().map(|node| (node, reply)).collect()
+}
+
 /// Accepted, with a fence number.
 pub(crate) fn yes(fence: u64) -> Reply {
     Reply::Accepted { fence: Fence::new(fence) }
@@ -91,6 +96,9 @@ pub(crate) fn released(command: &Command) -> Option<Token> {
 pub(crate) fn targets(commands: &[Command]) -> NodeSet {
     commands.iter().map(|command| command.id.node()).collect()
 }
+
+/// Nodes and their replies, in the order in which they arrive.
+pub(crate) type Replies<'a> = &'a [(usize, Reply)];
 
 /// Something that happens to a lock under test.
 pub(crate) type Step = fn(&mut Rig);
@@ -203,6 +211,16 @@ impl Rig {
     pub(crate) fn answer_in_turn(&mut self, replies: &[Reply]) {
         for (node, reply) in replies.iter().enumerate() {
             self.answer(node, *reply);
+        }
+    }
+
+    /// Hands in these replies, and asserts that none before the last one decides anything.
+    #[track_caller]
+    pub(crate) fn decide(&mut self, replies: Replies<'_>) {
+        let before = (None, self.lock.lease());
+        for (count, &(node, reply)) in replies.iter().enumerate() {
+            assert_eq!((self.event(), self.lock.lease()), before, "{count} of {replies:?}");
+            self.answer(node, reply);
         }
     }
 

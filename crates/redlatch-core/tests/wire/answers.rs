@@ -73,25 +73,32 @@ fn scripts_answer_arrays() {
     }
 }
 
+/// R5: what answers one command is unknown to the others, and no script answers without an array.
 #[test]
 fn plain_commands_answer_ok_nothing_or_a_count() {
-    for compare in COMPARES {
-        let plain = |op: Op, value| decoded(Dialect::Plain { compare }, &op, &value);
-        assert_eq!(plain(acquire(), Bytes(b"OK")), ACCEPTED);
-        assert_eq!(plain(acquire(), Nil), REJECTED);
-        let (set, none) = match compare {
-            Compare::Script => ([Int(1)], [Int(0)]),
-            Compare::Delex | Compare::Delifeq => {
-                assert_eq!(plain(extend(), Bytes(b"OK")), ACCEPTED);
-                assert_eq!(plain(extend(), Nil), REJECTED);
-                assert_eq!(plain(release(), Int(1)), ACCEPTED);
-                assert_eq!(plain(release(), Int(0)), REJECTED);
-                continue;
-            }
-        };
-        for op in [extend(), release()] {
-            assert_eq!(plain(op, Array(&set)), ACCEPTED);
-            assert_eq!(plain(op, Array(&none)), REJECTED);
+    let values = [Bytes(b"OK"), Nil, Int(1), Int(0), Array(&[Int(1)]), Array(&[Int(0)])];
+    let rejection = [Int(0), Int(250), Int(0), NOW];
+    let longer = [&[Int(1), Int(0)][..], &[Int(1), Int(9)], &rejection, &[Int(2), Int(800)]];
+    // The places of each command's yes and no among the values.
+    let (set, delete, script) = (0..2, 2..4, 4..6);
+    for (compare, op, places) in [
+        (Compare::Script, acquire(), &set),
+        (Compare::Script, extend(), &script),
+        (Compare::Script, release(), &script),
+        (Compare::Delex, acquire(), &set),
+        (Compare::Delex, extend(), &set),
+        (Compare::Delex, release(), &delete),
+        (Compare::Delifeq, acquire(), &set),
+        (Compare::Delifeq, extend(), &set),
+        (Compare::Delifeq, release(), &delete),
+    ] {
+        let mut expected = [Reply::Unknown; 6];
+        expected[places.clone()].copy_from_slice(&[ACCEPTED, REJECTED]);
+        let replies = values.map(|value| decoded(Dialect::Plain { compare }, &op, &value));
+        assert_eq!(replies, expected, "{compare:?}, {op:?}");
+        for items in longer.iter().filter(|_| *places != script) {
+            let reply = decoded(Dialect::Plain { compare }, &op, &Array(items));
+            assert_eq!(reply, Reply::Unknown, "{compare:?}, {op:?}: {items:?}");
         }
     }
 }
@@ -166,45 +173,6 @@ fn an_answer_to_something_else_is_unknown() {
         for value in [Bytes(b"OK"), Nil, Int(1), Int(0)] {
             assert_eq!(scripts(op, value), Reply::Unknown, "no script answers {value:?}");
         }
-    }
-}
-
-/// R5: `SET`, `DELEX` and `DELIFEQ` answer no arrays, whatever may be in them.
-#[test]
-fn an_answer_of_a_script_is_unknown_to_a_plain_command() {
-    let arrays: [&[Value<'_>]; 6] = [
-        &[Int(1)],
-        &[Int(0)],
-        &[Int(1), Int(0)],
-        &[Int(1), Int(9)],
-        &[Int(0), Int(250), Int(0), NOW],
-        &[Int(2), Int(800)],
-    ];
-    for items in arrays {
-        for compare in COMPARES {
-            let plain = |op| decoded(Dialect::Plain { compare }, &op, &Array(items));
-            assert_eq!(plain(acquire()), Reply::Unknown, "{compare:?}: SET, {items:?}");
-            if compare != Compare::Script {
-                assert_eq!(plain(extend()), Reply::Unknown, "{compare:?}: SET IFEQ, {items:?}");
-                assert_eq!(plain(release()), Reply::Unknown, "{compare:?}, {items:?}");
-            }
-        }
-    }
-}
-
-#[test]
-fn a_plain_answer_to_another_command_is_unknown() {
-    for compare in [Compare::Delex, Compare::Delifeq] {
-        let plain = |op: Op, value| decoded(Dialect::Plain { compare }, &op, &value);
-        assert_eq!(plain(acquire(), Int(1)), Reply::Unknown);
-        assert_eq!(plain(extend(), Int(1)), Reply::Unknown);
-        assert_eq!(plain(release(), Bytes(b"OK")), Reply::Unknown);
-        assert_eq!(plain(release(), Nil), Reply::Unknown);
-    }
-    let script = |op: Op, value| decoded(Dialect::Plain { compare: Compare::Script }, &op, &value);
-    for value in [Bytes(b"OK"), Nil, Int(1), Int(0)] {
-        assert_eq!(script(extend(), value), Reply::Unknown);
-        assert_eq!(script(release(), value), Reply::Unknown);
     }
 }
 

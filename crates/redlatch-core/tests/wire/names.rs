@@ -42,14 +42,17 @@ fn seen_slot(key: &[u8]) -> u16 {
 }
 
 /// The answers of Redis 7.0.15 to `CLUSTER KEYSLOT`. The first is also in the specification.
-const KNOWN_SLOTS: [(&str, u16); 13] = [
+const KNOWN_SLOTS: [(&str, u16); 15] = [
     ("123456789", 12_739),
     ("foo", 12_182),
     ("bar", 5_061),
     ("user1000", 3_443),
     ("{user1000}.following", 3_443),
+    ("{user1000}.followers", 3_443),
+    // An empty tag is none. Otherwise the first tag counts, up to the first closing brace.
     ("foo{}{bar}", 8_363),
     ("foo{{bar}}zap", 4_015),
+    ("{bar", 4_015),
     ("foo{bar}{zap}", 5_061),
     ("foo{bar", 15_278),
     ("foo}bar{", 11_073),
@@ -74,18 +77,6 @@ fn names_of_the_library_s_own_keys_are_rejected() {
         assert_eq!(rejected, KeysError::Reserved { index: 1 });
         assert!(rejected.to_string().contains("choose another"), "{rejected}");
     }
-}
-
-#[test]
-fn the_hash_tag_is_what_the_specification_says() {
-    let slot_of = |key: &str| seen_slot(key.as_bytes());
-    assert_eq!(slot_of("{user1000}.following"), slot_of("{user1000}.followers"));
-    assert_eq!(slot_of("{user1000}.following"), slot_of("user1000"));
-    assert_ne!(slot_of("foo{}{bar}"), slot_of("bar"), "an empty tag is none");
-    assert_eq!(slot_of("foo{{bar}}zap"), slot_of("{bar"), "up to the first closing brace");
-    assert_eq!(slot_of("foo{bar}{zap}"), slot_of("bar"), "the first tag");
-    assert_ne!(slot_of("foo{bar"), slot_of("bar"), "never closed");
-    assert_ne!(slot_of("foo}bar{"), slot_of("bar"), "closed before it is opened");
 }
 
 /// Names of random bytes, some of them with a liking for braces.
