@@ -1,0 +1,210 @@
+//! Turns the value that a node has answered into a reply.
+
+use core::fmt;
+use core::time::Duration;
+
+use super::{Dialect, fingerprint};
+use crate::command::{Hints, Op, Reply};
+use crate::lease::{Fence, Ttl};
+use crate::names::{ACCEPTED, JOIN, QUARANTINED, REJECTED, TURN};
+use crate::queue::Standing;
+
+/// One Redis value, as a node answered it. Attributes, maps and pushes have no place in an answer
+/// to these commands. `Debug` hides strings: a token may be among them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// Null, also a Lua `false`.
+    Nil,
+    /// An integer.
+    Int(i64),
+    /// A bulk or simple string.
+    Bytes(&'a [u8]),
+    /// An array; the answers to these commands are flat.
+    Array(&'a [Value<'a>]),
+    /// An error, beginning with its code.
+    Error(&'a [u8]),
+}
+
+impl fmt::Debug for Value<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nil => f.write_str("Nil"),
+            Self::Int(number) => write!(f, "Int({number})"),
+            Self::Bytes(bytes) => write!(f, "Bytes({} bytes)", bytes.len()),
+            Self::Array(values) => f.debug_tuple("Array").field(values).finish(),
+            Self::Error(text) => write!(f, "Error({} bytes)", text.len()),
+        }
+    }
+}
+
+/// The meaning of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The reply to hand to the [`Lock`](crate::Lock).
+    Reply(Reply),
+    /// The node does not have the script: send the same command again in [`Form::Text`]. It was not
+    /// carried out, so it counts as sent when it was first handed out.
+    ScriptMissing,
+}
+
+/// The key of a lock on one node, without the token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyState {
+    /// A fingerprint of the token, which is equal on all nodes that have the same; `None` if the
+    /// key is free.
+    pub holder: Option<u64>,
+    /// How long the key still lives; `None` if it is free or never expires.
+    pub remaining: Option<Duration>,
+    /// The fence number.
+    pub fence: Option<Fence>,
+}
+
+impl Dialect {
+    /// The reply that `value` is to `op`. Anything but an answer of the expected form is
+    /// [`Reply::Unknown`].
+    #[must_use]
+    pub fn decode(self, op: &Op, value: &Value<'_>) -> Answer {
+        let reply = match *value {
+            Value::Error(error) if error.starts_with(b"NOSCRIPT") => return Answer::ScriptMissing,
+            Value::Array(items) if self.is_script(op) => decode_script(op, items),
+            Value::Bytes(b"OK") | Value::Nil | Value::Int(_) if !self.is_script(op) => {
+                decode_plain(op, value)
+            }
+            Value::Array(_) | Value::Bytes(_) | Value::Nil | Value::Int(_) | Value::Error(_) => {
+                None
+            }
+        };
+        Answer::Reply(reply.unwrap_or(Reply::Unknown))
+    }
+
+    /// The hints in `value`, which is the answer to an `op` that was encoded [with
+    /// hints](super::Wire::with_hints).
+    #[must_use]
+    pub fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
+        use Value::{Array, Int, Nil};
+        let (holder, may_have_had_token) = match (op, *value) {
+            (Op::Acquire { .. }, Array(&[Int(REJECTED), _, _, _, Int(holder)])) => {
+                (Some(holder as u32), false)
+            }
+            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), _, _, Int(had_token)])) => {
+                (None, had_token != 0)
+            }
+            // The scripts of earlier releases do not say, nor does `SET NX` if the key is there.
+            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
+            (_, _) => (None, false),
+        };
+        let standing = match (op, *value) {
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(TURN), _])) => Some(Standing::Turn),
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(JOIN), _])) => Some(Standing::Join),
+            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(ahead), Int(left)])) => {
+                Some(Standing::Behind { ahead: u32::from(ahead as u16), remaining: millis(left) })
+            }
+            (_, _) => None,
+        };
+        let node_millis = match (op, *value) {
+            (
+                Op::Acquire { .. },
+                Array(&[Int(REJECTED), _, _, _] | &[Int(REJECTED), _, _, _, Int(_)]),
+            ) => node_time(value),
+            (_, _) => None,
+        };
+        Hints { holder, may_have_had_token, node_millis, standing }
+    }
+}
+
+impl KeyState {
+    /// Reads the answer to an [inspection](super::Wire::encode_inspect); `None` for any other.
+    #[must_use]
+    pub fn of(value: &Value<'_>) -> Option<Self> {
+        match *value {
+            // PTTL: −2 for no key, −1 for one that never expires.
+            Value::Int(-2) => Some(Self { holder: None, remaining: None, fence: None }),
+            Value::Int(left) => {
+                Some(Self { holder: Some(0), remaining: millis(left), fence: None })
+            }
+            Value::Array(&[held, Value::Int(left), Value::Int(fence)]) => {
+                let fence = number(fence);
+                match held {
+                    Value::Nil => Some(Self { holder: None, remaining: None, fence }),
+                    Value::Bytes(token) => Some(Self {
+                        holder: Some(fingerprint(token)),
+                        remaining: millis(left),
+                        fence,
+                    }),
+                    Value::Int(_) | Value::Array(_) | Value::Error(_) => None,
+                }
+            }
+            Value::Nil | Value::Bytes(_) | Value::Array(_) | Value::Error(_) => None,
+        }
+    }
+}
+
+/// `SET` answers OK or nothing, `DELEX` and `DELIFEQ` how many keys they deleted.
+const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
+    match (op, value) {
+        (Op::Acquire { .. } | Op::Extend { .. }, Value::Bytes(_))
+        | (Op::Release { .. }, Value::Int(1)) => Some(Reply::Accepted { fence: None }),
+        (Op::Acquire { .. } | Op::Extend { .. }, Value::Nil)
+        | (Op::Release { .. }, Value::Int(0)) => {
+            Some(Reply::Rejected { remaining: None, fence: None })
+        }
+        (Op::Acquire { .. } | Op::Extend { .. } | Op::Release { .. } | Op::Seal { .. }, _) => None,
+    }
+}
+
+/// Scripts answer an array that begins with 1 (accepted), 0 (rejected) or 2 (quarantined).
+fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
+    let mut ints = [0; 5];
+    let ints = ints.get_mut(..items.len())?;
+    for (place, item) in ints.iter_mut().zip(items) {
+        let Value::Int(int) = *item else { return None };
+        *place = int;
+    }
+    match (op, &*ints) {
+        // Without a proposal the number means nothing; with one, it must be a fence.
+        (Op::Acquire { proposal: None, .. }, [ACCEPTED, _] | [ACCEPTED, _, _, _]) => {
+            Some(Reply::Accepted { fence: None })
+        }
+        // The node may add its time to its answer to an acquire: see `node_time`.
+        (Op::Acquire { .. } | Op::Seal { .. }, &[ACCEPTED, fence])
+        | (Op::Acquire { .. }, &[ACCEPTED, fence, _] | &[ACCEPTED, fence, _, _]) => {
+            Some(Reply::Accepted { fence: Some(number(fence)?) })
+        }
+        (Op::Acquire { .. }, &[REJECTED, left, fence, _, ..]) => {
+            Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
+        }
+        (Op::Acquire { .. }, &[QUARANTINED, left]) => {
+            Some(Reply::Quarantined { remaining: millis(left).unwrap_or(Ttl::MAX.as_duration()) })
+        }
+        (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED])
+        | (Op::Release { .. }, [ACCEPTED, _, _]) => Some(Reply::Accepted { fence: None }),
+        (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, [REJECTED]) => {
+            Some(Reply::Rejected { remaining: None, fence: None })
+        }
+        (Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, _) => None,
+    }
+}
+
+/// The wall clock of a node that told its time in its answer to an acquire, in milliseconds since
+/// 1970. It does so when another client has the lock, or when the proposed fence is not near its
+/// own time. See [`NodeClock`](crate::NodeClock).
+///
+/// Pass only the answer to an acquire. The answer to a poller has another number at that index.
+#[must_use]
+pub fn node_time(answer: &Value<'_>) -> Option<u64> {
+    match *answer {
+        Value::Array(
+            &[Value::Int(ACCEPTED), _, Value::Int(time), ..]
+            | &[Value::Int(REJECTED), _, _, Value::Int(time), ..],
+        ) => u64::try_from(time).ok().filter(|time| *time > 0),
+        Value::Array(_) | Value::Nil | Value::Int(_) | Value::Bytes(_) | Value::Error(_) => None,
+    }
+}
+
+fn number(fence: i64) -> Option<Fence> {
+    u64::try_from(fence).ok().and_then(Fence::new)
+}
+
+fn millis(left: i64) -> Option<Duration> {
+    u64::try_from(left).ok().map(Duration::from_millis)
+}

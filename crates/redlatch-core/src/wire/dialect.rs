@@ -1,0 +1,84 @@
+//! The sets of Redis commands that a client can use.
+
+use core::time::Duration;
+
+use crate::command::Op;
+use crate::lease::Ttl;
+
+/// The set of Redis commands that a client uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Each command is one script. Fences, several keys and the restart guard need this dialect. It
+    /// reports how long another client's key still lives, and recognises a repeated acquire.
+    Scripts {
+        /// The longest ttl that any client uses, if nodes that may have forgotten keys are to be
+        /// kept from voting for that long (R16). Every client of the nodes must use the same.
+        restart_guard: Option<Ttl>,
+        /// A node forgets a fence number when its clock is this much past it, 100 years at most.
+        /// Fences stay in order unless a node's clock is set back by more than that (R15).
+        fence_retention: Duration,
+    },
+    /// `SET key token NX PX ttl` to acquire: one key, no fence, for servers and proxies that forbid
+    /// scripts.
+    Plain {
+        /// How to compare the token on extend and release.
+        compare: Compare,
+    },
+}
+
+impl Dialect {
+    /// How long fence numbers are kept by default: an hour.
+    pub const FENCE_RETENTION: Duration = Duration::from_secs(60 * 60);
+    /// Scripts without a restart guard.
+    pub const SCRIPTS: Self =
+        Self::Scripts { restart_guard: None, fence_retention: Self::FENCE_RETENTION };
+
+    /// Whether `op` is carried out by a script.
+    pub(super) const fn is_script(self, op: &Op) -> bool {
+        match (self, op) {
+            (Self::Scripts { .. }, _) => true,
+            (Self::Plain { .. }, Op::Acquire { .. } | Op::Seal { .. }) => false,
+            (Self::Plain { compare }, Op::Extend { .. } | Op::Release { .. }) => {
+                matches!(compare, Compare::Script)
+            }
+        }
+    }
+}
+
+/// How the plain dialect compares the token and acts, which is always one atomic step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compare {
+    /// By the scripts [`EXTEND`](super::EXTEND) and [`RELEASE`](super::RELEASE); works on every
+    /// server.
+    Script,
+    /// `SET … IFEQ` and `DELEX … IFEQ`, of Redis 8.4 and Valkey 9.2 on.
+    Delex,
+    /// `SET … IFEQ` and `DELIFEQ`, of Valkey 9.0 on.
+    Delifeq,
+}
+
+impl Compare {
+    /// The best way that a server has, by its answer to `INFO server`.
+    #[must_use]
+    pub fn of_server(info: &[u8]) -> Self {
+        // Valkey reports a `redis_version` as well, frozen at 7.2.
+        if version(info, b"valkey_version:") >= Some((9, 0)) {
+            Self::Delifeq
+        } else if version(info, b"redis_version:") >= Some((8, 4)) {
+            Self::Delex
+        } else {
+            Self::Script
+        }
+    }
+}
+
+/// The major and minor number behind `field`.
+fn version(info: &[u8], field: &[u8]) -> Option<(u32, u32)> {
+    let line = info.split(|&byte| byte == b'\n').find_map(|line| line.strip_prefix(field))?;
+    let mut numbers = line.split(|&byte| byte == b'.').map(|number| {
+        number.iter().take_while(|byte| byte.is_ascii_digit()).fold(0_u32, |sum, &digit| {
+            sum.saturating_mul(10).saturating_add(u32::from(digit - b'0'))
+        })
+    });
+    Some((numbers.next()?, numbers.next()?))
+}

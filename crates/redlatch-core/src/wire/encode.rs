@@ -1,0 +1,423 @@
+//! Turns an operation into the arguments of a Redis command.
+
+use super::args::{self, Args, Writer};
+use super::{
+    ACQUIRE, ACQUIRE_SEVERAL, Answer, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL,
+    INSPECT, INSPECT_SEVERAL, KeyState, Keys, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL,
+    SEAL, SEAL_SEVERAL, SHARED, Value, WireError,
+};
+use crate::command::Op;
+use crate::lease::{Token, Ttl};
+use crate::names::{FENCE, QUEUE, READERS};
+use crate::queue::{QueuePosition, Waiting};
+
+/// Whether a script is named or sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// `EVALSHA`: to be tried first.
+    Sha1,
+    /// `EVAL`: after [`Answer::ScriptMissing`]. The node then knows the script.
+    Text,
+}
+
+/// Encodes commands and decodes replies for the keys of one lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wire<'a> {
+    keys: Keys<'a>,
+    dialect: Dialect,
+    application: &'a [u8],
+    wants_hints: bool,
+}
+
+impl<'a> Wire<'a> {
+    /// Commands for `keys` in `dialect`.
+    ///
+    /// # Errors
+    /// [`WireError::PlainKeys`] for several keys in the plain dialect.
+    pub fn new(keys: Keys<'a>, dialect: Dialect) -> Result<Self, WireError> {
+        if matches!(dialect, Dialect::Plain { .. }) && keys.names().len() > 1 {
+            return Err(WireError::PlainKeys);
+        }
+        Ok(Self { keys, dialect, application: b"", wants_hints: false })
+    }
+
+    /// The same, for an application that shares the nodes with others. Each has its own restart
+    /// guard, so that they need not agree on the longest ttl. If its resources have a prefix, that
+    /// is a good name for it.
+    #[must_use]
+    pub const fn of_application(self, application: &'a [u8]) -> Self {
+        Self { application, ..self }
+    }
+
+    /// The same, with longer answers to an acquire, from which [`Dialect::hints`] reads: arrays of
+    /// up to five integers.
+    #[must_use]
+    pub const fn with_hints(self) -> Self {
+        Self { wants_hints: true, ..self }
+    }
+
+    /// Whether waiters of this lock can wait in the queues of the nodes (R18). Only then is there
+    /// any use in a [position](crate::Lock::set_queue_position); a release that has one is written
+    /// without it otherwise.
+    ///
+    /// Three kinds of lock cannot queue. With several keys, a notification is useless while one key
+    /// is reserved and another is locked. In the plain dialect, `SET … NX` fails even on a key that
+    /// is reserved for the caller. And a name has no queue in its slot if it has a `}` but no hash
+    /// tag, or is only a hash tag (`{b}`, whose queue would be that of `b`).
+    #[must_use]
+    pub fn can_queue(&self) -> bool {
+        matches!(self.dialect, Dialect::Scripts { .. })
+            && self.keys.names().len() == 1
+            && self.keys.have_queues()
+    }
+
+    /// Checks that the lock can be [shared](crate::Config::shared).
+    ///
+    /// # Errors
+    /// [`WireError::Shared`] unless it [has a queue](Self::can_queue).
+    pub fn check_shared(&self) -> Result<(), WireError> {
+        if self.can_queue() { Ok(()) } else { Err(WireError::Shared) }
+    }
+
+    /// Bytes of a buffer that is large enough for every command.
+    #[must_use]
+    pub fn buffer_len(&self) -> usize {
+        /// A token, six numbers of at most 20 digits, and the braces and prefixes of fence keys.
+        const FIXED: usize = Token::HEX_LEN + 6 * 20 + Keys::MAX * 17;
+        let guard = 2 * (QUARANTINE.len() + 1 + self.application.len());
+        let names = self.keys.names();
+        // A reader has three keys beside that of the lock.
+        let copies = if names.len() == 1 { 3 } else { 1 };
+        FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
+    }
+
+    /// The list of byte strings for `op`, which uses parts of `buffer`.
+    ///
+    /// # Errors
+    /// [`WireError::BufferTooSmall`] if `buffer` is shorter than this command needs
+    /// ([`Wire::buffer_len`] is always enough), [`WireError::PlainFence`] if the plain dialect is
+    /// asked for a fence, [`WireError::Keys`] if a name has no fence key.
+    pub fn encode<'b>(
+        &self,
+        op: &Op,
+        form: Form,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
+        let is_shared = op.token().is_shared();
+        if is_shared {
+            self.check_shared()?;
+        }
+        args::write(buffer, |w| match self.dialect {
+            Dialect::Scripts { restart_guard, fence_retention } => {
+                // Avoids the 128-bit arithmetic of `as_millis`.
+                let retention_ms = fence_retention.as_secs().saturating_mul(1000);
+                let retention_ms =
+                    retention_ms.saturating_add(fence_retention.subsec_millis().into());
+                let retention_ms = retention_ms.min(MAX_RETENTION_MS);
+                if let Op::Release { token, position: Some(position) } = op
+                    && position.waiting() == Some(Waiting::Peeks)
+                    && self.can_queue()
+                {
+                    self.encode_peek(token, *position, form, w);
+                } else if is_shared {
+                    self.encode_shared(op, form, restart_guard, retention_ms, w);
+                } else {
+                    self.encode_script(op, form, restart_guard, retention_ms, w);
+                }
+            }
+            Dialect::Plain { compare } => self.encode_plain(op, form, compare, w),
+        })
+    }
+
+    fn encode_script<'b>(
+        &self,
+        op: &Op,
+        form: Form,
+        restart_guard: Option<Ttl>,
+        retention_ms: u64,
+        w: &mut Writer<'_, 'b>,
+    ) where
+        'a: 'b,
+    {
+        let names = self.keys.names();
+        let n = names.len() as u64;
+        let pick = |one, several| if n == 1 { one } else { several };
+        match *op {
+            Op::Acquire { token, ttl, proposal } => {
+                let fenced = if proposal.is_some() { names } else { &[] };
+                let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
+                // The script for one key expects the guard in the third place.
+                let is_short = n == 1 && proposal.is_none() && restart_guard.is_some();
+                let names = if is_short { &[names[0], names[0]] } else { names };
+                w.script(
+                    pick(&ACQUIRE, &ACQUIRE_SEVERAL),
+                    form,
+                    names,
+                    (FENCE, fenced),
+                    guard.len(),
+                );
+                guard.iter().for_each(|key| w.guard_key(key, self.application));
+                w.token(&token);
+                let number = proposal.map_or(0, |proposal| proposal.fence().get());
+                w.numbers(&[
+                    ttl.millis(),
+                    n,
+                    number,
+                    number / 1_000 + retention_ms,
+                    restart_guard.map_or(0, Ttl::millis),
+                ]);
+                if self.wants_hints {
+                    w.number(1);
+                }
+            }
+            Op::Seal { token, fence } => {
+                w.script(pick(&SEAL, &SEAL_SEVERAL), form, names, (FENCE, names), 0);
+                w.token(&token);
+                w.numbers(&[fence.get(), n, retention_ms]);
+            }
+            Op::Extend { token, ttl } => {
+                w.script(pick(&EXTEND, &EXTEND_SEVERAL), form, names, (FENCE, &[]), 0);
+                w.token(&token);
+                w.number(ttl.millis());
+            }
+            Op::Release { token, position } => {
+                let queued = if self.keys.have_queues() { names } else { &[] };
+                w.script(pick(&RELEASE, &RELEASE_SEVERAL), form, names, (QUEUE, queued), 0);
+                w.token(&token);
+                let position =
+                    position.filter(|_| queued.len() == 1).and_then(|it| self.possible(it));
+                match position.filter(|position| position.waiting().is_some()) {
+                    Some(position) => w.wait(position),
+                    None => w.number(n),
+                }
+                if let Some(since) = position.and_then(listens_since) {
+                    w.number(since);
+                }
+            }
+        }
+    }
+
+    /// Adapts `position` to the ways of waiting that this lock supports.
+    fn possible(&self, position: QueuePosition) -> Option<QueuePosition> {
+        match position.waiting() {
+            _ if self.can_queue() => Some(position),
+            Some(Waiting::Listens(millis) | Waiting::Polls(millis)) => {
+                Some(position.of(Waiting::Outside(millis)))
+            }
+            Some(Waiting::Outside(_) | Waiting::Leaves) => Some(position),
+            Some(Waiting::Peeks) | None => None,
+        }
+    }
+
+    fn encode_peek<'b>(
+        &self,
+        token: &Token,
+        position: QueuePosition,
+        form: Form,
+        w: &mut Writer<'_, 'b>,
+    ) where
+        'a: 'b,
+    {
+        let names = self.keys.names();
+        let readers = if token.is_shared() { names } else { &[] };
+        w.script(&PEEK, form, names, (QUEUE, names), readers.len());
+        w.own_keys(READERS, readers);
+        w.token(token);
+        w.number(position.as_millis());
+    }
+
+    fn encode_shared<'b>(
+        &self,
+        op: &Op,
+        form: Form,
+        restart_guard: Option<Ttl>,
+        retention_ms: u64,
+        w: &mut Writer<'_, 'b>,
+    ) where
+        'a: 'b,
+    {
+        let (name, ttl, number, restart_guard) = match *op {
+            Op::Acquire { ttl, proposal, .. } => {
+                ("acquire", ttl.millis(), proposal.map_or(0, |it| it.fence().get()), restart_guard)
+            }
+            Op::Seal { fence, .. } => ("seal", 0, fence.get(), None),
+            Op::Extend { ttl, .. } => ("extend", ttl.millis(), 0, None),
+            Op::Release { position, .. } => {
+                ("release", 0, position.and_then(listens_since).unwrap_or(0), None)
+            }
+        };
+        let names = self.keys.names();
+        let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
+        w.script(&SHARED, form, names, (FENCE, names), 2 + guard.len());
+        w.own_keys(QUEUE, names);
+        w.own_keys(READERS, names);
+        guard.iter().for_each(|key| w.guard_key(key, self.application));
+        w.all(&[name.as_bytes()]);
+        w.token(&op.token());
+        w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
+        match *op {
+            Op::Acquire { .. } if self.wants_hints => w.number(1),
+            Op::Release { position: Some(position), .. } if position.waiting().is_some() => {
+                w.wait(position)
+            }
+            Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. } => {}
+        }
+    }
+
+    fn encode_plain<'b>(&self, op: &Op, form: Form, compare: Compare, w: &mut Writer<'_, 'b>)
+    where
+        'a: 'b,
+    {
+        let key = self.keys.names()[0];
+        match (*op, compare) {
+            (Op::Acquire { proposal: Some(_), .. } | Op::Seal { .. }, _) => {
+                w.fail(WireError::PlainFence);
+            }
+            (Op::Acquire { token, ttl, proposal: None }, _) => {
+                w.all(&[b"SET", key]);
+                w.token(&token);
+                w.all(&[b"NX", b"PX"]);
+                w.number(ttl.millis());
+            }
+            // A lock has one ttl, and this extension runs after all earlier ones, so PX does not
+            // shorten the key's life although it overwrites the expiry (R10).
+            (Op::Extend { token, ttl }, Compare::Delex | Compare::Delifeq) => {
+                w.all(&[b"SET", key]);
+                w.token(&token);
+                w.all(&[b"IFEQ"]);
+                w.token(&token);
+                w.all(&[b"PX"]);
+                w.number(ttl.millis());
+            }
+            (Op::Release { token, .. }, Compare::Delex) => {
+                w.all(&[b"DELEX", key, b"IFEQ"]);
+                w.token(&token);
+            }
+            (Op::Release { token, .. }, Compare::Delifeq) => {
+                w.all(&[b"DELIFEQ", key]);
+                w.token(&token);
+            }
+            (Op::Extend { .. } | Op::Release { .. }, Compare::Script) => {
+                self.encode_script(op, form, None, 0, w);
+            }
+        }
+    }
+
+    /// As [`Dialect::decode`].
+    #[must_use]
+    pub fn decode(&self, op: &Op, value: &Value<'_>) -> Answer {
+        self.dialect.decode(op, value)
+    }
+
+    /// The list of byte strings that asks a node who holds the lock. In the plain dialect it is
+    /// `PTTL`.
+    ///
+    /// # Errors
+    /// As [`Wire::encode`].
+    pub fn encode_inspect<'b>(
+        &self,
+        form: Form,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
+        let is_plain = matches!(self.dialect, Dialect::Plain { .. });
+        self.encode_sight(!is_plain, true, form, buffer)
+    }
+
+    /// As [`encode_inspect`](Self::encode_inspect), but the answer has the token also in the plain
+    /// dialect, if that uses scripts. It has the fence only if the caller `wants_fence`: users
+    /// whose locks have none need no right to its key.
+    #[doc(hidden)]
+    pub fn encode_look<'b>(
+        &self,
+        wants_fence: bool,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
+        let (has_scripts, wants_fence) = match self.dialect {
+            Dialect::Scripts { .. } => (true, wants_fence),
+            Dialect::Plain { compare } => (compare == Compare::Script, false),
+        };
+        self.encode_sight(has_scripts, wants_fence, Form::Sha1, buffer)
+    }
+
+    fn encode_sight<'b>(
+        &self,
+        has_scripts: bool,
+        wants_fence: bool,
+        form: Form,
+        buffer: &'b mut [u8],
+    ) -> Result<Args<'b>, WireError>
+    where
+        'a: 'b,
+    {
+        let names = self.keys.names();
+        args::write(buffer, |w| {
+            if !has_scripts {
+                return w.all(&[b"PTTL", names[0]]);
+            }
+            // Names that can have no fence can still be locked without one.
+            let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
+            let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
+            w.script(script, form, names, (FENCE, if has_fence { names } else { &[] }), 0);
+            w.number(names.len() as u64);
+        })
+    }
+
+    /// The list of byte strings that asks a node for the nonces of the first 100 waiters of the
+    /// first key, as hexadecimal digits. Pollers follow the listeners, and have a `.` before
+    /// theirs. `None` if the lock has no queue.
+    ///
+    /// # Errors
+    /// As [`Wire::encode`].
+    pub fn encode_waiters<'b>(&self, buffer: &'b mut [u8]) -> Result<Option<Args<'b>>, WireError> {
+        if !self.can_queue() {
+            return Ok(None);
+        }
+        let args = args::write(buffer, |w| {
+            w.all(&[b"ZRANGE"]);
+            w.own_keys(QUEUE, &self.keys.names()[..1]);
+            w.all(&[b"0", b"99"]);
+        });
+        args.map(Some)
+    }
+
+    /// As [`KeyState::of`].
+    #[must_use]
+    pub fn decode_inspect(&self, value: &Value<'_>) -> Option<KeyState> {
+        KeyState::of(value)
+    }
+}
+
+/// A hundred years: Redis rejects an expiry that does not fit into its numbers.
+const MAX_RETENTION_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
+
+/// The list of byte strings that tells a node it is new and has forgotten no lock of this
+/// [application](Wire::of_application) (R16); the node answers `[1]`, or `[0]` if it has been seen
+/// before.
+///
+/// # Errors
+/// [`WireError::BufferTooSmall`] unless `buffer` has 16 bytes more than the name of the
+/// application.
+pub fn encode_declare_fresh<'a>(
+    application: &[u8],
+    form: Form,
+    buffer: &'a mut [u8],
+) -> Result<Args<'a>, WireError> {
+    args::write(buffer, |w| {
+        w.script(&DECLARE_FRESH, form, &[], (FENCE, &[]), 1);
+        w.guard_key(MARKER, application);
+    })
+}
+
+/// The position of a listener. Released scripts put nobody else into their queues.
+fn listens_since(position: QueuePosition) -> Option<u64> {
+    matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
+}

@@ -1,0 +1,48 @@
+//! The error of encoding a command.
+
+use core::fmt;
+
+use super::KeysError;
+
+/// A command cannot be put into bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WireError {
+    /// The lent buffer is too small.
+    BufferTooSmall,
+    /// The plain dialect was asked for a fence.
+    PlainFence,
+    /// The plain dialect was given several keys.
+    PlainKeys,
+    /// The keys do not allow it.
+    Keys(KeysError),
+    /// The lock cannot be shared.
+    Shared,
+}
+
+impl fmt::Display for WireError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BufferTooSmall => f.write_str("the buffer is too small; lend `buffer_len` bytes"),
+            Self::PlainFence => f.write_str(
+                "the plain dialect has no fences; use the scripts dialect or ask for no fence",
+            ),
+            Self::PlainKeys => f.write_str(
+                "the plain dialect locks one resource at a time; use the scripts dialect for several",
+            ),
+            Self::Keys(error) => error.fmt(f),
+            Self::Shared => f.write_str(
+                "a shared lock needs the scripts dialect and one resource, whose name has braces \
+                 only around a part of it",
+            ),
+        }
+    }
+}
+
+impl core::error::Error for WireError {}
+
+impl From<KeysError> for WireError {
+    fn from(error: KeysError) -> Self {
+        Self::Keys(error)
+    }
+}
