@@ -409,44 +409,20 @@ impl<E> Session<E> {
         if self.stage == Stage::HandedOver {
             return None;
         }
-        let is_acquiring = self.stage == Stage::Acquiring;
         let command = loop {
             let mut command = match self.lock.poll_command() {
                 Some(command) => command,
                 None => self.waiter.as_mut()?.poll_peek(self.now, &self.lock)?,
             };
-            if let Some(waiter) = self.waiter.as_mut().filter(|_| command.id.kind != Kind::Peek) {
-                waiter.describe(&mut command, &mut self.lock, &mut self.budget);
-            }
-            // A release that the budget holds back is dropped here. To the lock it is a release
-            // without an answer, so the node does not count as released (R5).
-            if self.budget.allows(&command.id, is_acquiring) {
+            self.describe_wait(&mut command);
+            // R5: the lock gets no answer to a release that the budget drops, so it does not count
+            // the node as released.
+            if self.budget.allows(&command.id, self.stage == Stage::Acquiring) {
                 break command;
             }
         };
-        self.unanswered = self.unanswered.saturating_add(1);
-        self.due = self.due.max(command.deadline);
-        // R20: the grant is deferred with the first command of an attempt, before any reply can
-        // come. Later, a majority could have been granted already, or this could undo a veto.
-        if command.id.kind == Kind::Acquire
-            && command.id.node.index() == 0
-            && self.grant_delay.begin()
-        {
-            self.lock.set_grant(command.id.token, Grant::Deferred);
-        }
-        if command.id.kind == Kind::Release {
-            self.deletions.ask(command.id.node);
-        }
-        let is_of_interest = match command.id.kind {
-            Kind::Acquire | Kind::Seal | Kind::Extend => true,
-            // Cleaning up after an attempt does not explain why the attempt failed.
-            Kind::Release => self.stage == Stage::Releasing(command.id.token),
-            Kind::Peek => false,
-        };
-        if is_of_interest {
-            let due = command.id.sent.saturating_add(self.lock.config().node_timeout());
-            self.responses.ask(command.id.question(), due);
-        }
+        self.expect_answer(&command);
+        self.defer_grant(&command.id);
         Some(command)
     }
 
@@ -613,6 +589,42 @@ impl<E> Session<E> {
     #[must_use]
     pub const fn config(&self) -> &Config {
         self.lock.config()
+    }
+
+    /// Adds to a command of the lock how this client waits.
+    fn describe_wait(&mut self, command: &mut Command) {
+        if let Some(waiter) = self.waiter.as_mut().filter(|_| command.id.kind != Kind::Peek) {
+            waiter.describe(command, &mut self.lock, &mut self.budget);
+        }
+    }
+
+    /// Records that a command awaits its answer, and whether that answer can explain an event.
+    fn expect_answer(&mut self, command: &Command) {
+        let id = &command.id;
+        self.unanswered = self.unanswered.saturating_add(1);
+        self.due = self.due.max(command.deadline);
+        if id.kind == Kind::Release {
+            self.deletions.ask(id.node);
+        }
+        let explains_event = match id.kind {
+            Kind::Acquire | Kind::Seal | Kind::Extend => true,
+            // Cleaning up after an attempt does not explain why the attempt failed.
+            Kind::Release => self.stage == Stage::Releasing(id.token),
+            Kind::Peek => false,
+        };
+        if explains_event {
+            let due = id.sent.saturating_add(self.lock.config().node_timeout());
+            self.responses.ask(id.question(), due);
+        }
+    }
+
+    /// Defers the grant of an attempt that has to wait for more nodes than a majority (R20).
+    fn defer_grant(&mut self, id: &CommandId) {
+        // Only the attempt's first command does this, before any reply can come. Later, the lock
+        // could be granted already, or the deferral could overwrite a veto.
+        if id.kind == Kind::Acquire && id.node.index() == 0 && self.grant_delay.begin() {
+            self.lock.set_grant(id.token, Grant::Deferred);
+        }
     }
 
     fn answer(&mut self, now: Instant, id: CommandId, reply: Reply, response: Response<E>) {
