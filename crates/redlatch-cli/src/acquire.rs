@@ -49,7 +49,7 @@ pub(crate) async fn compete(
     log: Log,
 ) -> Result<Outcome<Guard>, Failure> {
     // Cron sends mail for each line, and a race may take a while.
-    let log = if options.job_wait().is_some_and(|wait| !wait.is_zero()) { log } else { Log::QUIET };
+    let log = if options.job_wait().is_some_and(|wait| !wait.is_zero()) { log } else { Log::Quiet };
     let compete = redlatch.compete(resources.iter().collect(), options);
     wait_for(compete, redlatch, resources, None, log).await
 }

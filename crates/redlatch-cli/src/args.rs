@@ -125,9 +125,7 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) program: ProgramFlags,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 const RUN_DETAILS: &str = "\
@@ -205,9 +203,7 @@ pub(crate) struct LeadArgs {
     #[command(flatten)]
     pub(crate) program: ProgramFlags,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// The command to run.
@@ -254,9 +250,7 @@ pub(crate) struct AcquireArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Extend a lock by its ttl, and print its new lease
@@ -274,9 +268,7 @@ pub(crate) struct ExtendArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Release a lock
@@ -289,9 +281,7 @@ pub(crate) struct ReleaseArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Show whether a lock is held, and for how much longer
@@ -315,9 +305,7 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Take a lock away from its holder
@@ -339,9 +327,7 @@ pub(crate) struct RevokeArgs {
     #[arg(long)]
     pub(crate) foreign: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Check the nodes for problems
@@ -363,9 +349,7 @@ pub(crate) struct DoctorArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Let new nodes vote at once, despite the restart guard
@@ -379,9 +363,7 @@ pub(crate) struct DeclareFreshArgs {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// Load the scripts of Redlatch into the nodes
@@ -394,9 +376,7 @@ pub(crate) struct DeclareFreshArgs {
   ExecStartPost=redlatch load-scripts -n redis://localhost")]
 pub(crate) struct LoadScriptsArgs {
     #[command(flatten)]
-    pub(crate) nodes: NodeFlags,
-    #[command(flatten)]
-    pub(crate) verbosity: Verbosity,
+    pub(crate) common: CommonFlags,
 }
 
 /// How to ask for a lock.
@@ -423,6 +403,15 @@ pub(crate) struct LeaseFlags {
     /// Read the lease from this file instead of standard input; `extend` writes it back
     #[arg(long, value_name = "FILE")]
     pub(crate) lease_file: Option<PathBuf>,
+}
+
+/// The flags of every command that talks to nodes.
+#[derive(Debug, Args)]
+pub(crate) struct CommonFlags {
+    #[command(flatten)]
+    pub(crate) nodes: NodeFlags,
+    #[command(flatten)]
+    pub(crate) verbosity: Verbosity,
 }
 
 /// The nodes and their settings.

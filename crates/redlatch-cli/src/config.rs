@@ -26,7 +26,7 @@ pub(crate) const RESOURCE: &str = "REDLATCH_RESOURCE";
 /// The default ttl.
 pub(crate) const TTL: Duration = Duration::from_secs(30);
 
-/// The keys of the configuration file. `None` if not set.
+/// The keys of the configuration file. `None` or `false` if not set.
 #[derive(Default)]
 pub(crate) struct Settings {
     nodes: Vec<NodeAddress>,
@@ -37,9 +37,9 @@ pub(crate) struct Settings {
     pub(crate) node_timeout: Option<Duration>,
     restart_guard: Option<Duration>,
     key_prefix: Option<String>,
-    anonymous: Option<bool>,
-    accept_other_nodes: Option<bool>,
-    plain: Option<bool>,
+    anonymous: bool,
+    accept_other_nodes: bool,
+    plain: bool,
     fence: Option<bool>,
     /// Only a flag sets it.
     pub(crate) is_shared: bool,
@@ -79,12 +79,9 @@ impl Settings {
             node_timeout: flags.node_timeout.or(file.node_timeout),
             restart_guard: flags.restart_guard.or(file.restart_guard),
             key_prefix: flags.key_prefix.clone().or(file.key_prefix),
-            anonymous: flags.anonymous.then_some(true).or(file.anonymous),
-            accept_other_nodes: flags
-                .accept_other_nodes
-                .then_some(true)
-                .or(file.accept_other_nodes),
-            plain: flags.plain.then_some(true).or(file.plain),
+            anonymous: flags.anonymous || file.anonymous,
+            accept_other_nodes: flags.accept_other_nodes || file.accept_other_nodes,
+            plain: flags.plain || file.plain,
             ..file
         })
     }
@@ -103,11 +100,6 @@ impl Settings {
     /// Sets the ttl if there is one.
     pub(crate) fn with_ttl(self, ttl: Option<Duration>) -> Self {
         Self { ttl: ttl.or(self.ttl), ..self }
-    }
-
-    /// Sets the time from SIGTERM to SIGKILL if there is one.
-    pub(crate) fn with_grace(self, grace: Option<Duration>) -> Self {
-        Self { grace: grace.or(self.grace), ..self }
     }
 
     pub(crate) fn ttl(&self) -> Duration {
@@ -176,13 +168,13 @@ impl Settings {
         if let Some(max_ttl) = self.restart_guard {
             builder = builder.restart_guard(max_ttl);
         }
-        if self.accept_other_nodes == Some(true) {
+        if self.accept_other_nodes {
             builder = builder.accept_other_nodes();
         }
-        if self.anonymous == Some(true) {
+        if self.anonymous {
             builder = builder.anonymous();
         }
-        if self.plain == Some(true) {
+        if self.plain {
             builder = builder.plain();
         }
         builder
@@ -315,9 +307,9 @@ impl Settings {
             "node_timeout" => self.node_timeout = Some(duration(key, value)?),
             "restart_guard" => self.restart_guard = Some(duration(key, value)?),
             "key_prefix" => self.key_prefix = Some(string(key, value)?),
-            "accept_other_nodes" => self.accept_other_nodes = Some(boolean(key, value)?),
-            "anonymous" => self.anonymous = Some(boolean(key, value)?),
-            "plain" => self.plain = Some(boolean(key, value)?),
+            "accept_other_nodes" => self.accept_other_nodes = boolean(key, value)?,
+            "anonymous" => self.anonymous = boolean(key, value)?,
+            "plain" => self.plain = boolean(key, value)?,
             "fence" => self.fence = Some(boolean(key, value)?),
             unknown => {
                 return Err(format!(
@@ -342,14 +334,12 @@ fn node(value: &Value) -> Option<NodeAddress> {
         return Some(NodeAddress::unnamed(url));
     }
     let table = value.as_table()?;
-    let name = table.get("name").map(|name| name.as_str().map(str::to_owned));
+    let name = match table.get("name") {
+        Some(name) => Some(name.as_str()?.to_owned()),
+        None => None,
+    };
     let url = table.get("url")?.as_str()?.to_owned();
-    let known = table.keys().all(|key| key == "name" || key == "url");
-    // The name is optional, but must be a string.
-    match name {
-        None => known.then_some(NodeAddress { name: None, url }),
-        Some(name) => known.then_some(NodeAddress { name: Some(name?), url }),
-    }
+    table.keys().all(|key| key == "name" || key == "url").then_some(NodeAddress { name, url })
 }
 
 fn duration(key: &str, value: &Value) -> Result<Duration, String> {

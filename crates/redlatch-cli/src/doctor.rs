@@ -1,7 +1,5 @@
 //! `doctor`: problems with the nodes, and what to do about them.
 
-use std::fmt::Write as _;
-
 use redlatch::{ClockReading, HealthReport, NodeHealth, Problem, Severity};
 use serde::{Serialize, Serializer};
 use serde_json::json;
@@ -57,7 +55,7 @@ struct Diagnostic<'a> {
 
 /// Checks the nodes.
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.nodes)?.with_ttl(args.ttl);
+    let settings = Settings::load(&args.common.nodes)?.with_ttl(args.ttl);
     let report = settings.connect().await?.check_health(settings.options()).await?;
     let diagnostics = diagnostics(&report, settings.is_local());
     output::print(&if args.json {
@@ -129,75 +127,56 @@ const fn word(severity: Severity) -> &'static str {
 struct Row<'a> {
     node: &'a str,
     severity: &'static str,
-    text: String,
-    hint: Option<&'a str>,
+    /// The paragraphs of the last column.
+    texts: Vec<String>,
 }
 
-/// Creates a row for each problem, and one for each node without problems.
+/// Creates the header, a row for each problem, and one for each node without problems.
 fn rows<'a>(report: &'a HealthReport, diagnostics: &'a [Diagnostic<'a>]) -> Vec<Row<'a>> {
-    let mut rows = Vec::new();
+    let rows_of = |node: Option<&'a str>| {
+        diagnostics.iter().filter(move |it| it.node == node).map(move |it| Row {
+            node: node.unwrap_or(ALL),
+            severity: word(it.severity),
+            texts: vec![it.message.clone(), format!("→ {}", it.hint)],
+        })
+    };
+    let texts = vec!["PROBLEM, AND WHAT TO DO".to_owned()];
+    let mut rows = vec![Row { node: "NODE", severity: "STATE", texts }];
     for node in &report.nodes {
-        let of_node = rows_of(diagnostics, Some(&node.node));
-        if of_node.is_empty() {
-            rows.push(Row {
-                node: &node.node,
-                severity: "ok",
-                text: description(node),
-                hint: None,
-            });
+        if rows_of(Some(&node.node)).next().is_none() {
+            rows.push(Row { node: &node.node, severity: "ok", texts: vec![description(node)] });
         }
-        rows.extend(of_node);
+        rows.extend(rows_of(Some(&node.node)));
     }
-    rows.extend(rows_of(diagnostics, None));
+    rows.extend(rows_of(None));
     rows
-}
-
-fn rows_of<'a>(diagnostics: &'a [Diagnostic<'a>], node: Option<&str>) -> Vec<Row<'a>> {
-    let of_node = diagnostics.iter().filter(|diagnostic| diagnostic.node == node);
-    let rows = of_node.map(|diagnostic| Row {
-        node: diagnostic.node.unwrap_or(ALL),
-        severity: word(diagnostic.severity),
-        text: diagnostic.message.clone(),
-        hint: Some(&diagnostic.hint),
-    });
-    rows.collect()
 }
 
 /// Describes a node without problems.
 fn description(node: &NodeHealth) -> String {
-    let server = node.server.as_deref().unwrap_or("a server");
-    let mut text = server.to_owned();
+    let mut text = node.server.as_deref().unwrap_or("a server").to_owned();
     if let Some(latency) = node.latency {
-        // Writing to a string does not fail.
-        let _ = write!(text, ", answers in {:.1} ms", latency.as_secs_f64() * 1e3);
+        text += &format!(", answers in {:.1} ms", latency.as_secs_f64() * 1e3);
     }
     if let Some(ClockReading { ahead_us, uncertainty }) = node.clock {
         let (millis, error) = (ahead_us / 1000, uncertainty.as_secs_f64() * 1e3);
-        let _ = write!(text, ", clock {millis:+} ms from ours (± {error:.1} ms)");
+        text += &format!(", clock {millis:+} ms from ours (± {error:.1} ms)");
     }
     text
 }
 
 fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
     let rows = rows(report, diagnostics);
-    let widest = |words: Vec<&str>| {
-        words.into_iter().map(|word| word.chars().count()).max().unwrap_or_default()
-    };
-    let node = widest(rows.iter().map(|row| row.node).chain(["NODE"]).collect());
-    let severity = widest(rows.iter().map(|row| row.severity).chain(["STATE"]).collect());
+    let node = rows.iter().map(|row| row.node.chars().count()).max().unwrap_or_default();
+    let severity = rows.iter().map(|row| row.severity.len()).max().unwrap_or_default();
     let indent = node + severity + 4;
     let width = WIDTH.saturating_sub(indent).max(MIN_TEXT);
-    let mut table = format!("{:node$}  {:severity$}  PROBLEM, AND WHAT TO DO\n", "NODE", "STATE");
-    for row in &rows {
-        let _ = write!(table, "{:node$}  {:severity$}  ", row.node, row.severity);
-        let hint = row.hint.as_ref().map(|hint| format!("→ {hint}"));
-        let lines = [Some(&row.text), hint.as_ref()];
-        let lines = lines.into_iter().flatten().flat_map(|text| wrapped(text, width));
-        let text: Vec<_> = lines.collect();
-        table += &text.join(&format!("\n{}", " ".repeat(indent)));
-        table.push('\n');
-    }
-    table
+    let row = |row: &Row<'_>| {
+        let lines: Vec<_> = row.texts.iter().flat_map(|text| wrapped(text, width)).collect();
+        let text = lines.join(&format!("\n{}", " ".repeat(indent)));
+        format!("{:node$}  {:severity$}  {text}\n", row.node, row.severity)
+    };
+    rows.iter().map(row).collect()
 }
 
 /// Wraps a text into lines of at most `width` characters.

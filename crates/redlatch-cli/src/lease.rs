@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redlatch::{Error, LeaseParts, Loss, Redlatch};
-use rustix::process::Signal;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
@@ -29,26 +28,18 @@ pub(crate) const AFTER_FAILURE: Duration = Duration::from_millis(500);
 const MAX_LEASE_BYTES: u64 = 256 * 1024;
 
 /// Acquires a lock and prints its lease.
-pub(crate) async fn acquire(args: AcquireArgs) -> Result<Exit, Failure> {
-    let log = Log::new(&args.verbosity);
-    let settings = Settings::load(&args.nodes)?.with(&args.acquire);
+pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure> {
+    let settings = Settings::load(&args.common.nodes)?.with(&args.acquire);
     let form = if args.json { Form::Json } else { Form::Line };
     // Before the lock is taken, because it would be useless if the file cannot be written.
-    let sink = match &args.lease_file {
-        Some(path) => Sink::File(LeaseFile::prepare(path)?),
-        None => Sink::StandardOutput,
-    };
+    let file = args.lease_file.as_deref().map(LeaseFile::prepare).transpose()?;
     let redlatch = settings.connect_to_lock(log)?;
     let mut signals = Signals::while_waiting()?;
-    let result = tokio::select! {
-        biased;
-        signal = signals.next() => Err(Interrupted::By(signal)),
-        result = take(&redlatch, &args, &settings, log) => result.map_err(Interrupted::Not),
-    };
+    let result = signals.unless_stopped(take(&redlatch, &args, &settings, log)).await;
     // From here on signals are ignored: a lease that was not printed would keep the lock for its
     // ttl.
     let result = match result {
-        Ok(lease) => match document::write(&lease, form).and_then(|text| sink.write(&text)) {
+        Ok(Ok(lease)) => match write(&lease, form, file) {
             Ok(()) => {
                 log.info(acquired(&lease));
                 Ok(Exit::Done)
@@ -59,18 +50,12 @@ pub(crate) async fn acquire(args: AcquireArgs) -> Result<Exit, Failure> {
                 Err(failure)
             }
         },
-        Err(Interrupted::By(signal)) => Ok(signals::exit(signal)),
-        Err(Interrupted::Not(failure)) => Err(failure),
+        Ok(Err(failure)) => Err(failure),
+        Err(signal) => Ok(signals::exit(signal)),
     };
     let within = if matches!(result, Ok(Exit::Done)) { AFTER_SUCCESS } else { AFTER_FAILURE };
     redlatch.shutdown_within(within).await;
     result
-}
-
-/// Why there is no lease.
-enum Interrupted {
-    By(Signal),
-    Not(Failure),
 }
 
 async fn take(
@@ -89,19 +74,15 @@ fn acquired(lease: &LeaseParts) -> String {
 }
 
 /// Extends a lock and prints its lease again.
-pub(crate) async fn extend(args: ExtendArgs) -> Result<Exit, Failure> {
-    let log = Log::new(&args.verbosity);
-    let settings = Settings::load(&args.nodes)?;
+pub(crate) async fn extend(args: ExtendArgs, log: Log) -> Result<Exit, Failure> {
+    let settings = Settings::load(&args.common.nodes)?;
     let file = args.source.lease_file.as_deref();
     let (lease, form) = document::read(&read(file)?)?;
     let form = if args.json { Form::Json } else { form };
-    let sink = match file {
-        Some(path) => Sink::File(LeaseFile::prepare(path)?),
-        None => Sink::StandardOutput,
-    };
+    let file = file.map(LeaseFile::prepare).transpose()?;
     let redlatch = settings.connect().await?;
     let result = match extend_lease(&redlatch, &lease, args.duration, &settings).await {
-        Ok(lease) => document::write(&lease, form).and_then(|text| sink.write(&text)).map(|()| {
+        Ok(lease) => write(&lease, form, file).map(|()| {
             let ttl = args.duration.unwrap_or_default().max(lease.ttl);
             log.info(format_args!("extended {} for {}", lease.resources, human(ttl)));
             Exit::Done
@@ -146,9 +127,8 @@ struct ReleasedDocument {
 }
 
 /// Releases a lock.
-pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Failure> {
-    let log = Log::new(&args.verbosity);
-    let settings = Settings::load(&args.nodes)?;
+pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure> {
+    let settings = Settings::load(&args.common.nodes)?;
     let (lease, _) = document::read(&read(args.source.lease_file.as_deref())?)?;
     let redlatch = settings.connect().await?;
     redlatch.connect_within(Duration::MAX).await;
@@ -187,14 +167,10 @@ fn read(file: Option<&Path>) -> Result<String, Failure> {
             .and_then(|file| file.take(MAX_LEASE_BYTES).read_to_string(&mut text)),
         None => io::stdin().lock().take(MAX_LEASE_BYTES).read_to_string(&mut text),
     };
-    match result {
-        Ok(_) => Ok(text),
-        Err(error) => {
-            let source = file.map_or("standard input".into(), Path::to_string_lossy);
-            let message = format!("the lease cannot be read from {source}: {error}");
-            Err(Failure::new(Exit::File, message))
-        }
-    }
+    result.map(|_| text).map_err(|error| {
+        let source = file.map_or("standard input".into(), Path::to_string_lossy);
+        Failure::new(Exit::File, format!("the lease cannot be read from {source}: {error}"))
+    })
 }
 
 /// Fails unless `path` leads to a regular file of this user. In a shared folder, another user could
@@ -206,18 +182,12 @@ fn check_own_file(path: &Path) -> io::Result<()> {
     if is_own { Ok(()) } else { Err(io::Error::other("it is not a regular file of yours")) }
 }
 
-/// Where a lease is written.
-enum Sink {
-    StandardOutput,
-    File(LeaseFile),
-}
-
-impl Sink {
-    fn write(self, text: &str) -> Result<(), Failure> {
-        match self {
-            Self::StandardOutput => output::print(text),
-            Self::File(file) => file.write(text),
-        }
+/// Writes a lease to a file or standard output.
+fn write(lease: &LeaseParts, form: Form, file: Option<LeaseFile>) -> Result<(), Failure> {
+    let text = document::write(lease, form)?;
+    match file {
+        Some(file) => file.write(&text),
+        None => output::print(&text),
     }
 }
 
@@ -239,14 +209,10 @@ impl LeaseFile {
         }
         // Renaming the draft would replace a link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let folder = match path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            Some(_) | None => Path::new("."),
-        };
-        match NamedTempFile::with_prefix_in(".redlatch-", folder) {
-            Ok(draft) => Ok(Self { path, draft }),
-            Err(error) => Err(unwritten(&path, &error)),
-        }
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let draft = NamedTempFile::with_prefix_in(".redlatch-", folder.unwrap_or(Path::new(".")));
+        let draft = draft.map_err(|error| unwritten(&path, &error))?;
+        Ok(Self { path, draft })
     }
 
     fn write(self, text: &str) -> Result<(), Failure> {

@@ -43,7 +43,7 @@ fn main() -> ExitCode {
         Err(text) => return text.print().map_or(Exit::File, |()| Exit::Done).into(),
     };
     let log = Log::new(arguments.command.verbosity());
-    let exit = execute(arguments.command).unwrap_or_else(|failure| {
+    let exit = execute(arguments.command, log).unwrap_or_else(|failure| {
         log.fail(&failure);
         arguments.exit_if_denied.filter(|_| failure.is_denied).map_or(failure.exit, Exit::Command)
     });
@@ -54,13 +54,13 @@ fn main() -> ExitCode {
     exit.into()
 }
 
-fn execute(command: Command) -> Result<Exit, Failure> {
+fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
     match command {
-        Command::Run(args) => block_on(run::run(args)),
-        Command::Lead(args) => block_on(run::lead(args)),
-        Command::Acquire(args) => block_on(lease::acquire(args)),
-        Command::Extend(args) => block_on(lease::extend(args)),
-        Command::Release(args) => block_on(lease::release(args)),
+        Command::Run(args) => block_on(run::run(args, log)),
+        Command::Lead(args) => block_on(run::lead(args, log)),
+        Command::Acquire(args) => block_on(lease::acquire(args, log)),
+        Command::Extend(args) => block_on(lease::extend(args, log)),
+        Command::Release(args) => block_on(lease::release(args, log)),
         Command::Status(args) => block_on(status::status(args)),
         Command::Revoke(args) => block_on(status::revoke(args)),
         Command::Doctor(args) => block_on(doctor::doctor(args)),
@@ -88,16 +88,16 @@ impl Command {
     /// How much to print.
     fn verbosity(&self) -> &Verbosity {
         match self {
-            Self::Run(args) => &args.verbosity,
-            Self::Lead(args) => &args.verbosity,
-            Self::Acquire(args) => &args.verbosity,
-            Self::Extend(args) => &args.verbosity,
-            Self::Release(args) => &args.verbosity,
-            Self::Status(args) => &args.verbosity,
-            Self::Revoke(args) => &args.verbosity,
-            Self::Doctor(args) => &args.verbosity,
-            Self::DeclareFresh(args) => &args.verbosity,
-            Self::LoadScripts(args) => &args.verbosity,
+            Self::Run(args) => &args.common.verbosity,
+            Self::Lead(args) => &args.common.verbosity,
+            Self::Acquire(args) => &args.common.verbosity,
+            Self::Extend(args) => &args.common.verbosity,
+            Self::Release(args) => &args.common.verbosity,
+            Self::Status(args) => &args.common.verbosity,
+            Self::Revoke(args) => &args.common.verbosity,
+            Self::Doctor(args) => &args.common.verbosity,
+            Self::DeclareFresh(args) => &args.common.verbosity,
+            Self::LoadScripts(args) => &args.common.verbosity,
             Self::Completions { .. } | Self::Man { .. } => {
                 &Verbosity { quiet: false, verbose: false }
             }

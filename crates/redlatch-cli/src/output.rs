@@ -13,50 +13,42 @@ use crate::exit::{Exit, Failure};
 const MAX_QUEUED_LINES: usize = 256;
 const MAX_FLUSH: Duration = Duration::from_secs(5);
 
-/// Writes messages to standard error, in lines that begin with `redlatch:`.
-#[derive(Clone, Copy)]
-pub(crate) struct Log {
-    level: Level,
-}
-
+/// Writes messages to standard error, in lines that begin with `redlatch:`, up to this level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+pub(crate) enum Log {
     Quiet,
     Warnings,
     Verbose,
 }
 
 impl Log {
-    pub(crate) const QUIET: Self = Self { level: Level::Quiet };
-
     pub(crate) fn new(verbosity: &Verbosity) -> Self {
-        let level = match (verbosity.quiet, verbosity.verbose) {
-            (true, _) => Level::Quiet,
-            (false, false) => Level::Warnings,
-            (false, true) => Level::Verbose,
-        };
-        Self { level }
+        match (verbosity.quiet, verbosity.verbose) {
+            (true, _) => Self::Quiet,
+            (false, false) => Self::Warnings,
+            (false, true) => Self::Verbose,
+        }
     }
 
     pub(crate) fn warn(self, message: impl fmt::Display) {
-        self.write(Level::Warnings, message);
+        self.write(Self::Warnings, message);
     }
 
     /// Writes a message that only --verbose shows.
     pub(crate) fn info(self, message: impl fmt::Display) {
-        self.write(Level::Verbose, message);
+        self.write(Self::Verbose, message);
     }
 
     /// Writes an error, and with --verbose what each node answered. --quiet does not hide bad
     /// usage.
     pub(crate) fn fail(self, failure: &Failure) {
         let is_usage = failure.exit == Exit::Usage;
-        self.write(if is_usage { Level::Quiet } else { Level::Warnings }, failure);
+        self.write(if is_usage { Self::Quiet } else { Self::Warnings }, failure);
         failure.nodes.iter().for_each(|node| self.info(node));
     }
 
-    fn write(self, level: Level, message: impl fmt::Display) {
-        if level <= self.level {
+    fn write(self, level: Self, message: impl fmt::Display) {
+        if level <= self {
             let line = format!("redlatch: {message}\n");
             match &*writer() {
                 // A reader that is so far behind misses the line.

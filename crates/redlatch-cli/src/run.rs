@@ -22,15 +22,14 @@ use crate::supervisor::{Ended, Limits, Supervisor};
 const MAX_RELEASE: Duration = Duration::from_secs(1);
 
 /// Runs a command while holding a lock.
-pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     let ttl = args.once.into_iter().chain(args.recover_after).min();
-    let mut settings = Settings::load(&args.nodes)?.with(&args.acquire).with_ttl(ttl);
+    let mut settings = Settings::load(&args.common.nodes)?.with(&args.acquire).with_ttl(ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
         // The wait of the configuration file is for locks.
         settings.wait = args.acquire.wait;
     }
-    let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, args.resources, args.program, max_hold, log)?;
     if let Some(time) = args.recover_after {
         runner.options = runner.options.recover_after(time);
@@ -43,10 +42,9 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Failure> {
 }
 
 /// Runs a command whenever this host is elected.
-pub(crate) async fn lead(args: LeadArgs) -> Result<Exit, Failure> {
-    let mut settings = Settings::load(&args.nodes)?.with_ttl(args.ttl);
+pub(crate) async fn lead(args: LeadArgs, log: Log) -> Result<Exit, Failure> {
+    let mut settings = Settings::load(&args.common.nodes)?.with_ttl(args.ttl);
     settings.is_shared = args.shared;
-    let log = Log::new(&args.verbosity);
     let mut runner = Runner::new(settings, vec![args.role], args.program, Duration::MAX, log)?;
     let result = runner.lead().await;
     runner.end(result).await
@@ -73,8 +71,7 @@ impl Runner {
         max_hold: Duration,
         log: Log,
     ) -> Result<Self, Failure> {
-        let settings = settings.with_grace(program.grace);
-        let limits = Limits::new(&settings, max_hold);
+        let limits = Limits::new(&settings, program.grace, max_hold);
         Ok(Self {
             redlatch: settings.connect_to_lock(log)?,
             resources,
@@ -141,17 +138,12 @@ impl Runner {
             )),
             Ok(Ended { exit, .. }) => {
                 // With one of redlatch's own codes, a line would say that the code is redlatch's.
-                let write = if matches!(exit, Exit::Command(64..=76 | 126 | 127)) {
-                    Log::info
-                } else {
-                    Log::warn
-                };
+                let code = exit.code();
+                let is_reserved = matches!(exit, Exit::Command(64..=76 | 126 | 127));
+                let write = if is_reserved { Log::info } else { Log::warn };
                 write(
                     log,
-                    format!(
-                        "job {job} has failed with exit code {}, so it is not done",
-                        exit.code()
-                    ),
+                    format!("job {job} has failed with exit code {code}, so it is not done"),
                 );
                 Ok(exit)
             }
@@ -188,14 +180,11 @@ impl Runner {
     async fn run_command(&mut self, guard: &Guard, begun: Instant) -> Result<Ended, Failure> {
         self.has_run = true;
         let fence = guard.fence().map(|fence| format!(", with fence {fence}")).unwrap_or_default();
-        let elapsed = human(begun.elapsed());
-        self.log.info(format_args!("acquired {} after {elapsed}{fence}", guard.resources()));
+        let (lock, elapsed) = (guard.resources(), human(begun.elapsed()));
+        self.log.info(format_args!("acquired {lock} after {elapsed}{fence}"));
         if !guard.is_valid() {
             // Redlatch was paused after it acquired the lock.
-            let why = format!(
-                "lock {} was lost before the command was started; try again",
-                guard.resources()
-            );
+            let why = format!("lock {lock} was lost before the command was started; try again");
             return Err(Failure::new(Exit::Contended, why));
         }
         let nodes = if self.keeps_nodes { env::var_os(NODES) } else { None };

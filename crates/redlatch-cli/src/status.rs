@@ -1,6 +1,5 @@
 //! `status`, `revoke`, `declare-fresh` and `load-scripts`.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -56,7 +55,7 @@ struct NodeStatus<'a> {
 
 /// Shows whether a lock is held.
 pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
     let inspection = redlatch.inspect(args.resources.clone()).await?;
     output::print(&if args.json {
         output::json(&document(&args.resources, &inspection))?
@@ -91,24 +90,17 @@ fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'
         LockState::Revoked { remaining } => ("revoked", remaining.map(millis)),
         LockState::Undecided | _ => ("undecided", None),
     };
-    let holder = inspection
-        .holder
-        .as_ref()
-        .map(|holder| HolderStatus { name: &holder.name, since: holder.since.map(time) });
-    let waiters = inspection.waiters.iter().map(|name| &**name).collect();
-    let nodes = inspection.nodes.iter().map(node_status).collect();
-    let done = matches!(inspection.state, LockState::Done { .. });
-    let shared = matches!(inspection.state, LockState::Shared { .. });
+    let holder = inspection.holder.as_ref();
     Status {
         version: VERSION,
         resources,
         state,
-        done,
-        shared,
+        done: matches!(inspection.state, LockState::Done { .. }),
+        shared: matches!(inspection.state, LockState::Shared { .. }),
         remaining_ms,
-        holder,
-        waiters,
-        nodes,
+        holder: holder.map(|it| HolderStatus { name: &it.name, since: it.since.map(time) }),
+        waiters: inspection.waiters.iter().map(|name| &**name).collect(),
+        nodes: inspection.nodes.iter().map(node_status).collect(),
     }
 }
 
@@ -153,14 +145,9 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
         LockState::Undecided | _ => "undecided".to_owned(),
     };
     let mut text = format!("{}: {state}\n", resources.iter().collect::<Resources>());
-    if !inspection.waiters.is_empty() {
-        // Writing to a string does not fail.
-        let _ = writeln!(
-            text,
-            "  {} waiting: {}",
-            inspection.waiters.len(),
-            inspection.waiters.join(", ")
-        );
+    let waiters = &inspection.waiters;
+    if !waiters.is_empty() {
+        text += &format!("  {} waiting: {}\n", waiters.len(), waiters.join(", "));
     }
     for NodeInspection { node, state } in &inspection.nodes {
         let (status, fence) = match state {
@@ -175,14 +162,14 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
             Err(error) => (format!("unknown ({error})"), None),
         };
         let fence = fence.map(|fence| format!("; last fence {fence}")).unwrap_or_default();
-        let _ = writeln!(text, "  {node}: {status}{fence}");
+        text += &format!("  {node}: {status}{fence}\n");
     }
     text
 }
 
 /// Takes a lock away from its holder.
 pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
     let resources = args.resources.clone();
     let is_revoked = match (args.foreign, args.now) {
         (true, now) => redlatch.revoke_foreign(resources, now).await,
@@ -210,7 +197,7 @@ struct Fresh<'a> {
 
 /// Lets new nodes vote at once.
 pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.nodes)?;
+    let settings = Settings::load(&args.common.nodes)?;
     let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
     output::print(&if args.json {
         output::json(&Fresh {
@@ -233,7 +220,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
 
 /// Loads the scripts of Redlatch into the nodes.
 pub(crate) async fn load_scripts(args: LoadScriptsArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
     let results = redlatch.load_scripts().await;
     let failed = results.into_iter().filter_map(|(node, result)| Some((node, result.err()?)));
     let failed: Vec<_> = failed.map(|(node, error)| format!("{node}: {error}")).collect();

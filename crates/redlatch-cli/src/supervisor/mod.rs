@@ -350,16 +350,14 @@ fn has_ended_it(signal: Signal, status: ExitStatus) -> bool {
 
 fn stopped(guard: &Guard, why: Loss, limits: Limits) -> Failure {
     let lock = guard.resources();
-    Failure::new(
-        Exit::Lost,
-        match why {
-            Loss::Expired | Loss::Rejected => {
-                format!("command stopped: its lock was lost ({lock}), because {}", why.reason())
-            }
-            Loss::MaxHold => format!(
-                "command stopped: it reached the limit of {} (--max-hold) for {lock}",
-                human(limits.max_hold)
-            ),
-        },
-    )
+    let message = match why {
+        Loss::Expired | Loss::Rejected => {
+            format!("command stopped: its lock was lost ({lock}), because {}", why.reason())
+        }
+        Loss::MaxHold => {
+            let limit = human(limits.max_hold);
+            format!("command stopped: it reached the limit of {limit} (--max-hold) for {lock}")
+        }
+    };
+    Failure::new(Exit::Lost, message)
 }

@@ -25,9 +25,9 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(settings: &Settings, max_hold: Duration) -> Self {
+    pub(crate) fn new(settings: &Settings, grace: Option<Duration>, max_hold: Duration) -> Self {
         let fits = settings.ttl().min(max_hold) / 3;
-        let grace = settings.grace.unwrap_or(GRACE.min(fits));
+        let grace = grace.or(settings.grace).unwrap_or(GRACE.min(fits));
         Self { max_hold, grace, lead: grace.min(fits) }
     }
 }
