@@ -588,12 +588,8 @@ impl Lock {
     pub(crate) fn join_again(&mut self) {
         let Phase::Waiting { cleanup, .. } = self.phase else { return };
         let nodes = self.config.quorum().nodes();
-        let mut again = self.cleanup(
-            cleanup.token(),
-            nodes,
-            cleanup.expires_at().max(self.expiry()),
-            Then::Queue,
-        );
+        let expires_at = cleanup.expires_at().max(self.expiry());
+        let mut again = self.cleanup(cleanup.token(), nodes, expires_at, Then::Queue);
         // R7: these releases have the same token as the earlier ones. A late answer to one of those
         // would count for the new release, which then might never be sent.
         again.start_over();

@@ -237,26 +237,10 @@ impl Error {
     #[must_use]
     pub fn is_contended(&self) -> bool {
         let is_rejection = |vote: &(Arc<str>, Vote)| matches!(vote.1, Vote::Rejected { .. });
-        match self {
-            Self::Contended { .. } => true,
-            Self::DeadlineExceeded { votes: Some(votes), .. } => {
-                votes.nodes.iter().any(is_rejection)
-            }
-            Self::DeadlineExceeded { votes: None, .. }
-            | Self::NoQuorum { .. }
-            | Self::TooLate { .. }
-            | Self::Quarantined { .. }
-            | Self::Lost { .. }
-            | Self::AtRisk { .. }
-            | Self::Unconfirmed { .. }
-            | Self::NotALock { .. }
-            | Self::Blocked { .. }
-            | Self::Overloaded { .. }
-            | Self::OtherNodes { .. }
-            | Self::Closed
-            | Self::Invalid(_)
-            | Self::System(_) => false,
+        if let Self::DeadlineExceeded { votes: Some(votes), .. } = self {
+            return votes.nodes.iter().any(is_rejection);
         }
+        matches!(self, Self::Contended { .. })
     }
 
     /// Whether so many nodes refuse the client's login, or a right that it needs, that the others

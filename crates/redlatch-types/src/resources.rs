@@ -81,35 +81,17 @@ impl From<&Self> for Resources {
     }
 }
 
-impl From<&str> for Resources {
-    fn from(name: &str) -> Self {
-        [name].into()
-    }
+macro_rules! from_text {
+    ($($text:ty),*) => { $(
+        impl From<$text> for Resources {
+            fn from(name: $text) -> Self {
+                name.as_bytes().into()
+            }
+        }
+    )* };
 }
 
-impl From<&String> for Resources {
-    fn from(name: &String) -> Self {
-        [name].into()
-    }
-}
-
-impl From<String> for Resources {
-    fn from(name: String) -> Self {
-        [name].into()
-    }
-}
-
-impl From<Arc<str>> for Resources {
-    fn from(name: Arc<str>) -> Self {
-        [&*name].into()
-    }
-}
-
-impl From<Cow<'_, str>> for Resources {
-    fn from(name: Cow<'_, str>) -> Self {
-        [&*name].into()
-    }
-}
+from_text!(&str, &String, String, Arc<str>, Cow<'_, str>);
 
 impl<T: AsRef<[u8]>> From<&Vec<T>> for Resources {
     fn from(names: &Vec<T>) -> Self {

@@ -90,17 +90,15 @@ impl Hold {
             Some(renewal) => now.plus_nanos(renewal.max_hold_nanos()),
             None => Instant::MAX,
         };
-        let extension = Extension::Resting;
-        let rejected = NodeSet::EMPTY;
         let mut hold = Self {
             token,
             fence,
             asked,
             promises,
-            rejected,
+            rejected: NodeSet::EMPTY,
             hold_until,
             expires_at,
-            extension,
+            extension: Extension::Resting,
             long: None,
         };
         hold.schedule_renewal(config, now);
@@ -239,14 +237,12 @@ impl Hold {
         let Extension::Running(round) = &mut self.extension else { return };
         // R7: as a vote it counts for its own round only.
         if id.kind == Kind::Extend && id.round == round.number {
-            round.tally.record(
-                id.node,
-                match reply {
-                    Reply::Accepted { .. } => Vote::Accepted,
-                    Reply::Rejected { .. } => Vote::Rejected,
-                    Reply::Unknown | Reply::Quarantined { .. } => Vote::Unknown,
-                },
-            );
+            let vote = match reply {
+                Reply::Accepted { .. } => Vote::Accepted,
+                Reply::Rejected { .. } => Vote::Rejected,
+                Reply::Unknown | Reply::Quarantined { .. } => Vote::Unknown,
+            };
+            round.tally.record(id.node, vote);
         }
     }
 

@@ -20,19 +20,14 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    pub(crate) const fn new(number: u32, sent: Instant, deadline: Instant, nodes: NodeSet) -> Self {
+    pub(crate) fn new(number: u32, sent: Instant, deadline: Instant, nodes: NodeSet) -> Self {
         Self {
             number,
             sent,
             deadline,
             unsent: nodes,
             asked: NodeSet::EMPTY,
-            tally: Tally {
-                accepted: NodeSet::EMPTY,
-                rejected: NodeSet::EMPTY,
-                unknown: NodeSet::EMPTY,
-                quarantined: NodeSet::EMPTY,
-            },
+            tally: Tally::default(),
         }
     }
 

@@ -94,15 +94,11 @@ impl<E> Responses<E> {
             *self = Self { heard_by: due, ..Self::NEW };
         } else if self.question != Some(question) {
             for node in NodeSet::first(MAX_NODES) {
-                // An earlier yes does not explain a later failure.
-                match self.by_node[node.index()] {
-                    _ if self.is_hung(node, now) => self.by_node[node.index()] = Response::Overdue,
-                    Response::Accepted => self.by_node[node.index()] = Response::Pending,
-                    Response::Rejected { .. }
-                    | Response::Quarantined { .. }
-                    | Response::Failed(_)
-                    | Response::Overdue
-                    | Response::Pending => {}
+                if self.is_hung(node, now) {
+                    self.by_node[node.index()] = Response::Overdue;
+                } else if matches!(self.by_node[node.index()], Response::Accepted) {
+                    // An acceptance of an earlier try would not explain why this try fails.
+                    self.by_node[node.index()] = Response::Pending;
                 }
             }
             self.current = NodeSet::EMPTY;

@@ -122,17 +122,12 @@ impl KeyState {
             Value::Int(left) => {
                 Some(Self { holder: Some(0), remaining: millis(left), fence: None })
             }
-            Value::Array(&[held, Value::Int(left), Value::Int(fence)]) => {
-                let fence = number(fence);
-                match held {
-                    Value::Nil => Some(Self { holder: None, remaining: None, fence }),
-                    Value::Bytes(token) => Some(Self {
-                        holder: Some(fingerprint(token)),
-                        remaining: millis(left),
-                        fence,
-                    }),
-                    Value::Int(_) | Value::Array(_) | Value::Error(_) => None,
-                }
+            Value::Array(&[Value::Nil, Value::Int(_), Value::Int(fence)]) => {
+                Some(Self { holder: None, remaining: None, fence: number(fence) })
+            }
+            Value::Array(&[Value::Bytes(token), Value::Int(left), Value::Int(fence)]) => {
+                let holder = Some(fingerprint(token));
+                Some(Self { holder, remaining: millis(left), fence: number(fence) })
             }
             Value::Nil | Value::Bytes(_) | Value::Array(_) | Value::Error(_) => None,
         }

@@ -10,6 +10,7 @@ use crate::command::Op;
 use crate::lease::{Token, Ttl};
 use crate::names::{FENCE, QUEUE, READERS};
 use crate::queue::{QueuePosition, Waiting};
+use crate::time::nanos;
 
 /// Whether a script is named or sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,11 +113,7 @@ impl<'a> Wire<'a> {
         }
         args::write(buffer, |w| match self.dialect {
             Dialect::Scripts { restart_guard, fence_retention } => {
-                // Avoids the 128-bit arithmetic of `as_millis`.
-                let retention_ms = fence_retention.as_secs().saturating_mul(1000);
-                let retention_ms =
-                    retention_ms.saturating_add(fence_retention.subsec_millis().into());
-                let retention_ms = retention_ms.min(MAX_RETENTION_MS);
+                let retention_ms = (nanos(fence_retention) / 1_000_000).min(MAX_RETENTION_MS);
                 if let Op::Release { token, position: Some(position) } = op
                     && position.waiting() == Some(Waiting::Peeks)
                     && self.can_queue()
@@ -132,16 +129,14 @@ impl<'a> Wire<'a> {
         })
     }
 
-    fn encode_script<'b>(
+    fn encode_script(
         &self,
         op: &Op,
         form: Form,
         restart_guard: Option<Ttl>,
         retention_ms: u64,
-        w: &mut Writer<'_, 'b>,
-    ) where
-        'a: 'b,
-    {
+        w: &mut Writer<'_, 'a>,
+    ) {
         let names = self.keys.names();
         let n = names.len() as u64;
         let pick = |one, several| if n == 1 { one } else { several };
@@ -152,23 +147,14 @@ impl<'a> Wire<'a> {
                 // The script for one key expects the guard in the third place.
                 let is_short = n == 1 && proposal.is_none() && restart_guard.is_some();
                 let names = if is_short { &[names[0], names[0]] } else { names };
-                w.script(
-                    pick(&ACQUIRE, &ACQUIRE_SEVERAL),
-                    form,
-                    names,
-                    (FENCE, fenced),
-                    guard.len(),
-                );
+                let script = pick(&ACQUIRE, &ACQUIRE_SEVERAL);
+                w.script(script, form, names, (FENCE, fenced), guard.len());
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                w.numbers(&[
-                    ttl.millis(),
-                    n,
-                    number,
-                    number / 1_000 + retention_ms,
-                    restart_guard.map_or(0, Ttl::millis),
-                ]);
+                let expiry_ms = number / 1_000 + retention_ms;
+                let guard_ms = restart_guard.map_or(0, Ttl::millis);
+                w.numbers(&[ttl.millis(), n, number, expiry_ms, guard_ms]);
                 if self.wants_hints {
                     w.number(1);
                 }
@@ -212,15 +198,13 @@ impl<'a> Wire<'a> {
         }
     }
 
-    fn encode_peek<'b>(
+    fn encode_peek(
         &self,
         token: &Token,
         position: QueuePosition,
         form: Form,
-        w: &mut Writer<'_, 'b>,
-    ) where
-        'a: 'b,
-    {
+        w: &mut Writer<'_, 'a>,
+    ) {
         let names = self.keys.names();
         let readers = if token.is_shared() { names } else { &[] };
         w.script(&PEEK, form, names, (QUEUE, names), readers.len());
@@ -229,16 +213,14 @@ impl<'a> Wire<'a> {
         w.number(position.as_millis());
     }
 
-    fn encode_shared<'b>(
+    fn encode_shared(
         &self,
         op: &Op,
         form: Form,
         restart_guard: Option<Ttl>,
         retention_ms: u64,
-        w: &mut Writer<'_, 'b>,
-    ) where
-        'a: 'b,
-    {
+        w: &mut Writer<'_, 'a>,
+    ) {
         let (name, ttl, number, restart_guard) = match *op {
             Op::Acquire { ttl, proposal, .. } => {
                 ("acquire", ttl.millis(), proposal.map_or(0, |it| it.fence().get()), restart_guard)
@@ -267,10 +249,7 @@ impl<'a> Wire<'a> {
         }
     }
 
-    fn encode_plain<'b>(&self, op: &Op, form: Form, compare: Compare, w: &mut Writer<'_, 'b>)
-    where
-        'a: 'b,
-    {
+    fn encode_plain(&self, op: &Op, form: Form, compare: Compare, w: &mut Writer<'_, 'a>) {
         let key = self.keys.names()[0];
         match (*op, compare) {
             (Op::Acquire { proposal: Some(_), .. } | Op::Seal { .. }, _) => {
@@ -348,16 +327,13 @@ impl<'a> Wire<'a> {
         self.encode_sight(has_scripts, wants_fence, Form::Sha1, buffer)
     }
 
-    fn encode_sight<'b>(
+    fn encode_sight(
         &self,
         has_scripts: bool,
         wants_fence: bool,
         form: Form,
-        buffer: &'b mut [u8],
-    ) -> Result<Args<'b>, WireError>
-    where
-        'a: 'b,
-    {
+        buffer: &'a mut [u8],
+    ) -> Result<Args<'a>, WireError> {
         let names = self.keys.names();
         args::write(buffer, |w| {
             if !has_scripts {
