@@ -1,11 +1,9 @@
 //! Tells the invocations of a Worker apart. They share memory, but the requests, timers and tasks
 //! of each end with it, so none may wait for another.
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
-use std::vec::Vec;
 
 use js_sys::{Promise, Reflect};
 use redlatch_core::load::MAX_INVOCATIONS;

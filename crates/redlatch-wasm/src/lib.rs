@@ -1,4 +1,4 @@
-#![no_std]
+#![cfg_attr(not(feature = "client"), no_std)]
 //! A distributed lock for Redis on edge runtimes, such as Cloudflare Workers: for programs in Rust
 //! that are compiled to wasm and reach their Redis nodes through HTTP proxies.
 //!
@@ -50,8 +50,6 @@
 //!   so that a program in Rust cannot have it on wasm.
 
 extern crate alloc;
-#[cfg(feature = "client")]
-extern crate std;
 
 #[cfg(feature = "client")]
 mod client;

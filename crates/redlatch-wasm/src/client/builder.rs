@@ -1,12 +1,9 @@
 //! Creates clients.
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::string::String;
 use std::sync::Once;
 use std::time::Duration;
-use std::vec::Vec;
 
 use redlatch_core::load::Link;
 use redlatch_core::{NodeList, Quorum, settings};

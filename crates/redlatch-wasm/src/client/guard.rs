@@ -1,7 +1,6 @@
 //! A lock that is held.
 
 use std::fmt;
-use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;

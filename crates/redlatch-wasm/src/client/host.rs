@@ -1,12 +1,9 @@
 //! Connects one lock of the Rust client to the event loop.
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
-use std::string::{String, ToString as _};
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, Either, abortable, select};
@@ -17,6 +14,7 @@ use redlatch_core::{
 use redlatch_types::{Error, Resources, Vote, Votes};
 
 use super::Inner;
+use super::inspect::owned;
 use super::window::Slot;
 use crate::clock::Clock;
 use crate::driver::{self, Driver, Question};
@@ -255,10 +253,8 @@ impl driver::Host for Host {
         }
         let mut encoded = host.encoded.borrow_mut();
         if encoded.as_ref().is_none_or(|(op, _)| *op != command.op) {
-            driver.target.encode(Question::Op(&command.op), |args| {
-                let args = args.iter().map(|arg| arg.to_vec()).collect();
-                *encoded = Some((command.op, args));
-            });
+            let store = |args: &[&[u8]]| *encoded = Some((command.op, owned(args)));
+            driver.target.encode(Question::Op(&command.op), store);
         }
         let args = encoded.as_ref().map(|(_, args)| args.clone()).unwrap_or_default();
         drop(encoded);

@@ -1,10 +1,8 @@
 //! Who holds a lock, as seen from outside.
 
 use std::rc::Rc;
-use std::string::{String, ToString as _};
 use std::sync::Arc;
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_util::StreamExt as _;
 use futures_util::future::{Either, join_all, select};

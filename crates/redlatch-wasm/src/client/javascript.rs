@@ -1,7 +1,5 @@
 //! The runtime of JavaScript engines.
 
-use std::boxed::Box;
-use std::string::{String, ToString as _};
 use std::time::Duration;
 
 use js_sys::Promise;
@@ -72,9 +70,6 @@ impl Runtime for JavaScript {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        match random_values(bytes) {
-            Ok(_) => Ok(()),
-            Err(_) => Err("`crypto.getRandomValues` fails".to_string()),
-        }
+        random_values(bytes).map(drop).map_err(|_| "`crypto.getRandomValues` fails".to_string())
     }
 }

@@ -1,11 +1,8 @@
 //! Registers the client's list of nodes, as [`redlatch_core::lists`] says. Finds a server that is
 //! listed twice.
 
-use std::boxed::Box;
-use std::format;
 use std::rc::Rc;
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
@@ -91,7 +88,7 @@ impl Inner {
         };
         let mut answers: FuturesUnordered<_> = self.quorum.nodes().iter().map(ask).collect();
         let (mut texts, mut timer) =
-            (std::vec![Vec::new(); self.nodes.len()], self.runtime.sleep(within));
+            (vec![Vec::new(); self.nodes.len()], self.runtime.sleep(within));
         while let Either::Left((Some((id, text)), _)) = select(answers.next(), &mut timer).await {
             texts[id.index()] = text;
             if answers.len() == self.nodes.len() - self.quorum.majority() {

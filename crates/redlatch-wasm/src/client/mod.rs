@@ -11,11 +11,9 @@ mod recipes;
 mod runtime;
 mod window;
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_channel::oneshot;
 use redlatch_core::lists::Schedule;

@@ -1,12 +1,8 @@
 //! A node as its client knows it.
 
-use std::boxed::Box;
 use std::cell::Cell;
-use std::format;
-use std::string::{String, ToString as _};
 use std::sync::Arc;
 use std::time::Duration;
-use std::vec::Vec;
 
 use redlatch_core::Instant;
 use redlatch_core::settings::{ASK_TIMEOUT, SCRIPT_RECHECK};
@@ -27,14 +23,11 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(index: usize, node: impl Node) -> Self {
+        let script_call = if node.prefers_hashes() { ScriptCall::HASH } else { ScriptCall::TEXT };
         Self {
             name: node.name().unwrap_or_else(|| format!("node {}", index + 1)).into(),
             address: node.address().unwrap_or_default(),
-            script_call: Cell::new(if node.prefers_hashes() {
-                ScriptCall::HASH
-            } else {
-                ScriptCall::TEXT
-            }),
+            script_call: Cell::new(script_call),
             recheck_at: Cell::new(None),
             node: Box::new(node),
         }

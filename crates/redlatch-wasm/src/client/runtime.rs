@@ -1,9 +1,6 @@
 //! Clocks, timers, tasks and randomness.
 
-use std::boxed::Box;
-use std::future::Future;
 use std::pin::Pin;
-use std::string::String;
 use std::time::Duration;
 
 /// A future that runs on its own.

@@ -1,6 +1,5 @@
 //! Bounds the attempts that a client has under way. [`redlatch_core::load`] has the rules.
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::mem;

@@ -1,11 +1,8 @@
 //! HTTP requests by `fetch`.
 
 use std::fmt;
-use std::format;
 use std::net::Ipv4Addr;
-use std::string::{String, ToString as _};
 use std::time::Duration;
-use std::vec::Vec;
 
 use js_sys::{JSON, Math, Object, Promise, Reflect, Uint8Array};
 use redlatch_core::load::{MAX_BODY_KIB, MAX_PIPELINE_KIB};

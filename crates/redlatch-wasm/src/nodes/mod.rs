@@ -5,13 +5,9 @@ mod pipeline;
 mod upstash;
 mod webdis;
 
-use std::boxed::Box;
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
-use std::string::String;
 use std::time::Duration;
-use std::vec::Vec;
 
 use redlatch_core::wire;
 use redlatch_types::redact;

@@ -1,12 +1,10 @@
 //! Lets the commands for one HTTP node share few requests. On Cloudflare, the seventh request of an
 //! invocation waits for a connection while its timeout runs.
 
-use std::boxed::Box;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_channel::oneshot;
 use futures_util::future::LocalBoxFuture;

@@ -1,14 +1,9 @@
 //! The REST interface of Upstash.
 
-use std::boxed::Box;
 use std::cell::Cell;
 use std::fmt;
-use std::format;
-use std::future::Future;
 use std::rc::Rc;
-use std::string::{String, ToString};
 use std::time::Duration;
-use std::vec::Vec;
 
 use futures_util::future::join_all;
 use js_sys::{Array, JSON, JsString};
@@ -132,7 +127,7 @@ impl Upstash {
             match self.post_pipeline(&commands, timeout).await {
                 Ok(Some(answers)) => return answers.iter().map(|it| self.result(&it)).collect(),
                 Ok(None) => self.paused_until.set(steady() + PIPELINE_PAUSE),
-                Err(error) => return std::vec![Err(error); commands.len()],
+                Err(error) => return vec![Err(error); commands.len()],
             }
         }
         join_all(commands.iter().map(|command| self.post_alone(command, timeout))).await
@@ -224,13 +219,9 @@ fn lock_keys_only(command: &mut [Vec<u8>]) {
 }
 
 fn list(command: &[Vec<u8>]) -> Result<Array, NodeError> {
-    let list = Array::new();
-    for arg in command {
-        let text = str::from_utf8(arg);
-        let text = text.map_err(|_| NodeError::new("the name of the resource is not UTF-8"))?;
-        list.push(&JsString::from(text));
-    }
-    Ok(list)
+    let texts = command.iter().map(|arg| str::from_utf8(arg).map(JsString::from));
+    let list: Result<Array, _> = texts.collect();
+    list.map_err(|_| NodeError::new("the name of the resource is not UTF-8"))
 }
 
 fn stringify(json: &JsValue) -> Result<String, NodeError> {

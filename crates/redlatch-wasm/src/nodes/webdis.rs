@@ -1,10 +1,6 @@
 //! Webdis.
 
-use std::format;
-use std::future::Future;
-use std::string::String;
 use std::time::Duration;
-use std::vec::Vec;
 
 use js_sys::{Array, JSON, Math};
 use wasm_bindgen::prelude::*;
@@ -46,7 +42,7 @@ impl Webdis {
         let binary: String = login.bytes().map(char::from).collect();
         let credentials = btoa(&binary);
         self.proxy.authorization = Some(format!("Basic {credentials}"));
-        self.proxy.secrets = std::vec![credentials, password.as_ref().into()];
+        self.proxy.secrets = vec![credentials, password.as_ref().into()];
         self
     }
 }

@@ -1,9 +1,6 @@
 //! Notes on the nodes that a job is done.
 
-use std::boxed::Box;
-use std::format;
 use std::rc::Rc;
-use std::string::ToString as _;
 use std::time::Duration;
 
 use futures_channel::oneshot;

@@ -3,7 +3,6 @@
 use redlatch_core::Token;
 use redlatch_core::wire::CLIENT_NAME_RETENTION;
 use redlatch_types::Error;
-use std::string::ToString as _;
 
 use crate::client::Redlatch;
 

@@ -1,6 +1,5 @@
 //! Takes locks away from their holders, for operators.
 
-use std::string::ToString as _;
 use std::time::Duration;
 
 use futures_util::future::join_all;
