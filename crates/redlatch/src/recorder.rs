@@ -6,18 +6,20 @@ mod on {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU8, Ordering};
 
-    use ::metrics::{Counter, Gauge, Histogram};
+    use ::metrics::{Counter, Gauge, Histogram, Label};
     use redlatch_core::recipes::mark::MarkEnd;
-    use redlatch_core::{Cause, Command, CommandId, Event, Instant, Loss, Op, Released, Reply};
+    use redlatch_core::{
+        Cause, Command, CommandId, Event, Instant, Loss, MAX_NODES, Op, Released, Reply,
+    };
 
     use super::End;
     use crate::clock;
     use crate::metrics::{self as table, Metric};
 
-    /// The most nodes that there can be.
-    const MAX_NODES: usize = 16;
     /// `acquire`, `seal`, `extend`, `release`.
     const COMMANDS: usize = 4;
+    /// `accepted`, `rejected`, `quarantined`, `failed`, `silent`.
+    const OUTCOMES: usize = 5;
 
     /// The handles of one client. Where a metric has a label, its handles are in the order of the
     /// label's values.
@@ -40,15 +42,15 @@ mod on {
             table::describe();
             Arc::new(Self {
                 nodes,
-                acquires: counters(&table::ACQUIRES),
+                acquires: counters(&table::ACQUIRES, ""),
                 acquire_duration: histograms(&table::ACQUIRE_DURATION),
-                retries: counters(&table::RETRIES),
+                retries: counters(&table::RETRIES, ""),
                 held: metrics::gauge!(table::HELD.name),
                 hold_duration: histograms(&table::HOLD_DURATION),
-                renewals: counters(&table::RENEWALS),
+                renewals: counters(&table::RENEWALS, ""),
                 at_risk: metrics::counter!(table::AT_RISK.name),
-                lost: counters(&table::LOST),
-                releases: counters(&table::RELEASES),
+                lost: counters(&table::LOST, ""),
+                releases: counters(&table::RELEASES, ""),
             })
         }
 
@@ -62,17 +64,30 @@ mod on {
         }
     }
 
-    /// Returns one counter for each value of the metric's only label.
-    fn counters(metric: &Metric) -> Vec<Counter> {
-        let values = metric.labels.iter().flat_map(|label| label.values);
-        let name = metric.labels.first().map_or("", |label| label.name);
-        values.map(|value| metrics::counter!(metric.name, name => *value)).collect()
+    /// Returns each combination of the metric's labels, in the order of their values. `node` is the
+    /// value of the label that lists none.
+    fn series(metric: &Metric, node: &str) -> impl Iterator<Item = Vec<Label>> {
+        let mut all = vec![Vec::new()];
+        for label in metric.labels {
+            let values = if label.values.is_empty() { &[node] } else { label.values };
+            let mut longer = Vec::new();
+            for head in &all {
+                for value in values {
+                    let last = Label::new(label.name, value.to_string());
+                    longer.push([head.as_slice(), &[last]].concat());
+                }
+            }
+            all = longer;
+        }
+        all.into_iter()
+    }
+
+    fn counters(metric: &Metric, node: &str) -> Vec<Counter> {
+        series(metric, node).map(|labels| metrics::counter!(metric.name, labels)).collect()
     }
 
     fn histograms(metric: &Metric) -> Vec<Histogram> {
-        let values = metric.labels.iter().flat_map(|label| label.values);
-        let name = metric.labels.first().map_or("", |label| label.name);
-        values.map(|value| metrics::histogram!(metric.name, name => *value)).collect()
+        series(metric, "").map(|labels| metrics::histogram!(metric.name, labels)).collect()
     }
 
     fn count(counters: &[Counter], index: usize) {
@@ -166,14 +181,9 @@ mod on {
                         client.at_risk.increment(1);
                     }
                 }
-                Event::Lost { loss, .. } => count(
-                    &client.lost,
-                    match loss {
-                        Loss::Expired => 0,
-                        Loss::MaxHold => 1,
-                        Loss::Rejected => 2,
-                    },
-                ),
+                Event::Lost { loss: Loss::Expired, .. } => count(&client.lost, 0),
+                Event::Lost { loss: Loss::MaxHold, .. } => count(&client.lost, 1),
+                Event::Lost { loss: Loss::Rejected, .. } => count(&client.lost, 2),
                 // This was the clean-up after a failed acquire.
                 Event::Released(_) if !self.was_held => {}
                 Event::Released(Released::Confirmed) => count(&client.releases, 0),
@@ -278,35 +288,14 @@ mod on {
     impl NodeMetrics {
         /// Uses the recorder that is installed now.
         pub(crate) fn new(node: &Arc<str>) -> Self {
-            let states = values(&table::NODE_STATE, "state");
-            let connections = values(&table::CONNECTIONS, "outcome");
-            let commands = values(&table::COMMANDS, "command");
-            let outcomes = values(&table::COMMANDS, "outcome");
-            let state = |value| {
-                let labels = [label("node", node.clone()), label("state", value)];
-                metrics::gauge!(table::NODE_STATE.name, labels.to_vec())
-            };
-            let connection = |value| {
-                let labels = [label("node", node.clone()), label("outcome", value)];
-                metrics::counter!(table::CONNECTIONS.name, labels.to_vec())
-            };
-            let command = |command, outcome| {
-                let labels = [
-                    label("node", node.clone()),
-                    label("command", command),
-                    label("outcome", outcome),
-                ];
-                metrics::counter!(table::COMMANDS.name, labels.to_vec())
-            };
+            let state = |labels| metrics::gauge!(table::NODE_STATE.name, labels);
+            let commands = counters(&table::COMMANDS, node);
             Self {
                 state: AtomicU8::new(UNUSED),
-                states: states.iter().map(|value| state(*value)).collect(),
-                connections: connections.iter().map(|value| connection(*value)).collect(),
+                states: series(&table::NODE_STATE, node).map(state).collect(),
+                connections: counters(&table::CONNECTIONS, node),
                 round_trip: metrics::histogram!(table::ROUND_TRIP.name, "node" => node.clone()),
-                commands: commands
-                    .iter()
-                    .map(|of| outcomes.iter().map(|outcome| command(*of, *outcome)).collect())
-                    .collect(),
+                commands: commands.chunks(OUTCOMES).map(Vec::from).collect(),
             }
         }
 
@@ -347,15 +336,6 @@ mod on {
                 gauge.set(if of == state { 1.0 } else { 0.0 });
             }
         }
-    }
-
-    fn values(metric: &Metric, label: &str) -> &'static [&'static str] {
-        let mut labels = metric.labels.iter();
-        labels.find(|known| known.name == label).map_or(&[], |label| label.values)
-    }
-
-    fn label(name: &'static str, value: impl Into<metrics::SharedString>) -> metrics::Label {
-        metrics::Label::new(name, value)
     }
 }
 
