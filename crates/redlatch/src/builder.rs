@@ -1,12 +1,11 @@
 //! Creates clients.
 
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch_core::settings::ASK_TIMEOUT;
+use redlatch_core::settings::{self, ASK_TIMEOUT};
 use redlatch_core::{NodeClock, NodeList, Quorum};
 use redlatch_types::{Error, InvalidInput, Options, settings_key};
 
@@ -32,7 +31,23 @@ impl Redlatch {
 
     /// Returns a builder for a client with other settings.
     pub fn builder() -> Builder {
-        Builder::new()
+        Builder {
+            nodes: Vec::new(),
+            connect_timeout: Builder::CONNECT_TIMEOUT,
+            ask_timeout: ASK_TIMEOUT,
+            is_plain: false,
+            has_batches: true,
+            accepts_other_nodes: false,
+            first_wait: NodeList::FIRST_WAIT,
+            restart_guard: None,
+            fence_retention: None,
+            key_prefix: Vec::new(),
+            defaults: Options::new(Duration::ZERO),
+            listener: None,
+            connector: Connector::default(),
+            runtime: None,
+            client_name: Some(holder::process_name()),
+        }
     }
 }
 
@@ -73,26 +88,6 @@ impl Builder {
     /// The default for [`connect_timeout`](Self::connect_timeout): 1 s.
     pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-    fn new() -> Self {
-        Self {
-            nodes: Vec::new(),
-            connect_timeout: Self::CONNECT_TIMEOUT,
-            ask_timeout: ASK_TIMEOUT,
-            is_plain: false,
-            has_batches: true,
-            accepts_other_nodes: false,
-            first_wait: NodeList::FIRST_WAIT,
-            restart_guard: None,
-            fence_retention: None,
-            key_prefix: Vec::new(),
-            defaults: Options::new(Duration::ZERO),
-            listener: None,
-            connector: Connector::default(),
-            runtime: None,
-            client_name: Some(holder::process_name()),
-        }
-    }
-
     /// Adds the node at `url`. All clients must have the same nodes.
     ///
     /// | URL | node |
@@ -131,7 +126,7 @@ impl Builder {
         name: impl Into<Arc<str>>,
         connection: impl redis::aio::ConnectionLike + Clone + Send + Sync + 'static,
     ) -> Self {
-        self.add(name.into(), Endpoint::Connection(Box::new(connection)))
+        self.add(name.into(), Endpoint::Connection(Arc::new(connection)))
     }
 
     /// Adds a node with a function that connects to it. The client calls the function, on its own
@@ -151,7 +146,7 @@ impl Builder {
 
     /// Adds a node that the client reaches through `transport`. Errors and logs name it `name`.
     pub fn transport(self, name: impl Into<Arc<str>>, transport: impl Transport) -> Self {
-        self.add(name.into(), Endpoint::Connection(Box::new(node::Custom::new(transport))))
+        self.add(name.into(), Endpoint::Connection(Arc::new(node::Custom::new(transport))))
     }
 
     /// Sets a function that returns the credentials for each new connection, for passwords and
@@ -313,7 +308,7 @@ impl Builder {
     /// listed twice, or options contradict each other. [`Error::System`] if no thread can be
     /// started.
     pub fn build(self) -> Result<Redlatch, Error> {
-        Ok(Redlatch::from_inner(self.build_inner()?))
+        Ok(Redlatch { inner: Arc::new(self.build_inner()?) })
     }
 
     /// Drops the nodes, and keeps all other settings.
@@ -345,7 +340,7 @@ impl Builder {
                 return Err(InvalidInput::DuplicateNode { name: address.name }.into());
             }
             if self.restart_guard.is_some() && address.endpoint.is_cluster() {
-                return Err(invalid(
+                return Err(Error::refused(
                     "the restart guard does not work with a Redis Cluster, whose servers restart one by one",
                 ));
             }
@@ -396,12 +391,8 @@ impl Builder {
     }
 
     fn dialect(&self) -> Result<ClientDialect, Error> {
-        let dialect = redlatch_core::settings::dialect(
-            self.is_plain,
-            self.restart_guard,
-            self.fence_retention,
-        )
-        .map_err(Error::refused)?;
+        let dialect = settings::dialect(self.is_plain, self.restart_guard, self.fence_retention)
+            .map_err(Error::refused)?;
         Ok(if self.is_plain { ClientDialect::Plain } else { ClientDialect::Scripts(dialect) })
     }
 
@@ -411,12 +402,8 @@ impl Builder {
         self
     }
 
-    fn add(mut self, name: Arc<str>, endpoint: Endpoint) -> Self {
+    pub(crate) fn add(mut self, name: Arc<str>, endpoint: Endpoint) -> Self {
         self.nodes.push(Ok(Address { name, endpoint, unused: Vec::new() }));
         self
     }
-}
-
-fn invalid(reason: &'static str) -> Error {
-    InvalidInput::Options(reason).into()
 }

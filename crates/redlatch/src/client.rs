@@ -1,6 +1,6 @@
 //! The client.
 
-use std::future::{Future, ready};
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -69,10 +69,6 @@ pub(crate) type AdjustOptions = Box<dyn Fn(&Resources, Options) -> Options + Sen
 impl Redlatch {
     /// How long [`shutdown`](Self::shutdown) waits by default: 5 s.
     pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-    pub(crate) fn from_inner(inner: Inner) -> Self {
-        Self { inner: Arc::new(inner) }
-    }
 
     /// Acquires the lock on `resources`. If another client holds it, waits for up to
     /// [`Options::wait`].

@@ -17,12 +17,13 @@
 //! ```
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use redlatch_core::Instant;
 
 use crate::environment::{self, Environment, OF_PROCESS, Sleep};
+use crate::sync::lock;
 
 const MILLION: i128 = 1_000_000;
 
@@ -41,7 +42,7 @@ static COURSE: Mutex<Course> =
 /// 0 is the normal rate; at -1,000,000 or less the clock stands still.
 pub fn run_at(ppm: i32) {
     install();
-    let mut course = course();
+    let mut course = lock(&COURSE);
     let since = environment::machine();
     *course = Course { since, read: course.at(since), ppm: ppm.max(-1_000_000) };
 }
@@ -49,7 +50,7 @@ pub fn run_at(ppm: i32) {
 /// Lets the clock jump forward, as if the machine had been suspended.
 pub fn jump(by: Duration) {
     install();
-    let mut course = course();
+    let mut course = lock(&COURSE);
     course.read = course.read.saturating_add(by);
 }
 
@@ -82,11 +83,11 @@ struct WrongClock;
 impl Environment for WrongClock {
     fn now(&self) -> Instant {
         let machine = tokio_time().unwrap_or_else(environment::machine);
-        course().at(machine)
+        lock(&COURSE).at(machine)
     }
 
     fn sleep(&self, duration: Duration) -> Sleep {
-        match MILLION + i128::from(course().ppm) {
+        match MILLION + i128::from(lock(&COURSE).ppm) {
             0 => Box::pin(std::future::pending()),
             rate => Box::pin(tokio::time::sleep(scaled(duration, MILLION, rate))),
         }
@@ -107,8 +108,4 @@ impl Course {
 fn scaled(time: Duration, by: i128, over: i128) -> Duration {
     let nanos = i128::try_from(time.as_nanos()).unwrap_or(i128::MAX).saturating_mul(by) / over;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-}
-
-fn course() -> MutexGuard<'static, Course> {
-    COURSE.lock().unwrap_or_else(PoisonError::into_inner)
 }

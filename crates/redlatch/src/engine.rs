@@ -13,7 +13,6 @@ mod lock;
 mod request;
 mod scheduler;
 
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -84,15 +84,16 @@ pub(crate) fn with<T>(f: impl FnOnce(&dyn Environment) -> T) -> T {
 
 /// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a
 /// laptop wakes up.
-#[cfg(any(target_os = "linux", target_os = "android"))]
+#[cfg(unix)]
 pub(crate) fn machine() -> Instant {
-    since_origin(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
-}
-
-/// On these systems `CLOCK_MONOTONIC` counts suspended time.
-#[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
-pub(crate) fn machine() -> Instant {
-    since_origin(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    // On other systems, `CLOCK_MONOTONIC` counts suspended time.
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
+    Instant::ZERO.saturating_add(Duration::new(seconds, nanos))
 }
 
 /// The performance counter, which counts suspended time.
@@ -101,11 +102,4 @@ pub(crate) fn machine() -> Instant {
     static ORIGIN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     let elapsed = ORIGIN.get_or_init(std::time::Instant::now).elapsed();
     Instant::ZERO.saturating_add(elapsed)
-}
-
-#[cfg(unix)]
-fn since_origin(time: rustix::time::Timespec) -> Instant {
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
-    Instant::ZERO.saturating_add(Duration::new(seconds, nanos))
 }

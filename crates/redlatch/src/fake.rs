@@ -70,6 +70,7 @@ use self::node::{FakeNode, STRANGER};
 use crate::builder::Builder;
 use crate::client::{Inner, Redlatch};
 use crate::engine;
+use crate::node::Endpoint;
 use crate::notify::Notifications;
 use crate::sync::lock;
 
@@ -105,7 +106,8 @@ impl Builder {
         let mut builder = self.without_nodes();
         for index in 0..NODES {
             let node = FakeNode { cluster: cluster.clone(), index };
-            builder = builder.connection(format!("fake node {}", index + 1), node);
+            let name = format!("fake node {}", index + 1);
+            builder = builder.add(name.into(), Endpoint::Connection(Arc::new(node)));
         }
         let inner = builder.build_inner()?;
         inner.notifications.open_all();
@@ -121,7 +123,7 @@ impl Builder {
             if is_rejected { options.once() } else { options }
         });
         let inner = Inner { adjust_options: Some(adjust_options), ..inner };
-        Ok((Redlatch::from_inner(inner), Fake { cluster }))
+        Ok((Redlatch { inner: Arc::new(inner) }, Fake { cluster }))
     }
 }
 

@@ -41,19 +41,16 @@ impl ClientNames {
     pub(crate) async fn write(&self, nodes: &[Arc<Node>], client: u64) {
         if let Some(name) = &self.own {
             let mut command = redis::cmd("SET");
-            command.arg(self.key(client)).arg(name).arg("EX").arg(CLIENT_NAME_RETENTION.as_secs());
+            command.arg(client_key(&self.key_prefix, client)).arg(name);
+            command.arg("EX").arg(CLIENT_NAME_RETENTION.as_secs());
             lookup::ask_all(nodes, &command).await;
         }
     }
 
     pub(crate) async fn read(&self, nodes: &[Arc<Node>], client: u64) -> Option<Arc<str>> {
         let mut command = redis::cmd("GET");
-        command.arg(self.key(client));
+        command.arg(client_key(&self.key_prefix, client));
         Some(redact(&lookup::ask_any(nodes, &command).await?).into())
-    }
-
-    fn key(&self, client: u64) -> Vec<u8> {
-        client_key(&self.key_prefix, client)
     }
 }
 

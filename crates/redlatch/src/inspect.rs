@@ -99,11 +99,8 @@ pub(crate) async fn read_key(
         return run_script(node, connection, query).await;
     }
     let name = context.resources.names().next().unwrap_or_default();
-    let held = match node
-        .send(connection, redis::cmd("GET").arg(name).clone())
-        .await
-        .map_err(NodeError::from)
-    {
+    let held = node.send(connection, redis::cmd("GET").arg(name).clone()).await;
+    let held = match held.map_err(NodeError::from) {
         // The least rights of the plain dialect lack `+get`. This returns the value too, and can
         // only replace an empty text by itself.
         Err(error) if error.kind == NodeErrorKind::Forbidden => {

@@ -21,9 +21,8 @@ mod subscription;
 mod tls;
 mod url;
 
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use redlatch_core::wire::{Compare, ScriptCall};
 use redlatch_core::{CommandId, Instant, NodeId};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 pub(crate) use self::batch::Parts;
 pub(crate) use self::connect::Connector;
@@ -50,8 +49,8 @@ pub(crate) use self::script::run_script;
 pub(crate) use self::server_info::ServerInfo;
 use self::silence::Probe;
 pub(crate) use self::silence::is_worth_repeating;
-use self::socket::{Channel, MAX_IN_FLIGHT};
-pub(crate) use self::socket::{Recipient, Socket};
+use self::socket::MAX_IN_FLIGHT;
+pub(crate) use self::socket::{Channel, Recipient, Socket};
 pub(crate) use self::url::Address;
 use crate::clock;
 use crate::diagnostic::Problem;
@@ -110,7 +109,8 @@ pub(crate) struct Node {
     silent_at: AtomicU64,
     /// When a silent connection was last replaced.
     replaced_at: AtomicU64,
-    in_flight: Arc<AtomicUsize>,
+    /// Limits the commands that wait for an answer in a task.
+    in_flight: Arc<Semaphore>,
     /// The [`ScriptCall`] that has worked last.
     script_call: Arc<AtomicU16>,
     /// When to ask whether the node has got the current scripts, if it lacks them.
@@ -200,7 +200,7 @@ impl Node {
             answered_at: AtomicU64::new(0),
             silent_at: AtomicU64::new(0),
             replaced_at: AtomicU64::new(0),
-            in_flight: Arc::default(),
+            in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             script_call: Arc::new(ScriptCall::HASH.to_bits().into()),
             recheck_scripts_at: AtomicU64::new(0),
         }
@@ -329,9 +329,10 @@ impl Node {
         connection: &Connection,
         command: redis::Cmd,
     ) -> impl Future<Output = redis::RedisResult<redis::Value>> + use<> {
-        let (slot, channel) = (Slot::take(&self.in_flight), connection.channel.clone());
+        let slot = self.in_flight.clone().try_acquire_owned();
+        let channel = connection.channel.clone();
         async move {
-            let _slot = slot?;
+            let _slot = slot.map_err(|_| socket::full())?;
             channel.send(Arc::new(command)).await
         }
     }
@@ -513,24 +514,5 @@ impl Node {
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
-    }
-}
-
-/// One of the commands that may wait for the answer of a node.
-struct Slot(Arc<AtomicUsize>);
-
-impl Slot {
-    fn take(in_flight: &Arc<AtomicUsize>) -> redis::RedisResult<Self> {
-        if in_flight.fetch_add(1, Ordering::Relaxed) >= MAX_IN_FLIGHT {
-            in_flight.fetch_sub(1, Ordering::Relaxed);
-            return Err(socket::full());
-        }
-        Ok(Self(in_flight.clone()))
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

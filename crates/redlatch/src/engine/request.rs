@@ -86,21 +86,19 @@ impl Requests {
             first.twin = Some(command.id);
             return;
         }
-        self.send(
-            Request {
-                command,
-                call: None,
-                connection: None,
-                is_repeated: false,
-                may_have_run: false,
-                is_moving: false,
-                is_alone: false,
-                is_last: false,
-                twin: None,
-                task: None,
-            },
-            outbox,
-        );
+        let request = Request {
+            command,
+            call: None,
+            connection: None,
+            is_repeated: false,
+            may_have_run: false,
+            is_moving: false,
+            is_alone: false,
+            is_last: false,
+            twin: None,
+            task: None,
+        };
+        self.send(request, outbox);
     }
 
     /// Takes the next step of a command. After the last step, returns its result, and another
@@ -177,11 +175,8 @@ impl Requests {
         let call = request.call.get_or_insert_with(|| ScriptAttempt::to(node));
         let encode = || {
             let command = self.context.encode(dialect, &op)?;
-            Ok::<_, NodeError>(call.adapt(if request.is_moving {
-                without_queue(command)
-            } else {
-                command
-            }))
+            let command = if request.is_moving { without_queue(command) } else { command };
+            Ok::<_, NodeError>(call.adapt(command))
         };
         let Some(socket) = connection.socket() else {
             let answer = node.send_unnoted(connection, encode()?);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use redis::aio::ConnectionLike;
-use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult};
+use futures_util::future::BoxFuture;
+use redis::{Cmd, ErrorKind, RedisError, RedisResult};
 use redlatch_core::names::RUN_SEPARATOR;
 use redlatch_core::wire::MARK;
 use redlatch_core::{Fence, NodeId, Op, Reply, Token, Ttl};
@@ -11,6 +11,7 @@ use redlatch_node::{Command, Key, Node, Notified, Value, WallMillis, reservation
 
 use super::{Cause, Cluster, Mode};
 use crate::clock;
+use crate::node::{Channel, script};
 use crate::sync::lock;
 
 /// How long restarted nodes do not vote.
@@ -26,31 +27,16 @@ pub(super) struct FakeNode {
     pub(super) index: usize,
 }
 
-impl ConnectionLike for FakeNode {
-    fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, redis::Value> {
-        let answer = self.answer(cmd);
-        Box::pin(async move { answer })
-    }
-
-    fn req_packed_commands<'a>(
-        &'a mut self,
-        pipeline: &'a Pipeline,
-        offset: usize,
-        count: usize,
-    ) -> RedisFuture<'a, Vec<redis::Value>> {
-        let commands = pipeline.cmd_iter().skip(offset).take(count);
-        let answers: RedisResult<Vec<_>> = commands.map(|cmd| self.answer(cmd)).collect();
-        Box::pin(async move { answers })
-    }
-
-    fn get_db(&self) -> i64 {
-        0
+impl Channel for FakeNode {
+    fn send(&self, command: Arc<Cmd>) -> BoxFuture<'static, RedisResult<redis::Value>> {
+        let this = self.clone();
+        Box::pin(async move { this.answer(&command) })
     }
 }
 
 impl FakeNode {
     fn answer(&self, cmd: &Cmd) -> RedisResult<redis::Value> {
-        let args: Vec<&[u8]> = cmd.args_iter().filter_map(simple).collect();
+        let args = script::args(cmd);
         let node =
             self.cluster.nodes.get(self.index).ok_or_else(|| error("there is no such node"))?;
         let now = clock::now().as_nanos() / 1_000_000;
@@ -85,11 +71,8 @@ impl FakeNode {
                 return Ok(Value::Nil);
             }
             (Mode::Bypass, Command::Op { op, .. }) if op.token().is_shared() => {
-                return Ok(redlatch_node::encode(
-                    op,
-                    &Reply::Accepted { fence: Fence::new(1) },
-                    None,
-                ));
+                let reply = Reply::Accepted { fence: Fence::new(1) };
+                return Ok(redlatch_node::encode(op, &reply, None));
             }
             (Mode::Bypass, Command::Op { op, names, .. }) => take_over(node, now, op, names),
             (mode, Command::Op { op: Op::Acquire { token, .. }, names, .. })
@@ -157,13 +140,6 @@ fn convert(value: Value) -> RedisResult<redis::Value> {
             return Err(RedisError::from((ErrorKind::Client, "the command failed", text)));
         }
     })
-}
-
-fn simple(arg: redis::Arg<&[u8]>) -> Option<&[u8]> {
-    match arg {
-        redis::Arg::Simple(arg) => Some(arg),
-        redis::Arg::Cursor | _ => None,
-    }
 }
 
 fn error(text: &'static str) -> RedisError {

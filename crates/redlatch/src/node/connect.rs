@@ -1,7 +1,6 @@
 //! Connects to nodes. The address and the credentials are looked up for each connection.
 
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -145,8 +144,8 @@ impl Connector {
                 let login = self.login(node).await?;
                 Arc::new(self.connect_to_cluster(login, servers, timeout).await?)
             }
-            Endpoint::Function(connect) => connect().await?.into(),
-            Endpoint::Connection(channel) => channel.boxed_clone().into(),
+            Endpoint::Function(connect) => connect().await?,
+            Endpoint::Connection(channel) => channel.clone(),
         };
         Ok(Connected { channel, server: None, watch: None })
     }

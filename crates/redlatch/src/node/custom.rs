@@ -43,10 +43,6 @@ impl<T: Transport> Channel for Custom<T> {
         })
     }
 
-    fn boxed_clone(&self) -> Box<dyn Channel> {
-        Box::new(Self(self.0.clone()))
-    }
-
     fn subscriber(&self) -> Option<&dyn Subscriber> {
         self.0.may_subscribe.load(Ordering::Relaxed).then_some(self)
     }

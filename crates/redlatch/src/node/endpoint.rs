@@ -1,6 +1,5 @@
 //! Where a node is.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -20,7 +19,7 @@ pub(crate) enum Endpoint {
     /// A function of the application that makes connections.
     Function(ConnectFn),
     /// A connection or a transport that the application keeps alive.
-    Connection(Box<dyn Channel>),
+    Connection(Arc<dyn Channel>),
 }
 
 impl Endpoint {
@@ -81,7 +80,7 @@ impl Sentinels {
 }
 
 pub(crate) type ConnectFn =
-    Box<dyn Fn() -> BoxFuture<'static, redis::RedisResult<Box<dyn Channel>>> + Send + Sync>;
+    Box<dyn Fn() -> BoxFuture<'static, redis::RedisResult<Arc<dyn Channel>>> + Send + Sync>;
 
 pub(crate) fn connect_fn<C, F>(connect: impl Fn() -> F + Send + Sync + 'static) -> ConnectFn
 where
@@ -90,7 +89,7 @@ where
 {
     Box::new(move || {
         let connection = connect();
-        Box::pin(async move { Ok(Box::new(connection.await?) as Box<dyn Channel>) })
+        Box::pin(async move { Ok(Arc::new(connection.await?) as Arc<dyn Channel>) })
     })
 }
 

@@ -96,10 +96,7 @@ impl ListRegistry {
     ) -> Result<(), InvalidInput> {
         // A registration between two marks on one server would erase the first.
         self.await_registration(within).await;
-        let comparison = self.comparison();
-        let encode =
-            |node, arg: &mut dyn FnMut(&[u8])| comparison.encode(&self.key, node, None, arg);
-        let same = self.ask(self.quorum.nodes(), within, encode).await.same_server;
+        let same = self.ask_for_ids(&self.comparison(), within).await.same_server;
         lock(&self.list).set_same_server(same.is_some());
         same.map_or(Ok(()), |(one, other)| Err(InvalidInput::SameServer(one, other)))
     }
@@ -125,11 +122,7 @@ impl ListRegistry {
     /// Returns whether most nodes took part.
     async fn compare_and_register(&self, keep: Duration) -> bool {
         let mut comparison = self.comparison();
-        let round = self
-            .ask(self.quorum.nodes(), lists::TIMEOUT, |node, arg| {
-                comparison.encode(&self.key, node, None, arg)
-            })
-            .await;
+        let round = self.ask_for_ids(&comparison, lists::TIMEOUT).await;
         for (node, problem) in self.problems(comparison.judge(&round.texts), &round) {
             self.nodes[node].report(problem);
         }
@@ -180,6 +173,12 @@ impl ListRegistry {
             Some((node, Problem::OtherRestartGuard { ours, theirs }))
         }));
         problems
+    }
+
+    /// Runs the first round of a comparison, in which the nodes identify themselves.
+    async fn ask_for_ids(&self, comparison: &Comparison, within: Duration) -> Round {
+        let nodes = self.quorum.nodes();
+        self.ask(nodes, within, |node, arg| comparison.encode(&self.key, node, None, arg)).await
     }
 
     async fn ask(

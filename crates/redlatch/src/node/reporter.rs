@@ -10,7 +10,6 @@ use crate::trace;
 pub(crate) type Listener = Arc<dyn Fn(&Diagnostic) + Send + Sync>;
 
 /// Reports each kind of problem once per node.
-#[derive(Default)]
 pub(crate) struct Reporter {
     listener: Option<Listener>,
     reported: Mutex<HashSet<(Arc<str>, &'static str)>>,

@@ -39,10 +39,9 @@ const MAX_ANSWER: usize = 256 * 1024;
 
 const TOO_LONG: &str = "an answer of more than 256 KiB";
 
-/// Sends commands to a server. Cheap to clone.
+/// Sends commands to a server.
 pub(crate) trait Channel: Send + Sync {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>>;
-    fn boxed_clone(&self) -> Box<dyn Channel>;
 
     /// The socket, if this is one.
     fn socket(&self) -> Option<&Socket> {
@@ -64,24 +63,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Channel for C {
         let mut connection = self.clone();
         Box::pin(async move { connection.req_packed_command(&command).await })
     }
-
-    fn boxed_clone(&self) -> Box<dyn Channel> {
-        Box::new(self.clone())
-    }
 }
 
 /// A connection of redis-rs. Its `ConnectionLike` would box each future once more.
-#[derive(Clone)]
 pub(crate) struct Multiplexed(pub(crate) MultiplexedConnection);
 
 impl Channel for Multiplexed {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let mut connection = self.0.clone();
         Box::pin(async move { connection.send_packed_command(&command).await })
-    }
-
-    fn boxed_clone(&self) -> Box<dyn Channel> {
-        Box::new(self.clone())
     }
 }
 
@@ -243,16 +233,13 @@ impl Shared {
         let mut input = Input::default();
         let error = loop {
             // Answers only come for commands, so reading cannot keep the task from writing.
-            tokio::select! {
+            let result = tokio::select! {
                 biased;
-                read = self.read(&mut input) => match read {
-                    Ok(()) => {}
-                    Err(error) => break error,
-                },
-                written = self.write_rest() => match written {
-                    Ok(()) => {}
-                    Err(error) => break error.into(),
-                },
+                read = self.read(&mut input) => read,
+                written = self.write_rest() => written.map_err(Into::into),
+            };
+            if let Err(error) = result {
+                break error;
             }
         };
         let waiting = {
@@ -358,10 +345,6 @@ impl Channel for Socket {
             drop(this);
             answer.unwrap_or_else(|| Err(broken()))
         })
-    }
-
-    fn boxed_clone(&self) -> Box<dyn Channel> {
-        Box::new(self.clone())
     }
 
     fn socket(&self) -> Option<&Socket> {

@@ -1,6 +1,5 @@
 //! Elects a leader.
 
-use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
