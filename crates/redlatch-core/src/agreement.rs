@@ -30,7 +30,6 @@ impl Agreement {
         let mut longest = None;
         for (index, answer) in answers.iter().enumerate() {
             let (Some(key), Some(node)) = (answer, NodeId::new(index)) else { continue };
-            // Count the nodes that keep the same key for at least as long as this node does.
             let others = answers.iter().flatten();
             let others = others
                 .filter(|other| other.holder == key.holder && lifetime(other) >= lifetime(key));

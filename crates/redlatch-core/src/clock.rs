@@ -29,7 +29,7 @@ impl NodeClock {
     /// Notes that `node` showed `node_millis` when the client's wall clock showed `unix_micros`.
     /// Best is the time half-way between sending the command and receiving the answer.
     pub fn observe(&mut self, node: NodeId, unix_micros: u64, node_millis: u64) {
-        // In the middle of the millisecond, on average.
+        // The node rounds down to milliseconds, which loses 500 µs on average.
         let node_micros = node_millis.saturating_mul(1_000).saturating_add(500);
         if let Some(ahead) = self.ahead.get_mut(node.index()) {
             *ahead = node_micros.wrapping_sub(unix_micros).cast_signed();

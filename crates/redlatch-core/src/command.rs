@@ -61,7 +61,7 @@ impl CommandId {
         let (kind, round) = match self.kind {
             // A seal continues the acquire that it belongs to.
             Kind::Acquire | Kind::Seal => (Kind::Acquire, 0),
-            // A lease is extended many times.
+            // Each extension of a token is a separate vote.
             Kind::Extend => (Kind::Extend, self.round),
             Kind::Release => (Kind::Release, 0),
             Kind::Peek => (Kind::Peek, self.round),

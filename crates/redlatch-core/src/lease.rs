@@ -153,7 +153,7 @@ const fn hex_digits(number: u32) -> [u8; 8] {
     digits = (digits << 16 | digits) & 0x0000_FFFF_0000_FFFF;
     digits = (digits << 8 | digits) & 0x00FF_00FF_00FF_00FF;
     digits = (digits << 4 | digits) & (15 * ONES);
-    // From 10 on, adding 6 carries into the fifth bit.
+    // Adding 6 to a digit of 10 or more sets its fifth bit, which marks a letter.
     let letters = (digits + 6 * ONES) >> 4 & ONES;
     (digits + b'0' as u64 * ONES + letters * (b'a' - b'0' - 10) as u64).to_be_bytes()
 }

@@ -115,7 +115,7 @@ impl Comparison {
         for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
             *id = if name.is_empty() { random ^ index } else { fingerprint(name) };
         }
-        // Hashes of similar names have similar sums.
+        // Hash again before adding, or lists of similar names could have the same sum.
         let names =
             proposed.iter().fold(0, |all, id| fingerprint(&id.to_le_bytes()).wrapping_add(all));
         let (ids, ages) = ([None; MAX_NODES], [0; MAX_NODES]);
@@ -149,7 +149,7 @@ impl Comparison {
         for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
             digits(number, 10, arg);
         }
-        // The list keeps its place among the others.
+        // Only an earlier release's script reads this: `1` would move the list to the front.
         arg(b"0");
         [self.names].iter().chain(self.ids.iter().flatten()).for_each(|id| digits(*id, 16, arg));
     }

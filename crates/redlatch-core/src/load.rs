@@ -61,7 +61,7 @@ impl WindowSize {
         let Some(took) = took.map(micros) else {
             return Self { slots: fewest.max(self.slots - 1), ..self };
         };
-        // It rises slowly, because the first attempts of a burst are slow for other reasons, too.
+        // Raise the base slowly: the first attempts of a burst are slow even without overload.
         let rise = if self.slots <= usual { took.saturating_sub(self.base_micros) / 32 } else { 0 };
         let base_micros = took.min(self.base_micros + rise);
         let allowance = (micros(timeout) / 8).min(micros(timeout).saturating_sub(base_micros) / 2);
@@ -77,7 +77,7 @@ impl WindowSize {
     const fn bounds(link: Link) -> [u32; 3] {
         match link {
             Link::Sockets => [8, 32, 256],
-            // The attempts fit into one request.
+            // The commands of 64 attempts fit into one request.
             Link::Pipelines => [16, 64, 64],
             // An invocation on Cloudflare has six connections.
             Link::Requests => [2, 4, 64],

@@ -89,7 +89,7 @@ pub struct Lock {
     event: Option<Event>,
 }
 
-// A lock stays small so that thousands fit into a cache and a model checker can hash it quickly.
+// A small lock lets thousands fit into a cache, and the model checker hash it quickly.
 const _: () = assert!(size_of::<Lock>() <= 568);
 
 /// A wait in the queues, after the attempt of `token`.
@@ -234,7 +234,7 @@ impl Lock {
         self.tries = 0;
         self.free_tries = 0;
         self.notifications.take();
-        // An event of an earlier acquire is no answer to this one.
+        // Drop an unread event, which the caller would take for this acquire's result.
         self.event = None;
         self.begin_attempt();
         Ok(())
@@ -295,8 +295,7 @@ impl Lock {
                 self.emit(Event::Failed { cause: Cause::Cancelled, tally });
             }
             Phase::Held(hold) => {
-                // The application has given the lease up, and is not interested in its latest
-                // extension.
+                // Drop an unread event of an extension: the application has given the lease up.
                 self.event = None;
                 // Not only the nodes that accepted: one that gave no answer may have the key too.
                 self.undo(hold.token(), hold.asked(), hold.expires_at(), Then::Report);
@@ -370,14 +369,14 @@ impl Lock {
 
     /// Takes the reply to the command with this `id`.
     pub fn handle_reply(&mut self, now: Instant, id: CommandId, reply: Reply) {
-        // The deadline would report as unconfirmed a release that this very answer confirms (R12).
+        // R12: count the reply before the deadline, which would report `Unconfirmed` despite it.
         if let Phase::Releasing(cleanup) = &mut self.phase
             && cleanup.has_sent(&id)
         {
             cleanup.on_reply(&id, &reply);
         }
-        // For all else, deadlines come first. A yes that arrives after `valid_until`, but before
-        // the timer, would revive a lease whose end the application may have seen (R11).
+        // R11: handle deadlines before other replies. An acceptance after `valid_until` would
+        // otherwise revive a lease whose end the application may have seen.
         if self.catch_up(now) && !self.retries_only_on_timeout {
             self.retry();
         }
@@ -385,14 +384,14 @@ impl Lock {
             return;
         }
         let accepted = matches!(reply, Reply::Accepted { .. });
-        // R6: the release that left the queue may have overtaken this one, which joined it. The
-        // node would then reserve the key for a waiter that is gone.
+        // R6: this release joined the queue, perhaps after the one that left it. The node would
+        // then reserve the key for a waiter that is gone.
         if accepted && id.joins && self.has_ended(id.token) {
             return self.leave_again(id.node, id.token);
         }
         match &mut self.phase {
-            // R3, R7: a yes to an earlier attempt is no vote. That attempt's release may have
-            // deleted the key since, and another client may have the node now.
+            // R3, R7: only the current attempt's replies count. An earlier attempt's release may
+            // have deleted its key, and another client may have the node now.
             Phase::Acquiring(attempt) if attempt.token() == id.token => {
                 let largest = &mut self.request.largest_fence;
                 *largest = fence_of(&reply).max(*largest);
@@ -409,8 +408,8 @@ impl Lock {
                     self.lose(Loss::Rejected);
                 }
             }
-            // Only the answer to a release shows that a node is free of the token. A late yes to
-            // any other command means that it may have the key, and goes to the last arm.
+            // Only the answer to a release shows that the key is gone. The last arm handles a late
+            // acceptance of any other command.
             Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup) if cleanup.has_sent(&id) => {
                 cleanup.on_reply(&id, &reply);
                 self.note_queued(&id, &reply);
@@ -441,8 +440,8 @@ impl Lock {
         let (position, listening) = (self.request.position, self.listening);
         if let Some((node, token)) = self.late.take() {
             self.rounds = self.rounds.wrapping_add(1);
-            // The position belongs to the current acquire. With the token of an earlier one, the
-            // node would queue a nonce that no client waits with, and reserve the key for it.
+            // Only a token of the current acquire gets its position. Otherwise the node would queue
+            // an old nonce, and reserve the key for a waiter that is gone.
             let is_ours = token.nonce() == self.request.nonce.0;
             let waits = match self.phase {
                 Phase::Acquiring(_) => true,
@@ -666,8 +665,8 @@ impl Lock {
             self.now,
             self.rounds,
             if self.config.is_shared() { token.shared() } else { token },
-            // A node whose number is not below the proposal answers with a higher one. The nodes
-            // would then differ, and the grant would need a round of seals (R15).
+            // R15: a node whose fence has reached the proposal answers with a higher one. The
+            // fences would then differ, and the grant would need a round of seals.
             proposal.map(|proposal| proposal.advanced(elapsed, largest_fence)),
             give_up_at,
         ));
@@ -792,7 +791,7 @@ impl Lock {
     }
 
     fn retry_at(&self, token: &Token, useful: Option<Duration>, then: Then) -> Option<Instant> {
-        // The next number would be 1 again, and a token must never be repeated (R3).
+        // R3: the attempt counter would wrap to 1 and repeat a token.
         if self.attempts == Token::MAX_ATTEMPTS {
             return None;
         }
@@ -878,8 +877,8 @@ impl Lock {
         if let Phase::Releasing(cleanup) = &mut self.phase
             && cleanup.token().nonce() == token.nonce()
         {
-            // Any release of the call will do. A copy of the latest one is best, because a driver
-            // whose connection keeps the order can leave it out.
+            // Repeat the latest release of this acquire, not the late token's: a driver with an
+            // ordered connection can skip a duplicate.
             cleanup.repeat(self.now, &mut self.rounds, node);
         } else {
             self.release_late(node, token);
@@ -888,7 +887,7 @@ impl Lock {
 
     /// R6: one more release for a node that accepted a command of a dead token.
     fn release_late(&mut self, node: NodeId, token: Token) {
-        // Counted from now, not from the sending: the node may have set the key just now.
+        // Count the expiry from now, because the node may have only just set the key.
         let expires_at = self.expiry();
         match &mut self.phase {
             Phase::Waiting { cleanup, .. } | Phase::Releasing(cleanup)

@@ -102,7 +102,6 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("ACCEPTED", Number(ACCEPTED as u64)),
         ("QUARANTINED", Number(QUARANTINED as u64)),
         ("ALONE", Number(ALONE as u64)),
-        // The answer of `PTTL` without a key.
         ("NO_KEY", Negative(-2)),
         ("TOKEN_DIGITS", Number(TOKEN_DIGITS as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
@@ -126,10 +125,10 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("LISTENS", Text(&[LISTENS])),
         ("POLLS", Text(&[POLLS])),
         ("LEAVES", Text(&[LEAVES])),
-        // The members of a queue, in order. Released scripts serve only the first kind.
-        // The nonce of each listener, at the ms since which it waits; a reader's has this added.
+        // The kinds of members of a queue, by score. Released scripts know only the first: a
+        // listener's nonce, whose score is the ms when it began to wait, plus this for a reader.
         ("READER_SCORE", Code("0.5")),
-        // A writer waits for readers, until the ms by which the score exceeds this one.
+        // Says that a writer waits for readers. Its score is `WANTED_SCORE` plus its end in ms.
         ("WANTED", Text(b"?")),
         ("WANTED_SCORE", Text(b"1e15")),
         // Each poller's nonce with this prefix. Its score is a listener's plus `POLLER_SCORE`.

@@ -153,7 +153,7 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // This does not prove that two nodes are one server, because proxies repeat commands.
+        // Our token was there already. Two nodes may be one server, or a proxy repeated a command.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Doubted;
         }

@@ -217,7 +217,7 @@ impl Retry {
     /// A random share of a ceiling that doubles with every try.
     fn own_delay(&self, tries: u32, jitter: u64) -> u64 {
         let first = self.min_delay_nanos.max(CEILING_MIN_NANOS);
-        // As often as it can be doubled without overflow.
+        // `leading_zeros` limits the shift, so that it cannot overflow.
         let ceiling = first << tries.min(first.leading_zeros());
         let ceiling = ceiling.min(self.max_delay_nanos).max(self.min_delay_nanos);
         self.min_delay_nanos + share(ceiling - self.min_delay_nanos, jitter)
@@ -241,8 +241,7 @@ const fn share(whole: u64, jitter: u64) -> u64 {
 /// Sixty-four well-mixed bits of a token. The nonce is random and the attempt counts, so this is as
 /// good as a generator that is seeded with the nonce, and needs no state.
 fn jitter(token: &Token) -> u64 {
-    // Read byte by byte: a 32-bit machine that cannot swap bytes does it in thirty operations
-    // otherwise.
+    // Not `from_be_bytes`, which takes 30 operations on a 32-bit machine without a byte swap.
     let halves = token.nonce().as_chunks::<8>().0.iter().fold(0, |mixed, half| {
         split_mix(mixed ^ half.iter().fold(0, |half, byte| half << 8 | u64::from(*byte)))
     });

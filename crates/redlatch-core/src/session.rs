@@ -172,8 +172,8 @@ impl<E> Session<E> {
         proposal: Option<Proposal>,
     ) -> Result<(), WrongPhase> {
         self.lock.acquire(now, nonce, proposal)?;
-        // A position that the last acquire chose says since when that one waited. Keeping it would
-        // put this acquire ahead of clients that have waited longer.
+        // Clear the position that the previous acquire chose. Its old time would put this acquire
+        // ahead of clients that have waited longer.
         if self.waiter.take().is_some_and(|waiter| waiter.has_set_position) {
             self.lock.set_queue_position(None);
         }
@@ -250,8 +250,8 @@ impl<E> Session<E> {
         }
         let lease = self.lock.lease();
         let released = self.lock.release(now);
-        // The release fails if the lease has ended since the last input. The application then gets
-        // `Lost`, and waits for no `Released`.
+        // `release` fails if the lease has ended since the last input. The application then gets
+        // `Lost` instead of `Released`.
         if let (Ok(()), Some(lease)) = (&released, lease) {
             self.stage = Stage::Releasing(lease.token);
             self.deletions = Deletions::before(lease.valid_until);
@@ -306,9 +306,9 @@ impl<E> Session<E> {
     ) {
         if let (Kind::Acquire | Kind::Seal, Reply::Rejected { remaining, .. }) = (id.kind, reply) {
             let content = match (remaining, hints.holder, hints.node_millis) {
-                // Only a script tells its time, and then also when a key expires.
+                // Only scripts report the node's time. If one reports no ttl, the key has none.
                 (None, _, Some(_)) => Content::Record,
-                // Without time left, the node has only a part of this attempt's own keys.
+                // Holder 0 is a foreign value, unless no time is left: then the keys are ours.
                 (Some(left), Some(0), _) if !left.is_zero() => Content::Foreign,
                 (_, _, _) => Content::Lock,
             };
@@ -329,14 +329,13 @@ impl<E> Session<E> {
             self.grant_delay.suspect = Some(suspect);
         }
         self.grant_delay.awaited = list.suspect_nodes(now);
-        // Before the reply, too: it may fail the attempt, and the lock joins the queues only if it
-        // has a position by then.
+        // Also before the reply, which may fail the attempt: the lock needs a position to queue.
         if let (Some(waiter), Reply::Rejected { .. }) = (&mut self.waiter, reply) {
             waiter.on_rejected(now, &mut self.lock, &id, &list.clock);
         }
         self.handle_reply(now, id, reply);
         if let Some(suspect) = self.grant_delay.suspect {
-            // Until all nodes have answered, the list may turn out to be harmless.
+            // Warn only once the other list has cost a grant, or all nodes have answered.
             let accepted = self.responses().filter(|it| matches!(it, Response::Accepted)).count();
             let is_pending = self.responses().any(|it| matches!(it, Response::Pending));
             if accepted >= self.config().quorum().majority() || !is_pending {
@@ -350,7 +349,7 @@ impl<E> Session<E> {
     /// without a majority of others, the session gives up.
     pub fn handle_failure(&mut self, now: Instant, id: CommandId, error: E, is_denied: bool) {
         match (is_denied, id.kind) {
-            // A node that denies a release may still accept an acquire, so it still counts.
+            // A node that denies a release may still accept acquires.
             (true, Kind::Release | Kind::Peek) => {}
             (true, Kind::Acquire | Kind::Seal | Kind::Extend) => self.denied.insert(id.node),
             (false, _) => self.denied.remove(id.node),
@@ -436,7 +435,7 @@ impl<E> Session<E> {
             return None;
         }
         let Some(mut event) = self.lock.poll_event() else {
-            // No event is left that the responses to the previous question have to explain.
+            // All events are reported, so `responses` can move on to the next round of commands.
             self.responses.begin(self.now);
             return self.end_release();
         };
@@ -455,8 +454,8 @@ impl<E> Session<E> {
                 } else if let (Cause::DeadlineExceeded, Cause::Contended { .. }) =
                     (*cause, self.last_cause)
                 {
-                    // It is chance whether a wait ends during an attempt or between two, so both
-                    // cases report that another client has the lock.
+                    // A wait may end during an attempt or between two. Report the contention in
+                    // both cases.
                     *cause = self.last_cause;
                 }
                 self.stage = Stage::Over;
@@ -464,7 +463,7 @@ impl<E> Session<E> {
             Event::Extended(_) => self.is_at_risk = false,
             Event::AtRisk { .. } => self.is_at_risk = true,
             Event::Lost { loss, .. } => self.stage = Stage::Lost(*loss),
-            // `lose` releases the lock too, but the application has got `Lost` and expects no more.
+            // `lose` also releases the lock, but `Lost` is the application's last event.
             Event::Released(_) if !matches!(self.stage, Stage::Releasing(_)) => return None,
             Event::Released(Released::Confirmed) => {
                 self.stage = Stage::Confirmed;
@@ -497,7 +496,7 @@ impl<E> Session<E> {
         answers.chain(lock).chain(grant).chain(waiter.map(|at| at.max(self.now))).min()
     }
 
-    // Questions, which change nothing.
+    // Getters.
 
     /// As [`Lock::lease`].
     #[must_use]
@@ -630,16 +629,15 @@ impl<E> Session<E> {
     fn answer(&mut self, now: Instant, id: CommandId, reply: Reply, response: Response<E>) {
         self.unanswered = self.unanswered.saturating_sub(1);
         if self.stage == Stage::HandedOver {
-            // Another session owns the lease, so this one must neither lose nor release it.
+            // Ignore the reply: another session owns the lease now.
         } else if id.kind == Kind::Peek {
-            // R18: the answer to a peek is only a hint. The lock would take its yes for a late
-            // vote, and send a release (R6).
+            // R18: hide the answer from the lock, which would take it for a late vote (R6).
             self.lock.handle_timeout(now);
         } else {
             self.lock.handle_reply(now, id, reply);
-            // Before `note`, which would drop the first response to a new question.
+            // Switch to the new round first, or `note` would drop its first response.
             self.responses.begin(self.now);
-            // A transport gives up when the wait cuts an attempt short, which says nothing new.
+            // A timeout at the end of the wait must not replace the node's earlier error.
             let is_cut_short = id.kind == Kind::Acquire && now >= self.lock.give_up_at();
             self.responses.note(&id, response, is_cut_short);
             if id.kind == Kind::Release && self.responses.question == Some(id.question()) {
@@ -687,11 +685,10 @@ impl<E> Session<E> {
         if let Some(waiter) = &mut self.waiter {
             waiter.advance(self.now, &mut self.lock, &mut self.budget);
         }
-        // For drivers that poll events before commands. Otherwise an attempt that got no answer
-        // would be explained by the responses to the one before.
+        // A driver may poll events before commands. Without this, it would explain an attempt that
+        // got no answer with the previous attempt's responses.
         self.responses.begin(self.now);
-        // Once the budget is used up, releases are not repeated, so there is no use in waiting for
-        // the lock to become idle.
+        // With the budget used up, the lock cannot repeat its releases and may never become idle.
         let is_clean = self.lock.is_idle() || self.is_quiet() && self.budget.is_used_up();
         if !is_clean {
             self.linger_until = None;

@@ -37,9 +37,9 @@ pub struct Key {
 impl Key {
     /// Whether an acquire of `token` is rejected while this key has not expired.
     pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
-        // A reservation ends in time even if the clock was set back since.
+        // Ignore a reservation that lasts too long: the clock was set back since.
         let is_stale = is_reservation(&self.token) && self.expires_at > now + RESERVATION_MS;
-        // A key that is reserved for this waiter is free to it (R18).
+        // R18: a waiter may take a key that is reserved for it.
         self.token != *token && self.token != reservation(&token.nonce()) && !is_stale
     }
 }
@@ -202,7 +202,7 @@ fn acquire<const W: usize>(
     }
     let fence = if proposal > 0 {
         let latest = cells.iter().map(|cell| cell.fence).max().unwrap_or(0);
-        // The number rises with each new owner (R15).
+        // R15: each new owner gets a higher fence.
         let fence = if is_mine && latest > 0 {
             latest
         } else {

@@ -182,7 +182,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         if ttl_max_ms > 0
             && let [others @ .., marker, _quarantine] = own_keys
         {
-            // Without a fence, the lock key is there twice.
+            // Without a fence, the command repeats the lock key in the fence key's place.
             own_keys = if others == names { &[] } else { others };
             guard = Some(GuardArgs { marker, ttl_max_ms });
         }

@@ -163,7 +163,7 @@ impl Node {
             _ => return None,
         };
         let token = Token::from_hex(token).ok()?;
-        // The model has only tokens, so a pattern with other signs than digits matches them all.
+        // The model stores only tokens, so a pattern that is not plain hex matches any key.
         let digits = pattern.filter(|it| it.iter().all(u8::is_ascii_hexdigit)).unwrap_or_default();
         let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
         if let Some(key) = key {
@@ -248,7 +248,7 @@ impl Node {
                     let left = self.key(now, name).map_or(-1, |key| signed(key.expires_at - now));
                     return Value::ints([1, encode_standing(standing), left]);
                 }
-                // The node tells its time to clients that may need to correct their own.
+                // Add the node's time if the client's clock may be wrong.
                 let is_told = corrected != *op || matches!(reply, Reply::Rejected { .. });
                 encode(op, &reply, Some(now).filter(|_| is_told))
             }
@@ -313,7 +313,7 @@ impl Node {
         });
         for (name, cell) in names.iter().zip(&cells) {
             self.set_key(name, cell.key);
-            // A writer's seal stores the number as a writer's, even if it does not raise it.
+            // A writer's seal makes the fence a writer's, so the next reader has to raise it.
             if let (Op::Seal { token, .. }, Reply::Accepted { .. }) = (op, reply)
                 && let Some(readers) = self.readers.get_mut(*name).filter(|_| !token.is_shared())
             {
@@ -325,7 +325,7 @@ impl Node {
         }
         if matches!(reply, Reply::Accepted { .. }) && !matches!(op, Op::Release { .. }) {
             for (fence, cell) in fences.iter().zip(&cells).filter(|(_, cell)| cell.fence > 0) {
-                // Readers share their fence for as long as one of them is there.
+                // The readers' shared fence must outlive the last reader.
                 let readers = cell.key.filter(|key| key.token == Token::READERS);
                 let expires_at =
                     readers.map_or(0, |key| key.expires_at.saturating_add(retention_ms));
@@ -396,7 +396,7 @@ pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
         (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, Reply::Rejected { .. }) => {
             Value::ints([0])
         }
-        // A node that runs a command always knows what came of it.
+        // Only clients produce `Unknown`.
         (_, Reply::Unknown) => Value::Error("ERR no reply".to_owned()),
     }
 }

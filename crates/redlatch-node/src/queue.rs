@@ -275,7 +275,7 @@ impl<const W: usize> WaitQueue<W> {
             if waiter.polls && waiter.nonce == poller.nonce {
                 has_place = Some(counts(&waiter));
             } else if !waiter.polls || has_place.is_none() {
-                // Listeners count up to the time that the poller names, even if it joined earlier.
+                // Listeners count by the time in the peek, even if the poller joined earlier.
                 ahead += u32::from(counts(&waiter));
             }
         }

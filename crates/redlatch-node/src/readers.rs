@@ -83,8 +83,7 @@ impl<const R: usize> Readers<R> {
                     true => self.release_reader(cell, now, token, position),
                     false => self.release_writer(cell, now, token, position),
                 };
-                // A writer outside the queue would never find the key free if it went from reader
-                // to reader.
+                // Leave the key free for a writer outside the queue, or readers would starve it.
                 if self.wanted(now).is_none() || cell.queue.first_writer().is_some() {
                     cell.hand_over(now, notify);
                 }
@@ -140,7 +139,7 @@ impl<const R: usize> Readers<R> {
             return Reply::Rejected { remaining: Some(Duration::from_millis(left)), fence };
         }
         if let Some(proposal) = proposal {
-            // The first reader after a writer raises the number, and the others share it.
+            // The first reader after a writer raises the fence, and the others share it.
             cell.fence = match cell.fence {
                 0 => proposal.fence().get(),
                 fence => fence + u64::from(fence != self.fence),
@@ -235,7 +234,7 @@ impl<const R: usize> Readers<R> {
             }
             Some(Waiting::Peeks | Waiting::Leaves) => None,
         });
-        // A driver of an earlier release that polls shows only by a second attempt that it waits.
+        // An earlier release's poller sends no position. A second attempt shows that it waits.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
             // Only the last writer to leave lets readers in.

@@ -39,7 +39,6 @@ pub fn item<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Item<'a>>> {
         b'%' => item.children = 2 * length()?,
         // Attributes stand before the value that they belong to.
         b'|' => item.children = 2 * length()? + 1,
-        // Simple values, and inline commands.
         _ => {}
     }
     *bytes = rest;

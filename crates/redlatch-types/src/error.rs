@@ -417,7 +417,7 @@ impl fmt::Display for Error {
     }
 }
 
-// `Display` prints what is inside, so there is no `source`: it would be printed twice.
+// No `source`: `Display` includes the inner error, so it would be printed twice.
 impl std::error::Error for Error {}
 
 impl fmt::Display for InvalidInput {

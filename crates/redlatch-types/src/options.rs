@@ -24,7 +24,6 @@ pub struct Options {
     /// As given, so possibly out of range.
     #[doc(hidden)]
     pub ttl: Duration,
-    // `None` stands for the default.
     wait: Option<Duration>,
     first_attempt: FirstAttempt,
     max_attempts: Option<NonZeroU32>,
@@ -355,7 +354,7 @@ impl Options {
     /// Subtracts from the wait the time that an acquire has already `waited` inside the client.
     #[doc(hidden)]
     pub fn after(self, waited: Duration) -> Self {
-        // Zero would mean one attempt without a deadline.
+        // Keep at least 1 ns: zero means one attempt without a deadline.
         let least = self.max_wait().min(Duration::from_nanos(1));
         Self { wait: Some(self.max_wait().saturating_sub(waited).max(least)), ..self }
     }

@@ -20,7 +20,7 @@ const HIDDEN: &str = "***";
 #[must_use]
 pub fn redact(text: &str) -> String {
     let safe = without_tokens(&without_passwords(text));
-    // Terminals obey control characters.
+    // Control characters could manipulate the terminal.
     safe.chars().take(MAX_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

@@ -147,7 +147,7 @@ impl Votes {
         if left >= needed {
             return format!("too few nodes agreed in time ({self}){}", self.advice());
         }
-        // An attempt ends when a majority is out of reach, which may be before the others answer.
+        // An attempt may fail before all nodes have answered, so more of them may be down.
         let is_cut_short =
             self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
         let at_most = if is_cut_short { "at most" } else { "only" };

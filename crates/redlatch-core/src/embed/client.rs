@@ -187,7 +187,7 @@ impl Client {
                 self.loss = Some(loss);
             }
             if let Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) = event {
-                // An earlier instant counts as the latest one seen (R17).
+                // R17: the endpoint replaces `ZERO` with the latest time that it has seen.
                 self.endpoint.release(Instant::ZERO, lock);
                 self.is_busy = false;
             }

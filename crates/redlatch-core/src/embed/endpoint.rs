@@ -141,7 +141,7 @@ impl Endpoint {
     /// Returns how long the lock is still held. Once a held lock has returned zero, it stays lost,
     /// even if the answer to an extension was on its way (R11).
     pub fn remaining(&mut self, now: Instant, lock: LockId) -> Duration {
-        // The releases of a lost lock would be dated now, and be overdue when they are sent.
+        // Skip a lost lock: its releases would get their deadlines now, long before they leave.
         if !self.owned(lock).is_some_and(Entry::awaits_release) {
             self.input(now, lock, Session::handle_timeout);
         }
@@ -364,7 +364,7 @@ impl Endpoint {
         let key = [if resource.is_empty() { "" } else { &self.key_prefix }, resource].concat();
         self.check(&key, session.config())?;
         if self.last_id == 0 {
-            // If all endpoints counted from 1, a late answer for one could grant another's lock.
+            // Start at a random id, or a late answer for another endpoint could grant a lock here.
             self.last_id = fingerprint(&random) >> 2;
         }
         let (lock, outcome) = (self.next_id().into(), session.lease().map(Ok));
@@ -420,7 +420,7 @@ impl Endpoint {
         let attempts = self.attempts.len();
         self.drain(lock);
         if self.attempts.len() < attempts && !self.backlog.is_empty() {
-            // In an outage, the backlog would wait for one timeout after the other.
+            // In an outage, start all waiting acquires, or their timeouts would add up.
             let is_outage = self.requests.is_outage(self.now);
             self.begin_attempts(if is_outage { usize::MAX } else { MAX_ATTEMPTS });
         }
@@ -431,7 +431,7 @@ impl Endpoint {
             && let Some((lock, random)) = self.backlog.pop_first()
         {
             let micros = self.clock.correct(self.unix_micros(self.now));
-            // The nodes replace a proposal that is not near their time.
+            // If the clock is out of range, any proposal will do: the nodes correct it.
             let proposal = Proposal::from_unix_micros(micros);
             let proposal = proposal.or(Proposal::from_unix_micros(1_000_000)).ok();
             let Some(entry) = self.locks.get_mut(&lock) else { continue };

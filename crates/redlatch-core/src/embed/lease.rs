@@ -37,7 +37,7 @@ impl LeaseText {
         words.next().filter(|word| *word == MARK)?;
         let field = |word: &str| {
             let (name, value) = word.split_once('=')?;
-            // Each `%` begins an escape, or the line is damaged.
+            // Reject a `%` that begins no valid escape: each escape decodes 3 bytes to 1.
             let bytes = decode(value);
             let is_whole = bytes.len() + 2 * value.matches('%').count() == value.len();
             Some((name.into(), String::from_utf8(bytes).ok().filter(|_| is_whole)?))
@@ -82,7 +82,7 @@ impl LeaseText {
         };
         let config = config.with_short_ttl(Ttl::from_millis(self.ttl_ms).map_err(Error::invalid)?);
         let left = Duration::from_millis(self.valid_until_ms).saturating_sub(wall);
-        // Two wall clocks were read, so this takes the allowance for drift off once more.
+        // The two owners' wall clocks may differ, so subtract the drift margin again.
         let left = left.min(config.validity()).saturating_sub(config.drift().margin(config.ttl()));
         let (fence, valid_until) = (self.fence.and_then(Fence::new), now.saturating_add(left));
         if valid_until == now {
@@ -102,7 +102,7 @@ impl LeaseText {
                 "ttl_ms" => ttl = value.parse().ok(),
                 "valid_until_ms" => until = value.parse().ok(),
                 "resource" | "resources" => resources.push(value),
-                // The same time once more, for people.
+                // Repeats `valid_until_ms` in a readable form.
                 "valid_until" => {}
                 _ => return None,
             }
@@ -121,7 +121,6 @@ impl fmt::Display for LeaseText {
         write!(f, " ttl_ms={} valid_until_ms={}", self.ttl_ms, self.valid_until_ms)?;
         self.resources.iter().try_for_each(|name| {
             f.write_str(" resource=")?;
-            // Escapes everything that a shell might split or change.
             name.bytes().try_for_each(|byte| match byte.is_ascii_graphic() && byte != b'%' {
                 true => f.write_char(byte.into()),
                 false => write!(f, "%{byte:02X}"),

@@ -50,7 +50,7 @@ impl Node {
         let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let is_redis = matches!(scheme, "redis" | "rediss" | "valkey" | "valkeys");
-        // Any other path is that of a socket or a proxy.
+        // In other URLs, the path names a socket or a proxy, not a database.
         let has_database =
             |(host, _): &(&str, _)| is_redis || scheme.is_empty() && host.contains(':');
         let (address, mut database) =

@@ -86,7 +86,7 @@ impl Requests {
 
     pub(super) fn add(&mut self, now: Instant, id: RequestId, request: Pending) {
         let pending = &mut self.nodes[request.command.id.node().index()].pending;
-        // A transport may lose a request without an error.
+        // Forget old requests: a transport may lose one without reporting an error.
         while let Some(oldest) = pending.first_entry()
             && oldest.get().due().saturating_add(MAX_LATE) < now
         {

@@ -95,7 +95,7 @@ impl Streams {
             0 => self.actions.push_back(Action::Send(connection.id, bytes)),
             _ => connection.held_back.extend(bytes),
         }
-        // The oldest ones stay: they owe the most answers, and may only be slow to connect.
+        // Close the second newest connection. Older ones owe more answers, and may just be slow.
         let mut newest = self.of_node(request.node).skip(MAX_CONNECTIONS - 1);
         newest.next().zip(newest.next()).map(|((_, surplus), _)| surplus.id)
     }
@@ -162,7 +162,7 @@ impl Streams {
         let usable = || self.of_node(request.node).filter(|(_, it)| now < it.useful_until());
         let works = |it: &Connection| it.has_answered && it.silence(now) < request.timeout;
         let (place, best) = usable().max_by_key(|(_, it)| (works(it), it.since))?;
-        // The patience doubles with each connection, so that a slow node is not flooded with them.
+        // Wait twice as long before each further connection, so as not to flood a slow node.
         let patience = request.timeout.saturating_mul(1 << (usable().count() - 1));
         (best.silence(now) <= patience).then_some(place)
     }

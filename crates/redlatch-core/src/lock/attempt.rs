@@ -153,7 +153,7 @@ impl Attempt {
             return;
         }
         let (vote, remaining_ms) = match reply {
-            // A yes without the number that was asked for cannot count towards a fenced grant.
+            // A fenced attempt cannot count an acceptance without a fence.
             Reply::Accepted { fence: None } if self.proposal.is_some() => (Vote::Unknown, 0),
             Reply::Accepted { fence } => {
                 self.sealing.note(node, *fence);
@@ -218,7 +218,7 @@ impl Attempt {
         if self.token.is_shared() {
             self.seal_where_needed(config, now);
         }
-        // R2: at the limit exactly, too little is left.
+        // R2: exactly at the limit, too little validity is left.
         let in_time = now < self.limit(config);
         match self.verdict(config.quorum()) {
             Verdict::Won if in_time && self.grant == Grant::AtOnce => {
@@ -256,7 +256,7 @@ impl Attempt {
         let (accepted, open) = if silent.is_empty() {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
-            // A silent node may report a number that all others can then be sealed to.
+            // A node that has not answered may report a fence that the others can be sealed to.
             (holding, silent)
         };
         let possible = accepted.union(open);
@@ -382,7 +382,7 @@ impl Sealing {
                     self.unsent.remove(node);
                     self.asked.remove(node);
                 } else if current {
-                    // It should have been raised; asking it again would not help.
+                    // The seal has not raised the node's fence, so repeating it would not help.
                     self.unknown.insert(node);
                 }
             }

@@ -129,19 +129,18 @@ impl Cleanup {
     }
 
     pub(crate) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        // R7: a release that overtook its acquire found nothing to delete, and the acquire then
-        // left a key.
+        // R7: ignore older releases, which may have run before the command that set the key.
         if id.round < self.counts_since[id.node.index()] {
             return;
         }
         match reply {
-            // Deleted, or not there: free of this token either way.
+            // A rejection means that the key was already gone.
             Reply::Accepted { .. } | Reply::Rejected { .. } => {
                 self.owed.remove(id.node);
                 self.unsent.remove(id.node);
                 self.unknown.remove(id.node);
             }
-            // R5: never counted as released.
+            // R5: a node without an answer never counts as released.
             Reply::Unknown | Reply::Quarantined { .. } if self.owed.contains(id.node) => {
                 self.unknown.insert(id.node);
             }

@@ -189,7 +189,7 @@ impl Hold {
         let is_longer = ttl > self.wanted_ttl(config);
         if is_longer {
             self.long = Some(LongExtension { ttl, round: number, is_pending: true });
-            // A running round has asked for less, so its success must not count for this one.
+            // Abandon a running round: it asks for a shorter ttl, and must not count for this one.
             self.extension = Extension::Resting;
         }
         is_longer
@@ -213,8 +213,8 @@ impl Hold {
         reply: &Reply,
     ) {
         match (id.kind, reply) {
-            // R1: any yes to an acquire or an extension of this lease is a promise counted from its
-            // own sending, however late it comes, and whichever round it answers.
+            // R1: each acceptance is a promise that counts from when its command was sent, even if
+            // it is late or belongs to an earlier round.
             (Kind::Acquire | Kind::Extend, Reply::Accepted { .. }) => {
                 // A command sent before the node's rejection does not prove that it has the key
                 // now.
@@ -227,7 +227,7 @@ impl Hold {
                     self.promises.extend(id.node, id.sent.plus_nanos(validity_nanos));
                 }
             }
-            // R10: the token is gone there.
+            // R10: the node has lost the key, so its promise ends.
             (Kind::Extend | Kind::Seal, Reply::Rejected { .. }) => {
                 self.rejected.insert(id.node);
                 self.promises.end(id.node, now);
@@ -235,7 +235,7 @@ impl Hold {
             (Kind::Acquire | Kind::Extend | Kind::Seal | Kind::Release | Kind::Peek, _) => {}
         }
         let Extension::Running(round) = &mut self.extension else { return };
-        // R7: as a vote it counts for its own round only.
+        // R7: as a vote, a reply counts only for its own round.
         if id.kind == Kind::Extend && id.round == round.number {
             let vote = match reply {
                 Reply::Accepted { .. } => Vote::Accepted,

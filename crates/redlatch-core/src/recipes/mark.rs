@@ -75,7 +75,7 @@ impl Marking {
             (false, true) => nanos(MAX_OVER_HTTP),
             (false, false) => u64::MAX,
         };
-        // The last round needs time to arrive.
+        // Stop after 7/8 of the time, so that the last round arrives before the key expires.
         let last = (nanos(self.validity).min(nanos(self.keep)) / 8 * 7).min(patience);
         let after = match (self.rounds, last.saturating_sub(nanos(elapsed))) {
             (0, _) => 0,
@@ -123,7 +123,7 @@ impl Marking {
         if self.stored.len() >= majority {
             return Some(MarkEnd::Stored);
         }
-        // A key that a later round misses may have gone after the end of the job.
+        // Only the first round proves a loss. Later, the key may have expired after the job ended.
         let failure = if self.rounds > 1 { MarkEnd::Unconfirmed } else { MarkEnd::Lost };
         (self.quorum.nodes().minus(self.rejected).len() < majority).then_some(failure)
     }

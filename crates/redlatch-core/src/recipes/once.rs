@@ -59,7 +59,7 @@ pub fn lock_ttl(
             "`keep` (`--once`) is longer than the restart guard (`restartGuard`); shorten it, or \
              set `recoverAfter` (`recover_after`, `--recover-after`)",
         ),
-        // With less, a key that is about to be renewed would look like a claim.
+        // With a shorter ttl, a winner's key would look like a claim just before its renewal.
         Some(time) if nanos(time) < 2 * nanos(MAX_CLAIM) || !is_guarded => Err(
             "`recoverAfter` (`recover_after`, `--recover-after`) must be at least 10 s, and at \
              most the restart guard",
@@ -258,7 +258,6 @@ impl Contest {
         self.first_failure = self.first_failure.min(now);
         (self.last_failure, self.failure) = (now, Some(failure));
         (self.known, self.outdated) = (NodeSet::EMPTY, self.quorum.nodes());
-        // It has sent an acquire and a release to each node.
         self.spend(2 * self.quorum.nodes().len());
     }
 
@@ -398,7 +397,7 @@ impl Contest {
             let key = self.keys[node.index()];
             let is_same = |other: &NodeId| {
                 let other = self.keys[other.index()];
-                // A winner that died while it marked leaves a mark beside those of the next one.
+                // Marks of different owners agree: an earlier winner may have died while it marked.
                 let are_done = (other.content, key.content) == (Content::Done, Content::Done);
                 other.is_won && other.owner == key.owner || are_done
             };
@@ -410,7 +409,7 @@ impl Contest {
                 }
                 Content::Reserved | Content::Lock if !key.is_won => claims.insert(node),
                 _ if same.len() < self.quorum.majority() => {}
-                // The winner writes the mark to one node after the other.
+                // One mark is enough if the rest of the majority still has the winner's key.
                 Content::Done => return Evidence::Done,
                 Content::Reserved | Content::Lock => running = Some(same),
             }

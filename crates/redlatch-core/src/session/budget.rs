@@ -25,7 +25,7 @@ impl Budget {
             return true;
         }
         if id.kind == Kind::Release {
-            // The release of an earlier token follows a late yes, and concerns that node alone.
+            // Only a newer token resets `asked`. An older one follows one node's late acceptance.
             if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
                 self.released = Some(id.token);
                 self.asked = NodeSet::EMPTY;

@@ -42,7 +42,7 @@ impl GrantDelay {
         } else {
             0
         };
-        // A hung node must not fail an attempt whose ttl is short or whose wait is ending.
+        // Wait at most a quarter of the time left, so that a hung node cannot fail the attempt.
         won_at.plus_nanos(wait.min(majority.limit.nanos_since(won_at) / 4))
     }
 }

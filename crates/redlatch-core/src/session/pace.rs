@@ -64,20 +64,20 @@ impl Pace {
     /// the queue has moved.
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32, is_reserved: bool) -> bool {
         let has_moved = ahead < self.fewest_ahead && self.fewest_ahead != u32::MAX;
-        // A holder with a short ttl looks like a reservation each time.
+        // Trust only the first reservation: a holder with a short ttl always looks like one.
         if has_moved || is_reserved && self.fewest_ahead == u32::MAX {
             self.moves_until = now.plus_nanos(MAX_MOVING_NANOS);
         }
         if has_moved {
-            // The holder that made the queue form says little about the waiters. Too short an
-            // estimate costs a peek, but too long a one leaves the lock unused.
+            // The first estimate adds a turn for the first holder, which may be unusually slow. Too
+            // short an estimate costs a peek, but too long a one leaves the lock unused.
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
                 before => (now.nanos_since(self.moved_at) / turns).min(before.saturating_mul(2)),
             };
         }
-        // Waiters that come together reach a node in any order, so the first counts are too low.
+        // Accept a higher count too: waiters that start together reach a node in any order.
         if ahead < self.fewest_ahead || ahead - self.fewest_ahead > 1 {
             (self.fewest_ahead, self.moved_at) = (ahead, now);
         }
@@ -110,7 +110,7 @@ impl Pace {
         // A turn takes a release, a peek and an acquire at least.
         let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
         let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
-        // Half of the time until its turn. However slow the holders were, the next may be quick.
+        // Sleep half of the expected wait, with a cap, because the next holders may be quick.
         let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
         let pause = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + quickest);
         let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
@@ -123,7 +123,7 @@ impl Pace {
         // The longer a holder has kept the lock, the more likely it keeps it for the whole wait.
         // The peeks are then spread evenly, followed by the last attempt.
         let even = rest_nanos / (u64::from(peeks) + 1);
-        // Whatever the queue does, pauses that triple from here on reach the end of the wait.
+        // Pause at least so long that tripling pauses make the peeks last for the whole wait.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_PAUSE_NANOS) } else { least };
         // Even with short round trips, the poller must not spend its last peeks within one turn.

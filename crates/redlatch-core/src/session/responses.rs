@@ -97,7 +97,7 @@ impl<E> Responses<E> {
                 if self.is_hung(node, now) {
                     self.by_node[node.index()] = Response::Overdue;
                 } else if matches!(self.by_node[node.index()], Response::Accepted) {
-                    // An acceptance of an earlier try would not explain why this try fails.
+                    // An earlier attempt's acceptance would not explain why this one fails.
                     self.by_node[node.index()] = Response::Pending;
                 }
             }
@@ -120,7 +120,7 @@ impl<E> Responses<E> {
         } else if !is_late {
             return;
         } else if matches!(response, Response::Accepted) {
-            // It came too late to count, but shows that the node answers.
+            // A late acceptance is no vote, but shows that the node is not hung.
             return self.heard.insert(id.node);
         }
         self.heard.insert(id.node);

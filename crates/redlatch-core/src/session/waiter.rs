@@ -85,7 +85,7 @@ impl Waiter {
             turn: NodeSet::EMPTY,
             watched: NodeSet::EMPTY,
             doubted: NodeSet::EMPTY,
-            // Pollers spread over the nodes.
+            // Start at a random node, so that pollers do not all ask the same one.
             cursor: nonce[15] % lock.config().quorum().nodes().len() as u8,
             peek_at: Instant::MAX,
             peek: None,
@@ -134,7 +134,7 @@ impl Waiter {
             Op::Release { position: Some(position), .. } => {
                 if let Some(wait) = lock.queued_wait().filter(|_| self.joined_at.is_none()) {
                     if !self.can_join(lock, budget) {
-                        // The session is about to give up, and could not afford to leave again.
+                        // The budget does not allow joining the queue and leaving it again.
                         *position = position.of(Waiting::Leaves);
                         command.id.joins = false;
                         return;
@@ -153,7 +153,7 @@ impl Waiter {
                 if lock.queued_wait().is_none() && self.stop() {
                     budget.forget_releases();
                 }
-                // R19: a node would take the second attempt of a writer for a sign that it waits.
+                // R19: without `Leaves`, nodes would infer from a second attempt that it waits.
                 if token.attempt() > 1 && !token.is_shared() {
                     *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));
                 }
@@ -181,7 +181,7 @@ impl Waiter {
         self.watched.insert(id.node);
         self.placed.insert(id.node);
         if is_peek || self.placed.len() <= majority {
-            // The slowest nodes do not set the pace.
+            // Measure only the fastest majority, so that a slow node does not delay peeks.
             self.pace.note_round_trip(now.nanos_since(id.sent));
         }
         if standing == Standing::Turn {
@@ -204,7 +204,7 @@ impl Waiter {
             Standing::Join if is_peek && self.can_join(lock, budget) => {
                 return self.join_again(lock, budget);
             }
-            // Other nodes may be about to say the same.
+            // Keep the planned peek: other nodes may still report `Turn`.
             Standing::Turn if self.peek_at < Instant::MAX => {}
             Standing::Turn | Standing::Join => {
                 let others_answer_at = now.plus_nanos(self.pace.round_trip_nanos);
@@ -244,7 +244,7 @@ impl Waiter {
         }
         if let Some(node) = self.next_node().filter(|_| self.peeks(now, lock, budget) != Some(0)) {
             (self.peek, self.cursor) = (Some(node), node.index() as u8 + 1);
-            // If no answer comes, the next node is asked.
+            // Plan the next peek now, at another node, in case this one does not answer.
             self.watched.remove(node);
             self.peek_at = now.plus_nanos(3 * self.pace.round_trip_nanos + 50 * MILLI);
         } else if self.can_join(lock, budget) {
@@ -277,7 +277,7 @@ impl Waiter {
         (self.joined_at, self.has_position, self.peek_at) = (Some(now), true, Instant::MAX);
         (self.placed, self.turn, self.watched) = (NodeSet::EMPTY, NodeSet::EMPTY, NodeSet::EMPTY);
         self.has_turn = false;
-        // The answers tell whether the next attempt is of any use.
+        // Delay the next attempt until the nodes have said where this poller stands.
         let answered_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         if self.polls(lock) && !lock.config().retry().is_counted() && answered_at < wait.give_up_at
         {
@@ -305,7 +305,7 @@ impl Waiter {
     fn take_turn(&mut self, now: Instant, lock: &mut Lock, budget: &Budget) {
         let nodes = lock.config().quorum().nodes().len();
         let rest = self.last_attempt_at(lock).nanos_since(now);
-        // The attempts that a budget allows have to last until the end of the wait.
+        // Spread the attempts that the budget allows over the rest of the wait.
         let is_spread = has_end(lock) && !lock.config().retry().is_counted();
         let spare = budget.spare(nodes).filter(|_| is_spread);
         let even = spare.map_or(0, |it| rest / (u64::from(it) / (2 * nodes as u64) + 1));
@@ -331,7 +331,7 @@ impl Waiter {
         let (waited, rest) = (now.nanos_since(self.started), last.nanos_since(sent));
         let mut at = sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, waited, rest));
         if let Some(free_in) = free_in.filter(|_| ahead == 0) {
-            // No release follows a holder that has crashed, or a waiter that has missed its turn.
+            // Peek when the key expires, because a crashed holder or waiter never releases it.
             at = at.min(sent.plus_nanos(free_in).plus_nanos(2 * MILLI));
         }
         let at = if sent < last { at.min(last) } else { at };
@@ -381,7 +381,7 @@ impl Waiter {
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
         if self.pace.is_imminent(now) {
-            // A place is of no use to a poller that misses its reservation.
+            // The turn is near, so also spend the commands kept for renewing the position.
             return budget.spare(nodes);
         }
         let uncovered =

@@ -90,7 +90,7 @@ impl ScriptCall {
         } else if !contains(error, b"NOSCRIPT") {
             return Err(ScriptFailure::Other);
         }
-        // A node that has had a released script is more likely to have an earlier one than today's.
+        // After a released script is missing, try older ones before the current one.
         let first = if way >= RELEASED { way } else { HASH };
         let is_open =
             |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
@@ -104,7 +104,7 @@ impl ScriptCall {
     /// The way to begin with on a node on which this one has worked.
     #[must_use]
     pub const fn remembered(self) -> Self {
-        // A node keeps a script that it was sent.
+        // `EVAL` has cached the missing script, so its hash works from now on.
         let was_missing = self.way == TEXT && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
         if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
     }

@@ -89,7 +89,7 @@ impl Dialect {
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), _, _, Int(had_token)])) => {
                 (None, had_token != 0)
             }
-            // The scripts of earlier releases do not say, nor does `SET NX` if the key is there.
+            // Released scripts and a rejected `SET NX` do not say whether the key had our token.
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
             (_, _) => (None, false),
         };
@@ -156,11 +156,11 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
         *place = int;
     }
     match (op, &*ints) {
-        // Without a proposal the number means nothing; with one, it must be a fence.
+        // The fence counts only if the acquire had a proposal.
         (Op::Acquire { proposal: None, .. }, [ACCEPTED, _] | [ACCEPTED, _, _, _]) => {
             Some(Reply::Accepted { fence: None })
         }
-        // The node may add its time to its answer to an acquire: see `node_time`.
+        // The node may append its time: see `node_time`.
         (Op::Acquire { .. } | Op::Seal { .. }, &[ACCEPTED, fence])
         | (Op::Acquire { .. }, &[ACCEPTED, fence, _] | &[ACCEPTED, fence, _, _]) => {
             Some(Reply::Accepted { fence: Some(number(fence)?) })

@@ -85,7 +85,7 @@ impl Diagnosis {
     /// Returns `None` for an error that is not known. Such an error is quoted, and gets no advice.
     #[must_use]
     pub fn of(error: &[u8]) -> Option<Self> {
-        // A client that follows redirections has failed for another reason.
+        // A cluster client follows `MOVED` and `ASK`, so its error has another cause.
         let is_followed = contains(error, b"redirections");
         let known = SIGNS.iter().find(|(sign, _)| has_words(error, sign.as_bytes()));
         known.map(|(_, diagnosis)| *diagnosis).filter(|_| !is_followed)

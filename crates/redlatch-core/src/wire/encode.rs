@@ -87,7 +87,7 @@ impl<'a> Wire<'a> {
         const FIXED: usize = Token::HEX_LEN + 6 * 20 + Keys::MAX * 17;
         let guard = 2 * (QUARANTINE.len() + 1 + self.application.len());
         let names = self.keys.names();
-        // A reader has three keys beside that of the lock.
+        // A lock on one name may be shared, and then has three further keys with that name.
         let copies = if names.len() == 1 { 3 } else { 1 };
         FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
     }
@@ -144,7 +144,7 @@ impl<'a> Wire<'a> {
             Op::Acquire { token, ttl, proposal } => {
                 let fenced = if proposal.is_some() { names } else { &[] };
                 let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
-                // The script for one key expects the guard in the third place.
+                // Repeat the key in place of the fence: the script expects the guard in KEYS[3].
                 let is_short = n == 1 && proposal.is_none() && restart_guard.is_some();
                 let names = if is_short { &[names[0], names[0]] } else { names };
                 let script = pick(&ACQUIRE, &ACQUIRE_SEVERAL);
@@ -261,8 +261,8 @@ impl<'a> Wire<'a> {
                 w.all(&[b"NX", b"PX"]);
                 w.number(ttl.millis());
             }
-            // A lock has one ttl, and this extension runs after all earlier ones, so PX does not
-            // shorten the key's life although it overwrites the expiry (R10).
+            // R10: PX overwrites the expiry, but cannot shorten it: in this dialect, all extensions
+            // of a lock have the same ttl.
             (Op::Extend { token, ttl }, Compare::Delex | Compare::Delifeq) => {
                 w.all(&[b"SET", key]);
                 w.token(&token);
@@ -339,7 +339,7 @@ impl<'a> Wire<'a> {
             if !has_scripts {
                 return w.all(&[b"PTTL", names[0]]);
             }
-            // Names that can have no fence can still be locked without one.
+            // A name that is illegal for a fence key can still be locked, and so inspected.
             let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
             let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
             w.script(script, form, names, (FENCE, if has_fence { names } else { &[] }), 0);

@@ -123,7 +123,7 @@ macro_rules! versions {
         /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
         /// send scripts call them by their hashes.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
-            // No client needs the batch, so it is not among the versions that edge workers carry.
+            // `BATCH` is optional, so it stays out of `VERSIONS` and the bundles of edge workers.
             [$($current, $($released,)*)+ BATCH, BATCH_D5DDF26].into_iter()
         }
     };

@@ -73,7 +73,7 @@ impl Endpoint {
         loop {
             let id = self.requests.pop_unsent()?;
             let Some(pending) = self.requests.get(id) else { continue };
-            // Without its lock, nothing would release the key that an acquire sets.
+            // Drop the commands of a removed lock: nothing would release a key that they set.
             if !pending.is_release() && !self.locks.contains_key(&pending.lock) {
                 self.requests.take(id);
                 continue;
@@ -137,7 +137,7 @@ impl Endpoint {
     pub(super) fn dispatch(&mut self, lock: LockId, entry: &mut Entry, command: Command) {
         let (now, node) = (self.now, command.id.node());
         let is_release = matches!(command.op, Op::Release { .. });
-        // A node that wakes up runs all that it was sent, so a release has to follow each acquire.
+        // A hung node runs its queued acquires when it wakes, so their releases must follow.
         let is_owed = is_release && entry.unreleased.contains(node);
         if !is_owed && self.requests.is_behind(now, node) {
             if is_release && !entry.reached.contains(node) {
