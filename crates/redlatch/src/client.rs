@@ -268,7 +268,7 @@ impl Redlatch {
         resources: Resources,
         options: Options,
     ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
-        // An acquire that waits makes its next attempt on the new connections anyway.
+        // Only a single attempt is repeated here. A waiting acquire retries by itself.
         let has_one_attempt = !options.can_wait() && options.deadline().is_none();
         let again = has_one_attempt.then(|| (self.clone(), resources.clone(), options.clone()));
         let (begun, acquire) = (clock::now(), self.start_session(resources, options)?);
@@ -378,7 +378,7 @@ impl Redlatch {
             let tries: FuturesUnordered<_> = nodes.iter().map(Node::connection).collect();
             tries.filter(|result| ready(result.is_ok())).take(majority).count().await
         };
-        // The first command reports what has failed.
+        // Ignore errors: the first command reports them.
         drop(self.spawn(clock::timeout(within, connected)).await);
         self.inner.is_cold.store(false, Ordering::Relaxed);
     }
@@ -421,7 +421,7 @@ impl Redlatch {
             ClientDialect::Plain => return Err(WireError::PlainFence.into()),
         }
         let left = parts.valid_until.duration_since(clock::system_time()).unwrap_or_default();
-        // Two wall clocks were read, so this takes the allowance for drift off once more.
+        // The two owners' wall clocks may differ, so subtract the drift margin again.
         let left = left.min(config.validity()).saturating_sub(config.drift().margin(config.ttl()));
         let now = clock::now();
         let lease = Lease {

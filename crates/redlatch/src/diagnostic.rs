@@ -284,7 +284,7 @@ impl Problem {
                 "list a primary instead, or make this server one (`REPLICAOF NO ONE`)",
             ),
             Self::Evicts { policy } => {
-                // All our keys expire, and the locks first.
+                // This policy evicts by expiry, and locks expire before fences.
                 let what = match policy.as_str() {
                     "volatile-ttl" => "locks, those that expire next first, and then fence numbers",
                     _ => "locks and fence numbers",

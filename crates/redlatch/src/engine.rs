@@ -57,11 +57,10 @@ impl Engine {
             .name("redlatch".to_owned())
             .spawn(move || {
                 runtime.block_on(async {
-                    // Nothing is ever sent. This ends when the engine is dropped.
                     drop(dropped.await);
                     runner.drain(MAX_DRAIN).await;
                 });
-                // Does not wait for connections and lookups that hang.
+                // Dropping the runtime would wait for DNS lookups, which may hang.
                 runtime.shutdown_background();
             })
             .map_err(error)?;
@@ -293,7 +292,7 @@ impl Runner {
         let needs_loop = state.locks.is_busy() || {
             let _context = self.handle.enter();
             self.turn(&mut state.locks);
-            // The loop would sleep through a timer that this turn has set.
+            // Wake the loop if this turn has set a timer before the loop's alarm.
             state.locks.next_timer().is_some_and(|at| at < until)
         };
         if needs_loop {
@@ -319,7 +318,6 @@ impl Runner {
                 idle.await;
             }
         };
-        // Either way there is nothing more to wait for.
         drop(clock::timeout(within, until_idle).await);
     }
 
@@ -342,7 +340,7 @@ impl Runner {
                 }
                 false
             });
-            // Not left to the loop: the caller expects the guards to show the loss at once.
+            // Run the turn here, so that the guards show the loss when this returns.
             self.turn(locks);
         });
         lost
@@ -376,12 +374,12 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
             while let Ok(message) = messages.try_recv() {
                 state.locks.handle(message);
             }
-            // After the messages, so that an answer which is already here does not count as late.
+            // Handle timers last, so that an answer that has arrived does not count as late.
             state.locks.handle_timers(clock::now());
             runner.turn(&mut state.locks);
             unlock_and_flush(state);
         }
-        // Tasks that this woke may have commands for the same write.
+        // Let the woken tasks run first, so that their commands share the next write.
         tokio::task::yield_now().await;
         let mut state = sync::lock(&runner.state);
         runner.turn(&mut state.locks);

@@ -75,7 +75,7 @@ impl Environment for System {}
 
 /// Calls `f` with the environment of this thread.
 pub(crate) fn with<T>(f: impl FnOnce(&dyn Environment) -> T) -> T {
-    // A guard in another thread-local may be dropped after this one.
+    // `with` would panic if a guard in another thread-local is dropped after `ENTERED`.
     match ENTERED.try_with(|entered| entered.borrow().clone()) {
         Ok(Some(entered)) => f(&*entered),
         Ok(None) | Err(_) => f(OF_PROCESS.get().copied().unwrap_or(&System)),

@@ -198,7 +198,7 @@ impl Guard {
     /// Runs `work` until it is done or the lock is lost.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         let lost = self.lost();
-        // Something may wake the work before the loss is reported.
+        // Check the lease at each poll: the work may wake before the loss is reported.
         let is_over = std::future::poll_fn(|_| match self.is_valid() {
             true => Poll::Pending,
             false => Poll::Ready(()),
@@ -287,7 +287,7 @@ impl LeaseView {
     /// How long the lock is still held if it is not extended; zero if it is not held.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        // The engine does not extend the status while it is borrowed.
+        // Keep the borrow until the flag is set, so that the engine cannot extend in between.
         let status = self.status.borrow();
         let Status::Held { lease, .. } = *status else { return Duration::ZERO };
         let remaining = clock::until(lease.valid_until);
@@ -304,8 +304,8 @@ impl LeaseView {
                 return loss;
             }
             if self.status.changed().await.is_err() {
-                // The engine reports a loss before it drops a lock. So this was a release; or the
-                // runtime has ended, and the lock will not be renewed.
+                // The engine has dropped the lock: after a loss, after a release, or because its
+                // runtime has ended, and then nothing renews the lease.
                 let status = *self.status.borrow();
                 return match status {
                     Status::Lost(loss) => loss,

@@ -154,9 +154,9 @@ impl Answers {
     fn problems(&self, has_restart_guard: bool, node_timeout: Duration) -> Vec<Problem> {
         let latency = self.latency;
         let mut problems = self.info.problems(has_restart_guard);
-        // The trial says more than a version does.
+        // An old version does not matter if the trial lock has worked.
         problems.retain(|it| !(self.runs_scripts && matches!(it, Problem::OldServer { .. })));
-        // A replica rejects locks, which would say the same twice.
+        // Do not also report that a replica rejects locks.
         let is_replica = problems.contains(&Problem::IsReplica);
         let is_new = |it: &&Problem| !(is_replica && matches!(it, Problem::RejectsLocks { .. }));
         problems.extend(self.problems.iter().filter(is_new).cloned());
@@ -192,7 +192,7 @@ impl Prober<'_> {
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(self.node.ask_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
-        // Whether a part of a cluster grants the trial's lock depends on its random name.
+        // Skip the trial on a cluster's primary: its result would depend on the random name.
         let obstacle = match self.is_part_of_cluster(&info).await? {
             true => Some(Problem::PartOfCluster),
             false => self.lock_problem(trial).await,
@@ -208,7 +208,7 @@ impl Prober<'_> {
     }
 
     async fn is_part_of_cluster(&self, info: &ServerInfo) -> Result<bool, NodeError> {
-        // A connection of the application may follow redirections.
+        // The application's own connection may be a cluster client, which reaches all slots.
         if !info.is_cluster() || self.connection.socket().is_none() {
             return Ok(false);
         }
@@ -250,7 +250,6 @@ impl Prober<'_> {
                 }
                 Err(error) => failure = error.into(),
             }
-            // A few answers of a slow node are enough.
             if answered >= begin.saturating_add(MAX_READING) {
                 break;
             }
@@ -262,7 +261,7 @@ impl Prober<'_> {
 
     /// Takes a lock as clients do, on a resource that no other client knows, and releases it.
     async fn try_lock(&self, trial: &Trial) -> Result<(), NodeError> {
-        // The guard would put a new node into quarantine, before it can be declared fresh.
+        // Try without the restart guard, which would quarantine a node that is still fresh.
         let dialect = match trial.context.dialect.with(self.connection.compare) {
             Dialect::Scripts { .. } => {
                 Dialect::Scripts { restart_guard: None, fence_retention: Duration::ZERO }

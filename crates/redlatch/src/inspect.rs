@@ -57,7 +57,7 @@ pub(crate) async fn find_holder(
             let sighting =
                 answer.map_or_else(|it| Sighting::of_error(it.text.as_bytes()), |it| Some(it.0));
             match sighting.map(|it| (it, it.content())) {
-                // In the plain dialect, a rejection does not show this.
+                // Report a key without a ttl here, because a rejected `SET NX` does not show it.
                 Some((_, Content::Record)) => record = Holder::of_content(Content::Record),
                 Some((_, Content::Free | Content::Foreign)) | None => {}
                 Some((it, Content::Lock | Content::Reserved)) => {
@@ -101,8 +101,8 @@ pub(crate) async fn read_key(
     let name = context.resources.names().next().unwrap_or_default();
     let held = node.send(connection, redis::cmd("GET").arg(name).clone()).await;
     let held = match held.map_err(NodeError::from) {
-        // The least rights of the plain dialect lack `+get`. This returns the value too, and can
-        // only replace an empty text by itself.
+        // The plain dialect's minimal ACL lacks `+get`. This `SET` also returns the value, and
+        // changes nothing.
         Err(error) if error.kind == NodeErrorKind::Forbidden => {
             let mut get = redis::cmd("SET");
             get.arg(name).arg(&["", "IFEQ", "", "GET", "KEEPTTL"]);
@@ -112,7 +112,7 @@ pub(crate) async fn read_key(
     };
     let left = node.send(connection, query).await?;
     Ok(match held {
-        // The key has gone in between, or the user may only ask how long it lives.
+        // The key expired between the two commands, or the user may not read it.
         Ok(_) if left == redis::Value::Int(-2) => left,
         Err(error) if error.kind == NodeErrorKind::Forbidden => left,
         held => redis::Value::Array(vec![held?, left, redis::Value::Int(0)]),
@@ -158,7 +158,7 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
             Some(nonce) => (nonce, score - POLLER_SCORE as f64),
             None => (&**member, *score),
         };
-        // A waiter may stay in the queue until it releases the lock.
+        // The holder may still be in the queue, but does not wait.
         let waits = holder.is_none_or(|token| !token.to_hex().starts_with(nonce));
         Some((since, parse(nonce).filter(|_| waits)?.0))
     };

@@ -51,7 +51,7 @@ mod serialized {
         fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
             let names = self.resources.names().map(|name| String::from_utf8(name.to_vec()));
             let resources = names.collect::<Result<_, _>>().map_err(S::Error::custom)?;
-            // Rounded down, so that the lease does not grow.
+            // Round down, so that the lease does not grow.
             let until = self.valid_until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             let lease = Lease {
                 resources,

@@ -254,8 +254,8 @@ impl Node {
                 }
                 State::Down { failures, .. } => {
                     let failures = *failures;
-                    // A task, so that it continues when the first caller gives up. The state keeps
-                    // only its result: a node that owned its own task would never be dropped.
+                    // Connect in a task, which outlives a caller that gives up. The state keeps
+                    // only the result: a node that owned its task would never be dropped.
                     let task = tokio::spawn(self.clone().connect());
                     let result = async {
                         task.await.unwrap_or_else(|_| Err(NodeError::new("the client was closed")))
@@ -346,15 +346,15 @@ impl Node {
         let result = result.and_then(resp::without_errors);
         match &result {
             Err(error) if error.is_unrecoverable_error() => self.disconnect(connection, None),
-            // The server has become a replica, so the node is probably another server now. If it is
-            // not, do not try too often.
+            // After a failover the server is a replica, so reconnect. Passing the error delays
+            // that, in case the address still leads to the same server.
             Err(error)
                 if error::is_read_only(error)
                     && !matches!(self.endpoint, Endpoint::Connection(_)) =>
             {
                 self.disconnect(connection, Some(error.into()));
             }
-            // The command was not sent.
+            // The command was never sent, so this does not show that the node is alive.
             Err(error) if error.kind() == redis::ErrorKind::Client => {}
             Ok(_) | Err(_) => self.note_alive(),
         }
@@ -505,7 +505,7 @@ impl Node {
         let compare = Compare::of_server(info.server.as_bytes());
         let connection = Connection { channel, server, generation, compare, keeps_order };
         if self.client.is_plain && compare == Compare::Script {
-            // `SET NX` would work, and the lock would stay for its ttl.
+            // Refuse the node: `SET NX` would work, but each lock would stay for its ttl.
             let why = "cannot release a lock without scripts (Redis 8.4 and Valkey 9 can)";
             connection.check_scripts().await.map_err(|error| error.explained(why))?;
         }

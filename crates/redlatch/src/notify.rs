@@ -185,7 +185,7 @@ impl Notifications {
                 subscribed.insert(id);
             } else if node.can_notify() {
                 let mut task = lock(&subscription.task);
-                // A task that has not ended by itself may have died with its runtime.
+                // Check the handle: the task may have died with its runtime.
                 let is_running = task.as_ref().is_some_and(|task| !task.is_finished());
                 if !is_running && !lock(&self.waiters).is_closed {
                     let keep = keep_subscribed(Arc::downgrade(self), id, node.clone());
@@ -209,7 +209,7 @@ impl Notifications {
     /// Whether the task of a subscription should end. If so, the next waiter starts a new one.
     fn end_task(&self, id: NodeId) -> bool {
         let Some(subscription) = self.subscriptions.get(id.index()) else { return true };
-        // While this is locked, no waiter can find the task running.
+        // Lock first, or a new waiter could rely on the task just before it ends.
         let mut task = lock(&subscription.task);
         let is_unused = self.is_unused();
         if is_unused {
@@ -283,13 +283,13 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
         let on_message = move |message: &[u8]| {
             receiver.upgrade().inspect(|notifications| _ = notifications.notify(id, message));
         };
-        // The other connection comes first: it shows which server the node is.
+        // Connect for commands first, to subscribe on the same server.
         if let Ok(connection) = node.connection().await
             && let Ok(listening) = node.subscribe(&connection, &channel, on_message).await
         {
             let end = Arc::new(Notify::new());
             let _open = OpenSubscription::new(&notifications, id, connection.generation, &end);
-            // It may be replaced in the meantime, and must not stay open because of this.
+            // Holding the connection would keep it open after it is replaced.
             drop(connection);
             delay = min;
             tokio::select! {

@@ -184,7 +184,7 @@ mod on {
                 Event::Lost { loss: Loss::Expired, .. } => count(&client.lost, 0),
                 Event::Lost { loss: Loss::MaxHold, .. } => count(&client.lost, 1),
                 Event::Lost { loss: Loss::Rejected, .. } => count(&client.lost, 2),
-                // This was the clean-up after a failed acquire.
+                // The cleanup after a failed acquire does not count as a release.
                 Event::Released(_) if !self.was_held => {}
                 Event::Released(Released::Confirmed) => count(&client.releases, 0),
                 Event::Released(Released::Unconfirmed { .. }) => count(&client.releases, 1),

@@ -37,7 +37,7 @@ pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), Stri
 }
 
 async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
-    // All at once, or a distant node would not be done in time.
+    // Send all at once, or the round trips to a distant node would exceed the timeout.
     let load = |text| node.send(&connection, redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
     let loads: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
     for result in join_all(loads).await {

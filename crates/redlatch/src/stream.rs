@@ -39,7 +39,7 @@ macro_rules! stream {
                 let mut read = 0;
                 let result = self.try_io(Interest::READABLE, || {
                     read = rustix::io::read(self, &mut *buffer)?;
-                    // A short read means that there is no more. Telling tokio saves one system
+                    // A short read has emptied the socket. `WouldBlock` saves tokio one system
                     // call.
                     let is_all = 0 < read && read < buffer.len();
                     if is_all { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }

@@ -143,10 +143,8 @@ impl ManagedLock {
         acquirer: Caller<Lease>,
         waiter: Option<Waiter>,
     ) -> Self {
-        // An acquire with a number of attempts makes them at the times that its caller expects, so
-        // it does not wait behind other waiters.
+        // An acquire with `max_attempts` skips the line, which would delay its attempts.
         let shares = call.options.can_wait() && call.options.attempts().is_none();
-        // Readers do not wait for each other.
         let line =
             (shares && !call.options.is_shared()).then(|| scheduler::line_of(self.resources()));
         Self { call: Some(Call::Acquire(call)), line, acquirer: Some(acquirer), waiter, ..self }
@@ -210,8 +208,8 @@ impl ManagedLock {
                 true
             }
             Some(Call::Extend(_)) | None if self.session.lease().is_some() => true,
-            // An acquire is cancelled at once. If this call waited in the backlog, the session
-            // could meanwhile get a lock that its caller has given up.
+            // Cancel an acquire at once. While this call waited in the backlog, the session could
+            // get a lock that its caller has given up.
             Some(Call::Extend(_)) | None => {
                 let was_acquiring = self.is_acquiring();
                 self.start(clock::now());
@@ -244,7 +242,7 @@ impl ManagedLock {
 
     fn start_acquire(&mut self, now: Instant, call: Acquire) -> Result<(), Error> {
         let Acquire { options, nonce, has_fence, since } = call;
-        // The time in the backlog is part of the caller's wait, which would otherwise be too long.
+        // The time in the backlog counts towards the caller's wait.
         let options = options.after(now.saturating_duration_since(since));
         let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));
         self.session = Session::new(options.config(self.session.config().quorum())?);
@@ -294,7 +292,7 @@ impl ManagedLock {
     }
 
     fn lost_error(&mut self) -> Error {
-        // The call may be what revealed the loss.
+        // The call may have just found the loss, so update the status first.
         self.handle_events(0, &mut Results::default());
         let loss = self.status.borrow().loss();
         self.lost(loss)
@@ -368,7 +366,6 @@ impl ManagedLock {
         }
         self.session.handle_timeout(now);
         if self.renew_at.take_if(|at| now >= *at).is_some() {
-            // If the lock is not held any more, there is nothing to renew.
             let _not_held = self.session.extend(now);
         }
     }
@@ -403,7 +400,7 @@ impl ManagedLock {
         // Late answers move the end of the lease without an event (R1).
         self.update_status();
         while let Some(event) = self.session.poll_event() {
-            // Before the report: a caller that it wakes may look at the guard at once.
+            // Update first: a caller that the report wakes may read the guard at once.
             self.update_status();
             self.span.in_scope(|| trace::event(&self.context.resources, &event));
             self.metrics.event(&event);
@@ -417,8 +414,8 @@ impl ManagedLock {
         let is_held = matches!(current, Status::Held { .. });
         let mut is_over = false;
         self.status.send_if_modified(|status| {
-            // A guard sets the flag while it borrows the status, which this closure excludes. So it
-            // cannot see the old lease end between this check and the change to the new one.
+            // Guards set the flag while they borrow the status, and this closure locks them out. So
+            // none can see the old lease end between this check and the update.
             is_over = is_held && self.was_seen_over.load(Ordering::SeqCst);
             !is_over && std::mem::replace(status, current) != current
         });
@@ -441,7 +438,7 @@ impl ManagedLock {
                     self.renew_at = first_renewal(config, clock::now(), &lease);
                 }
                 self.end_wait();
-                // A caller that is gone has abandoned the lock as well.
+                // If the caller is gone, dropping its guard has already requested the release.
                 results.granted.extend(self.acquirer.take().map(|caller| (caller, lease)));
             }
             Event::Retrying { cause: Cause::Contended { .. }, .. } => self.wait(),
@@ -502,8 +499,8 @@ impl ManagedLock {
     fn report_release(&mut self, released: Released, results: &mut Results) {
         let Some(caller) = self.releaser.take() else { return };
         let error = match released {
-            // Before `Confirmed`: nodes without the key confirm a release too, but then another
-            // client may have held the lock while the caller relied on it.
+            // Check this before `Confirmed`: nodes without the key confirm a release too, but
+            // another client may then have held the lock.
             _ if self.session.was_lost_before_release() => self.lost(Loss::Rejected),
             Released::Confirmed => return results.released.push(caller),
             Released::Unconfirmed { expires_at } => Error::Unconfirmed {
@@ -551,7 +548,7 @@ pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Opt
     // The core renews when a third of the validity is used up.
     let interval = u64::try_from(config.validity().as_nanos() / 3).ok()?;
     let slot = (interval / SLOTS).max(1);
-    // The locks of one client share the first half of their nonces. The end is random.
+    // Use the nonce's last byte, because its first half is the client's id.
     let [.., random] = lease.token.nonce();
     // Leave out the last slot, because rounding up adds up to one slot.
     let number = u64::from(random) % (SLOTS - 1);

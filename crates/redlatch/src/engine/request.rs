@@ -133,7 +133,7 @@ impl Requests {
     pub(crate) fn end_wait(&mut self) {
         for request in &mut self.pending {
             if let Op::Release { position, .. } = &mut request.command.op {
-                // A release sent with a position cannot replace one that leaves the queue.
+                // The copy on the wire joins the queue, so it cannot stand in for a later release.
                 request.is_last &= position.take().is_none();
             }
         }
@@ -249,8 +249,8 @@ impl Request {
                     }
                 })
             }
-            // Sending it again is safe even if the node has run it. The command keeps its id, so a
-            // promise still counts from the first sending (R1).
+            // Resending is safe even if the node has run the command. It keeps its id, so a promise
+            // still counts from the first sending (R1).
             Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
                 (self.is_repeated, self.may_have_run) = (true, true);
                 (self.connection, self.call) = (None, None);
@@ -277,8 +277,7 @@ impl Request {
 
     fn go_alone(&mut self) -> Option<Outcome> {
         self.is_alone = true;
-        // The release of this attempt may have been sent since. An acquire that ran after it would
-        // only leave a key.
+        // This attempt's release may have been sent since. Resending would leave a stray key.
         let is_overtaken = !self.is_last && matches!(self.command.op, Op::Acquire { .. });
         is_overtaken
             .then(|| Err(NodeError::new("the acquire had ended before the node could run it")))
@@ -293,7 +292,7 @@ impl Request {
             (ClientDialect::Plain, Op::Acquire { .. }) if is_doubtful => {
                 Err(NodeError::new("the connection broke"))
             }
-            // The session would take the missing key for a sign that the lock had been lost.
+            // The first try may have deleted the key, so this does not show a lost lock.
             (_, Op::Release { .. }) if is_doubtful => Ok(Reply::Accepted { fence: None }),
             (_, _) => Ok(reply),
         }

@@ -123,8 +123,8 @@ impl Scheduler {
             Message::Request(lock, id, progress) => {
                 let Some(managed) = self.locks.get_mut(&lock) else { return };
                 managed.handle_progress(&id, progress, &mut self.outbox);
-                // A session has room for the output of one input: a second late answer would
-                // replace the release that the first has caused (R6). The write still comes later.
+                // R6: drain after each answer, or a second late answer would overwrite the release
+                // that the first has caused. The commands are still written together.
                 managed.drain(self.active, &mut self.outbox);
                 lock
             }
@@ -163,9 +163,8 @@ impl Scheduler {
             self.last_turn = changed.len();
         }
         changed.drain(..).for_each(|id| self.settle(id));
-        // Keeps the allocation.
         self.changed = changed;
-        // Answers have made room.
+        // Finished commands may have made room for calls in the backlog.
         self.start_calls();
     }
 
@@ -175,8 +174,8 @@ impl Scheduler {
                 // A session keeps only one event. The call could replace one that was not reported
                 // yet, and the caller that waits for it would get no result.
                 lock.drain(self.active, &mut self.outbox);
-                // R1: a lease counts from this instant, so it is read before the commands leave. It
-                // is read here, so that the time in the backlog does not use up their deadlines.
+                // R1: the lease counts from this instant. Read it before the commands leave, but
+                // after the backlog, whose delay would use up their deadlines.
                 lock.start(clock::now());
                 self.settle(id);
             }

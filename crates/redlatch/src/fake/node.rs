@@ -54,7 +54,7 @@ impl FakeNode {
 
     fn run(&self, node: &mut Node, now: WallMillis, command: &Command<'_>) -> RedisResult<Value> {
         if let Command::Op { guard: Some(guard), .. } = command {
-            // These nodes have forgotten nothing, so a restart guard has nothing to wait for.
+            // Fake nodes never restart, so skip the quarantine.
             let fresh = Command::DeclareFresh { marker: guard.marker };
             node.run(now, &fresh, &mut redlatch_node::no_listener);
         }
@@ -80,7 +80,7 @@ impl FakeNode {
             {
                 return Ok(match mode {
                     Mode::Fail(Cause::Quarantined) => Value::ints([2, QUARANTINE_MS]),
-                    // Another client holds the lock without end.
+                    // Pretend that another client holds the lock forever.
                     Mode::Redis | Mode::Bypass | Mode::Fail(_) => Value::ints([0, -1, 0, 0]),
                 });
             }
@@ -88,7 +88,7 @@ impl FakeNode {
                 if behavior.rejects(names.iter().copied())
                     && names.iter().all(|name| node.key(now, name).is_none()) =>
             {
-                // The lock of a run that never expired would count as a record.
+                // A job's lock needs a ttl, or the client would take it for foreign data.
                 let is_run = names.iter().any(|name| name.contains(&RUN_SEPARATOR.as_bytes()[0]));
                 let left = if is_run { Ttl::LIMIT.millis().cast_signed() } else { -1 };
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());

@@ -140,7 +140,7 @@ impl Batcher {
             Value::ServerError(error) => error.code(),
             _ => "",
         };
-        // All batches of a burst fail together, which counts once.
+        // All batches of a burst fail together, so only the first one doubles the pause.
         if code == "NOSCRIPT" {
             self.sends_text = true;
         } else if self.paused_for == 0 {

@@ -235,8 +235,7 @@ impl Connector {
         client: &Client,
         pushes: Option<Arc<dyn AsyncPushSender>>,
     ) -> Result<MultiplexedConnection, NodeError> {
-        // We have our own timeouts, for connecting and for each command, and our own limit for
-        // waiting commands.
+        // The engine has its own timeouts and its own limit on pending commands.
         let mut config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(MAX_IN_FLIGHT)
@@ -257,7 +256,6 @@ impl Connector {
         let connecting =
             MultiplexedConnection::new_with_config(login, Limited::new(stream), config);
         let (connection, driver) = connecting.await.map_err(failed)?;
-        // It ends with the connection.
         tokio::spawn(driver);
         Ok(connection)
     }
@@ -364,8 +362,7 @@ impl Connector {
         /// The minimum and maximum delay between redirections. The default exceeds a node timeout.
         const RETRY_WAIT_MS: (u64, u64) = (10, 40);
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
-        // redis-rs waits for servers before it follows a slot. Each command has its own deadline as
-        // well.
+        // Without a response timeout, a hung server would keep redis-rs from following a slot.
         let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
             // redis-rs waits for a hung server, and must still connect to the others in time.
             .connection_timeout(timeout / 2)

@@ -35,8 +35,7 @@ impl<T: Transport> Channel for Custom<T> {
             // A panic would end the task, and the lock would wait for its deadline without a cause.
             let send = AssertUnwindSafe(async { shared.transport.send(&args(&command)).await });
             let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
-            // Like a broken connection: the command may have run, and the server may have
-            // restarted.
+            // Report a broken connection: the command may have run, and the server restarted.
             value_of(
                 reply.map_err(|error| io::Error::new(io::ErrorKind::ConnectionAborted, error))?,
             )
@@ -68,7 +67,7 @@ fn value_of(reply: Reply) -> RedisResult<Value> {
         Reply::Array(items) => {
             Value::Array(items.into_iter().map(value_of).collect::<Result<_, _>>()?)
         }
-        // Only its parser makes the errors of redis-rs that have a code.
+        // redis-rs has no constructor for an error with a code, so use its parser.
         Reply::Error(text) => {
             let line = text.trim_start_matches('-').trim_end().replace(['\r', '\n'], " ");
             redis::parse_redis_value(format!("-{line}\r\n").as_bytes())?

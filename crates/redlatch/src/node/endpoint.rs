@@ -112,7 +112,6 @@ pub(crate) fn choose_crypto_provider(address: &ConnectionAddr) {
     if is_tls && rustls::crypto::CryptoProvider::get_default().is_none() {
         #[expect(deprecated, reason = "the other provider takes much longer to build")]
         let provider = rustls::crypto::ring::default_provider();
-        // It fails if another thread has chosen in the meantime.
         drop(provider.install_default());
     }
 }

@@ -70,7 +70,7 @@ impl NodeError {
         let text = self.text.to_lowercase();
         let info =
             if let Endpoint::Client(it) = endpoint { Some(it.get_connection_info()) } else { None };
-        // On other connections, TLS is in use, or redis-rs may have dropped the server's answer.
+        // Only on plain TCP does a closed connection suggest that the server expects TLS.
         let is_plain = info.is_some_and(|it| matches!(it.addr(), ConnectionAddr::Tcp(..)));
         let has_user = info.is_some_and(|it| it.redis_settings().username().is_some());
         if text.contains("tls-rustls-insecure") {
@@ -112,14 +112,14 @@ impl From<&redis::RedisError> for NodeError {
         };
         // Servers repeat the arguments of unknown commands, and a token is among ours.
         let text = text.split(", with args beginning with").next().unwrap_or_default();
-        // redis-rs adds its name for the error, and Redis the line of our script.
+        // Remove redis-rs's name for the error, and the line number that Redis adds.
         let text = text.replacen(&format!(" - {:?}", error.kind()), "", 1);
         let text = match text.rsplit_once(" script: ") {
             Some((error, place)) if place.contains("@user_script") => error,
             Some(_) | None => &text,
         };
         let kind = match error.code() {
-            // Not by its kind: redis-rs takes any error of AUTH for a refusal, even an outage.
+            // Check the text: redis-rs gives any error of AUTH the same kind, even an outage.
             _ if Diagnosis::of(text.as_bytes()) == Some(Diagnosis::Login) => NodeErrorKind::Denied,
             Some("NOPERM") => NodeErrorKind::Forbidden,
             _ if text.contains("unknown command") => NodeErrorKind::Forbidden,

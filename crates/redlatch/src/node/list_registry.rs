@@ -94,7 +94,7 @@ impl ListRegistry {
         self: Arc<Self>,
         within: Duration,
     ) -> Result<(), InvalidInput> {
-        // A registration between two marks on one server would erase the first.
+        // A concurrent registration would overwrite the marker that reveals a duplicate server.
         self.await_registration(within).await;
         let same = self.ask_for_ids(&self.comparison(), within).await.same_server;
         lock(&self.list).set_same_server(same.is_some());
@@ -223,7 +223,7 @@ impl ListRegistry {
 async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
     let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {
-        // There, the plain dialect promises to run no script.
+        // The plain dialect promises to run no script on a server with `IFEQ`.
         if is_plain && connection.compare != Compare::Script {
             return Ok(Vec::new());
         }

@@ -32,7 +32,7 @@ pub(crate) async fn ask(node: &Arc<Node>, command: redis::Cmd) -> Option<String>
         let value = node.send(&connection, command).await.ok()?;
         redis::from_redis_value::<Option<String>>(value).ok()
     };
-    // Twice, because it may have to connect first.
+    // Allow one timeout for connecting and one for the answer.
     clock::timeout(node.ask_timeout().saturating_mul(2), answer)
         .await
         .ok()?

@@ -29,7 +29,7 @@ impl Reporter {
     pub(crate) fn report_always(&self, diagnostic: Diagnostic) {
         trace::diagnostic(&diagnostic);
         if let Some(listener) = self.listener.clone() {
-            // The listener belongs to the application: if it blocks or panics, no lock may suffer.
+            // Use another thread, so that a listener that blocks or panics cannot harm a lock.
             tokio::task::spawn_blocking(move || listener(&diagnostic));
         }
     }

@@ -83,7 +83,6 @@ pub(super) fn frame_len(input: &[u8]) -> RedisResult<Option<usize>> {
         at += end + 2;
         values -= 1;
         let number = std::str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
-        // -1 stands for null.
         let is_null = number == Some(-1) && matches!(kind, b'$' | b'*');
         let len = number.and_then(|number| usize::try_from(number).ok());
         let len = || len.ok_or_else(|| unexpected("an answer with a wrong length"));

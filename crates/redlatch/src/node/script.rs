@@ -107,7 +107,7 @@ fn recheck_scripts(node: &Node, way: ScriptCall) {
     let now = clock::now();
     let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
     let due = node.recheck_scripts_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-    // The first call has just seen that they are missing.
+    // Skip the first probe: the caller has just seen that the scripts are missing.
     let (Ok(1..), Some(connection)) = (due, node.connection_if_up()) else { return };
     let script_call = node.script_call.clone();
     tokio::spawn(clock::timeout(node.ask_timeout(), async move {
@@ -157,7 +157,7 @@ impl Connection {
         if refusal.is_none_or(|error| error.kind != NodeErrorKind::Forbidden) {
             return Vec::new();
         }
-        // Such a user may not send `SCRIPT EXISTS` either.
+        // Call each script, because such a user may not send `SCRIPT EXISTS` either.
         let calls =
             VERSIONS.iter().map(|it| self.error_of(without_keys("EVALSHA", it.current.sha1)));
         let is_missing = |error: &NodeError| error.text.starts_with("NOSCRIPT");

@@ -53,7 +53,7 @@ impl ServerInfo {
             match answer {
                 Ok(Section::Text(text)) => *section = text,
                 Ok(Section::Missing(error)) => info.error = error,
-                // The server may have said why it closes the connection.
+                // Prefer an earlier error, which may say why the server has closed the connection.
                 Err(error) => return Err(info.error.map_or(error, NodeError::new)),
             }
         }
@@ -138,7 +138,7 @@ impl ServerInfo {
     }
 
     fn replica(&self) -> Option<Problem> {
-        // Replicas that accept writes have names of their own, such as `active-replica`.
+        // Not `== "slave"`: some servers have other roles, such as `active-replica`.
         (field(&self.replication, "role:")? != "master").then_some(Problem::IsReplica)
     }
 

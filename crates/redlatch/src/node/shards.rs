@@ -68,7 +68,7 @@ fn variant(key: &[u8], sample: u64) -> Vec<u8> {
     // Proxies hash only the tag in braces, if there is one.
     let open = key.iter().position(|byte| *byte == b'{').unwrap_or(key.len());
     let close = key[open..].iter().position(|byte| *byte == b'}').map_or(key.len(), |at| open + at);
-    // With weak hashes such as FNV, keys that differ in one digit land side by side.
+    // Mix the digits: with FNV, keys that differ in one digit land on the same shard.
     let digits = format!("{:016x}", (sample + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     [&key[..close], digits.as_bytes(), &key[close..]].concat()
 }

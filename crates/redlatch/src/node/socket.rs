@@ -113,7 +113,7 @@ impl Queue {
 
     /// Returns the recipient of the next answer.
     fn pop(&mut self) -> Option<Recipient> {
-        // Only a server that answers without being asked reaches a command that is not sent yet.
+        // If a server answers unasked, the next recipient may still be in the open batch.
         if self.waiting.len() <= self.batcher.len() {
             self.close_batch();
         }
@@ -171,7 +171,7 @@ impl Socket {
         } else if queue.in_flight >= MAX_IN_FLIGHT {
             shared.deliver(recipient, Err(full()));
         } else {
-            // Commands are written in their order: an acquire follows the release before it.
+            // Close the batch first, so that no command overtakes an earlier one.
             if parts.is_none() || queue.batcher.is_full() {
                 queue.close_batch();
             }
@@ -232,7 +232,7 @@ impl Shared {
     async fn serve(self: Arc<Self>) {
         let mut input = Input::default();
         let error = loop {
-            // Answers only come for commands, so reading cannot keep the task from writing.
+            // `biased` cannot starve writing, because answers only come for written commands.
             let result = tokio::select! {
                 biased;
                 read = self.read(&mut input) => read,
@@ -279,7 +279,6 @@ impl Shared {
         }
         let mut rest = &input.bytes[..input.len];
         while let Some(value) = resp::next(&mut rest, &mut input.parser)? {
-            // Pushes do not answer a command.
             if matches!(value, Value::Push { .. }) {
                 continue;
             }
@@ -423,7 +422,7 @@ impl AsyncWrite for Limited {
             ready!(self.stream.poll_write_ready(cx))?;
             match self.stream.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // The next read fails too, but only after what the server has said.
+                // Hide the error, so that the next read can get the server's last message.
                 Err(error) if !bytes.is_empty() && is_closed(&error) => {
                     return Poll::Ready(Ok(bytes.len()));
                 }

@@ -92,7 +92,7 @@ impl Stream for TlsStream {
     }
 
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The session may have decrypted more than was read.
+        // Decrypted bytes may be waiting in the session even if the socket has none.
         if lock(&self.session).wants_read() {
             self.tcp.poll_read_ready(cx)
         } else {

@@ -35,7 +35,7 @@ impl Address {
                         container"
                 .to_owned());
         }
-        // The address of a socket needs only the slash of its path.
+        // `unix:/path` is valid with a single slash.
         let of_socket = || {
             let (scheme, path) = text.split_once(':')?;
             (scheme.to_ascii_lowercase().ends_with("unix") && path.starts_with('/'))
@@ -119,7 +119,7 @@ impl<'a> Parts<'a> {
             return Err("with TLS, only `#insecure` may stand at its end".to_owned());
         }
         let is_file = scheme == "redis+unix";
-        // After a login, or after a word such as `client_name`, it is no piece of a password.
+        // An `@` suggests an unescaped password, unless the URL has a login or the key is a word.
         let is_password = |(key, value): &(&str, &str)| {
             let is_parameter = !login.is_empty() || (key.len() >= 4 && is_word(key));
             key.contains('@') || (value.contains('@') && !is_parameter)
@@ -261,7 +261,7 @@ impl<'a> Hosts<'a> {
     /// Rejects parameters that would have no effect.
     fn check(&self, known: &[&str]) -> Result<(), String> {
         match self.parts.unused(known).first() {
-            // It may be the rest of that password.
+            // Do not name the parameter, which may be the rest of the password.
             Some(_) if self.parts.parameter("sentinel_password").is_some() => {
                 Err("a parameter has no effect here. In a password, write & as %26".to_owned())
             }

@@ -47,7 +47,7 @@ impl Redlatch {
         let task = async move {
             let end = mark.run(true).await;
             metrics.marked(end);
-            // A short process would end before the slower nodes have the mark.
+            // Wait a little for slower nodes, in case the process exits next.
             let _late = clock::timeout(once::PAUSE, mark.collect(true)).await;
             tokio::spawn(async move {
                 mark.run(false).await;
@@ -170,7 +170,7 @@ async fn store(
         })
     };
     match run(MARK).await {
-        // The user may not send it, and the node has only the scripts of an earlier release.
+        // The node lacks `MARK`, and the Redis user may not send scripts.
         Err(error) if error.kind == NodeErrorKind::Forbidden => run(EXTEND).await?,
         result => return result,
     };

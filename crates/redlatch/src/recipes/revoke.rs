@@ -84,11 +84,11 @@ impl Redlatch {
             Err(found) => return Err(Error::NotALock { resources, found }),
         };
         if is_revoked && now {
-            // The lock is ours now, so it can be released as usual, which notifies the next waiter.
+            // The keys have our token now, so a normal release frees them and notifies waiters.
             let token = revocation.token;
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts { resources, token, fence: None, ttl: RELEASE_TTL, valid_until };
-            // A minority may have had it.
+            // Ignore a loss: only a minority of the nodes may have had the lock.
             self.release(&parts).await.or_else(|error| error.loss().map(drop).ok_or(error))?;
         }
         Ok(is_revoked)
@@ -128,7 +128,7 @@ pub(crate) async fn replace_key(
     if key.dialect.has_scripts(connection.compare) {
         let script = replacement.encode(name, |args| redis::Cmd::new().arg(args).clone());
         match run_script(node, &connection, script).await {
-            // The user may not send it, and the node has only the scripts of an earlier release.
+            // The node lacks this script, and the Redis user may not send scripts.
             Err(error) if error.kind == NodeErrorKind::Forbidden => {}
             answer => return Ok(resp::with_value(&answer?, Replacement::is_accepted)),
         }
