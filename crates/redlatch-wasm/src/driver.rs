@@ -121,7 +121,7 @@ impl<H: Host> Driver<H> {
 
     /// Sends the session's commands, reports its events, and sets the next timer.
     pub(crate) fn run(self: &Rc<Self>) {
-        // Not `while let`, which would hold the borrow.
+        // `while let` would keep the session borrowed during the call.
         loop {
             let Some(command) = self.session().poll_command() else { break };
             H::send(self, command);

@@ -66,8 +66,7 @@ pub(crate) fn mark() -> Mark {
     if !has_isolated_requests() {
         return Box::new(|| true);
     }
-    // workerd throws if an invocation touches an I/O object of another. This one is never
-    // connected.
+    // workerd throws if an invocation touches another's I/O object, such as this unused socket.
     let socket =
         WebSocketPair::new().and_then(|pair| Reflect::get_u32(&pair, 0)).unwrap_or_default();
     let is_current =
@@ -75,7 +74,7 @@ pub(crate) fn mark() -> Mark {
     if is_current() {
         return Box::new(is_current);
     }
-    // In any runtime, one turn of the event loop belongs to one invocation.
+    // Fall back on the current turn of the event loop, which belongs to one invocation.
     let is_this_turn = Rc::new(Cell::new(true));
     let flag = is_this_turn.clone();
     spawn_local(async move {
@@ -88,7 +87,6 @@ pub(crate) fn mark() -> Mark {
 /// Completes late in the current turn of the event loop.
 pub(crate) async fn end_of_turn() {
     for _ in 0..TURN_STEPS {
-        // It is never rejected.
         drop(JsFuture::from(Promise::resolve(&JsValue::NULL)).await);
     }
 }

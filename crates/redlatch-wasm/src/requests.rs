@@ -15,7 +15,7 @@ pub(crate) fn spread(
     max_attempts: Option<NonZeroU32>,
     others: u32,
 ) -> (Retry, u32) {
-    // A single attempt is repeated at once after a split vote, and not at the end of the wait.
+    // No delays: after a split vote, a single attempt must be repeated at once.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }

@@ -146,7 +146,7 @@ impl Builder {
             return Err(InvalidInput::Options("`release_in_background` needs `wait_until`").into());
         }
         for check in self.checks {
-            // A Worker builds a client for each request.
+            // Warn once, because a Worker builds a client for each request.
             static WARNED: Once = Once::new();
             if let Some(warning) = check.map_err(InvalidInput::Options)? {
                 WARNED.call_once(|| self.runtime.warn(&warning));
@@ -162,7 +162,7 @@ impl Builder {
         let list = NodeList::new(quorum, self.nodes.iter().map(|node| node.address.as_bytes()));
         let list = match (self.accepts_other_nodes, self.is_http) {
             (true, _) => NodeList::unchecked(quorum),
-            // Each request has a new client, so each would wait for the slowest node.
+            // A Worker's clients are always new, so every lock would wait for the slowest node.
             (false, true) => list.with_first_wait(Duration::ZERO),
             (false, false) => list,
         };

@@ -156,13 +156,13 @@ impl Guard {
     /// Runs `work` until it is done or the lock is lost.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         let (lost, mut work) = (pin!(self.lost()), pin!(work));
-        // Something may wake the work before the loss is reported.
+        // Check the lease at each poll: the work may wake before the loss is reported.
         let work = std::future::poll_fn(|context| match self.is_valid() {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),
         });
         if let Either::Right((Some(output), _)) = select(lost, work).await
-            // The work may have blocked the engine.
+            // The work may have blocked the event loop past the lease's end.
             && self.is_valid()
         {
             return Ok(output);
@@ -208,7 +208,6 @@ impl Guard {
     fn give_up(&self) {
         let driver = &self.view.driver;
         let now = driver.host.client().now();
-        // There may be nothing left to release.
         let _idle = driver.session().release(now);
         driver.run();
     }

@@ -130,7 +130,6 @@ impl Host {
     pub(super) fn lost(&self) -> oneshot::Receiver<Loss> {
         let (caller, loss) = oneshot::channel();
         let mut loss_waiters = self.loss_waiters.borrow_mut();
-        // Remove cancelled waiters, so that repeated calls do not grow the list.
         loss_waiters.retain(|caller| !caller.is_canceled());
         loss_waiters.push(caller);
         loss
@@ -350,7 +349,7 @@ impl driver::Host for Host {
     fn wake_after(driver: &Rc<Driver<Self>>, delay: Duration) {
         let runtime = &driver.host.client.runtime;
         let sleep = runtime.sleep(delay);
-        // This keeps the lock until nothing is left to be done, also without a guard.
+        // The timer keeps the driver alive, so that releases finish after the guard is dropped.
         let driver_to_wake = driver.clone();
         let (timer, handle) = abortable(async move {
             sleep.await;

@@ -51,7 +51,6 @@ impl Runtime for JavaScript {
             let over = Promise::new(&mut |resolve, _| {
                 timer = Some(Timer(set_timeout(&resolve, ms)));
             });
-            // It is never rejected.
             drop(JsFuture::from(over).await);
             drop(timer);
         })

@@ -241,7 +241,7 @@ impl Inner {
     }
 
     async fn pause(&self, time: Duration) {
-        // A timer takes a millisecond or more.
+        // Even a timer of zero takes a millisecond or more.
         if !time.is_zero() {
             self.runtime.sleep(time).await;
         }

@@ -40,7 +40,7 @@ impl Peer {
             return;
         }
         self.recheck_at.set(Some(now.saturating_add(SCRIPT_RECHECK)));
-        // The first call has just seen that they are missing.
+        // Skip the first probe: the caller has just seen that the scripts are missing.
         if due.is_some()
             && let Err(error) =
                 self.node.send(ScriptCall::PROBE.map(Vec::from).into(), ASK_TIMEOUT).await

@@ -100,7 +100,7 @@ impl Window {
                 state.used += 1;
                 state.offered += 1;
                 let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
-                // The caller is there, so this does not drop the slot.
+                // The receiver exists, so no `Slot` is dropped while `state` is borrowed.
                 let _sent = waiter.caller.send(Ok(Slot {
                     window: self.clone(),
                     taken_at: now,

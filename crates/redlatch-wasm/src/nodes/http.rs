@@ -193,7 +193,6 @@ async fn read(response: &Response, max_kib: usize) -> Result<String, JsValue> {
         }
         let chunk: Uint8Array = chunk.unchecked_into();
         if bytes.len() + chunk.length() as usize > max_kib * 1024 {
-            // Ends the transfer. Errors do not matter.
             drop(JsFuture::from(reader.cancel()).await);
             return Err(
                 js_sys::Error::new(&format!("the answer has more than {max_kib} KiB")).into()
@@ -204,7 +203,6 @@ async fn read(response: &Response, max_kib: usize) -> Result<String, JsValue> {
 }
 
 fn set(object: &Object, key: &str, value: &JsValue) {
-    // A new object takes every property.
     drop(Reflect::set(object, &key.into(), value));
 }
 

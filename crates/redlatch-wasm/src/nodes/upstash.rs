@@ -49,7 +49,7 @@ impl Upstash {
     pub fn new(url: impl AsRef<str>, token: impl AsRef<str>) -> Self {
         let proxy = Proxy {
             authorization: Some(format!("Bearer {}", token.as_ref())),
-            // A runtime that refuses a header with a line break quotes it without one at the end.
+            // Hide each word: an error may quote the header without its trailing line break.
             secrets: token.as_ref().split_whitespace().map(String::from).collect(),
             ..Proxy::new(url.as_ref(), "application/json")
         };

@@ -57,7 +57,7 @@ impl Node for Webdis {
         async move {
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            // The name is random, because a stale answer to another client could match a counter.
+            // Not a counter, which a cached answer to another client could match.
             let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;

@@ -47,7 +47,7 @@ impl Redlatch {
                     Either::Right((Err(_), _)) => continue,
                 }
             };
-            // The next leader need not wait for the answers of all nodes.
+            // Ignore an unconfirmed release: the keys expire anyway.
             drop(guard.release().await);
             return Ok(output);
         }

@@ -38,7 +38,7 @@ pub(super) async fn mark_done(
         let pending = &mut Pending::new();
         let end = mark.run(&mut marking, pending, true).await;
         let _gone = caller.send(end);
-        // In the background, no caller gets the error of a loss.
+        // Log a loss only if no caller waits to get it as an error.
         if end == MarkEnd::Unconfirmed || end == MarkEnd::Lost && mark.client.releases_in_background
         {
             mark.client.runtime.warn(&format!("redlatch: job {} {NOT_MARKED}", mark.resources));
@@ -129,8 +129,7 @@ impl Mark {
         let run =
             |it: Script| ask(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl]);
         match run(MARK).await {
-            // The Redis user may not send this script, and the node has only the scripts of an
-            // earlier version.
+            // The node lacks `MARK`, and the Redis user may not send scripts.
             Err(error) if error.is_denied() => run(EXTEND).await?,
             answer => return Ok(answer?.lend(Replacement::is_accepted)),
         };

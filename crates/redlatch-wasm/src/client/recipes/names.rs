@@ -18,7 +18,7 @@ impl Redlatch {
         let retention = CLIENT_NAME_RETENTION.as_secs().to_string();
         let key = self.inner.name_key(&token);
         let command = [b"SET", &*key, name.as_bytes(), b"EX", retention.as_bytes()];
-        // No lock depends on it.
+        // Ignore errors: names only appear in messages.
         drop(self.inner.ask_all(&command).await);
         Ok(())
     }

@@ -94,8 +94,8 @@ impl Redlatch {
         let options = keep.clone().for_run(&inner.defaults, inner.dialect)?;
         let wait = keep.job_wait();
         let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http);
-        // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of the
-        // time beyond the wait is left for replicas that are late themselves.
+        // An attempt that begins after `keep` would find the mark expired, and repeat the job. Use
+        // only half of that margin, because this replica may have started late.
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
         let mut window = &inner.first_window;

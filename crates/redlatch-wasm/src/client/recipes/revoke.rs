@@ -84,7 +84,7 @@ impl Redlatch {
         });
         let is_revoked = Votes::new(join_all(votes).await).revoked(&resources)?;
         if is_revoked && now {
-            // The lock is ours now, so it can be released as usual, which notifies the next waiter.
+            // The keys have our token now, so a normal release frees them and notifies waiters.
             let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
             let now = inner.now();
             let token = revocation.token;
@@ -121,8 +121,7 @@ impl Inner {
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
             is_replaced |= match self.ask(node, replacement.encode(&key, owned)).await {
-                // The Redis user may not send this script, and the node has only the scripts of an
-                // earlier version.
+                // The node lacks this script, and the Redis user may not send scripts.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
                     replacement.applies_to(&self.inspect_node(node, &self.key(name)?).await?)
