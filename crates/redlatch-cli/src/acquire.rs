@@ -48,7 +48,7 @@ pub(crate) async fn compete(
     options: Options,
     log: Log,
 ) -> Result<Outcome<Guard>, Failure> {
-    // Cron sends mail for each line, and a race may take a while.
+    // Cron mails any output, so stay quiet unless the caller asked to wait.
     let log = if options.job_wait().is_some_and(|wait| !wait.is_zero()) { log } else { Log::Quiet };
     let compete = redlatch.compete(resources.iter().collect(), options);
     wait_for(compete, redlatch, resources, None, log).await
@@ -145,7 +145,7 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
         let message = format!("lock {lock} is held");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
     }
-    // An inspection only reads, so it would miss many of these errors.
+    // An inspection only reads, so it would miss errors such as READONLY.
     if error.votes().is_some_and(Votes::has_answered_error) {
         return error.into();
     }

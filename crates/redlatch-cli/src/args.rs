@@ -462,7 +462,7 @@ pub(crate) struct Verbosity {
 
 fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| {
-        // Otherwise the duration was left out, and the next word has taken its place.
+        // A word without a number is probably the next argument: the duration is missing.
         let has_number = text.starts_with(|first: char| first.is_ascii_digit());
         if has_number {
             error.to_string()

@@ -200,7 +200,7 @@ fn is_local(url: &str) -> bool {
         None => host.split(':').next(),
     };
     let host = host.unwrap_or_default();
-    // The other schemes name servers that know where the node is.
+    // With sentinels or a cluster, the URL's host need not be the node.
     match scheme {
         "unix" | "redis+unix" | "valkey+unix" => true,
         "redis" | "rediss" | "valkey" | "valkeys" => {
@@ -222,7 +222,7 @@ fn nodes_of_environment() -> Result<Vec<NodeAddress>, Failure> {
         Failure::usage("REDLATCH_NODES is not UTF-8; percent-encode other characters")
     })?;
     let mut urls: Vec<String> = Vec::new();
-    // Some programs that read env files take the quotation marks for a part of the value.
+    // Some readers of env files keep the quotation marks in the value.
     let quotes = ['"', '\''];
     let unquoted = quotes.iter().find_map(|it| text.trim().strip_prefix(*it)?.strip_suffix(*it));
     for words in unquoted.unwrap_or(&text).split_whitespace() {
@@ -282,7 +282,7 @@ fn parse_file(path: &Path) -> Result<Settings, Failure> {
 /// Parses a TOML document. Errors never repeat a value, because it may be a password.
 fn parse(text: &str) -> Result<Settings, String> {
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        // Its `Display` would show the line.
+        // The error's `Display` would quote the line, which may have a password.
         let line = error.span().map_or(1, |span| {
             let before = text.as_bytes().get(..span.start).unwrap_or_default();
             1 + before.iter().filter(|byte| **byte == b'\n').count()

@@ -19,7 +19,6 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 /// Prints the manual page of redlatch, or of one of its commands.
 pub(crate) fn man(command: Option<&str>) -> Result<Exit, Failure> {
     let mut root = Arguments::command();
-    // Gives the commands their full names.
     root.build();
     let page = match command {
         None => root,

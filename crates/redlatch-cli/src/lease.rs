@@ -31,7 +31,7 @@ const MAX_LEASE_BYTES: u64 = 256 * 1024;
 pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.common.nodes)?.with(&args.acquire);
     let form = if args.json { Form::Json } else { Form::Line };
-    // Before the lock is taken, because it would be useless if the file cannot be written.
+    // Open the file first: if the lease cannot be written, nothing can release the lock.
     let file = args.lease_file.as_deref().map(LeaseFile::prepare).transpose()?;
     let redlatch = settings.connect_to_lock(log)?;
     let mut signals = Signals::while_waiting()?;
@@ -207,7 +207,7 @@ impl LeaseFile {
             }
             Ok(()) | Err(_) => {}
         }
-        // Renaming the draft would replace a link.
+        // Resolve a symbolic link, or renaming the draft would replace the link itself.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let draft = NamedTempFile::with_prefix_in(".redlatch-", folder.unwrap_or(Path::new(".")));
@@ -224,7 +224,7 @@ impl LeaseFile {
 }
 
 fn unwritten(path: &Path, error: &io::Error) -> Failure {
-    // The path of the draft would only confuse.
+    // Cut off the path of the temporary file, which the user does not know.
     let error = error.to_string();
     let reason = error.split(" at path ").next().unwrap_or_default();
     let message = format!("the lease file {} cannot be written: {reason}", path.display());

@@ -39,7 +39,7 @@ fn main() -> ExitCode {
             eprint!("{}", usage::describe(error, &args));
             return Exit::Usage.into();
         }
-        // The help or the version.
+        // Clap returns the help and the version as errors.
         Err(text) => return text.print().map_or(Exit::File, |()| Exit::Done).into(),
     };
     let log = Log::new(arguments.command.verbosity());
@@ -79,7 +79,7 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
         Failure::new(Exit::Internal, format!("cannot start the event loop: {error}"))
     })?;
     let result = runtime.block_on(task);
-    // A name lookup cannot be cancelled, and may take long.
+    // Dropping the runtime would wait for DNS lookups, which may hang.
     runtime.shutdown_background();
     result
 }

@@ -51,7 +51,7 @@ impl Log {
         if level <= self {
             let line = format!("redlatch: {message}\n");
             match &*writer() {
-                // A reader that is so far behind misses the line.
+                // If the queue is full, drop the line instead of blocking.
                 Some(Writer { lines, .. }) => drop(lines.try_send(line)),
                 None => write_line(&line),
             }
@@ -111,7 +111,6 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// Formats a value as indented JSON.
 pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    // Fails only for names that are not UTF-8, and ours come from arguments.
     text.map(|text| text + "\n").map_err(|error| Failure::new(Exit::Internal, error.to_string()))
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.common.nodes)?.with(&args.acquire).with_ttl(ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
-        // The wait of the configuration file is for locks.
+        // The configuration file's `wait` does not apply to jobs.
         settings.wait = args.acquire.wait;
     }
     let mut runner = Runner::new(settings, args.resources, args.program, max_hold, log)?;
@@ -75,9 +75,9 @@ impl Runner {
         Ok(Self {
             redlatch: settings.connect_to_lock(log)?,
             resources,
-            // The lock has to be valid for long enough to be renewed.
+            // The supervisor stops the command once only `lead` is left of the lease.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
-            // Only after a node timeout is a connection that has died silently replaced.
+            // Replacing a connection that has died silently takes a node timeout.
             max_release: MAX_RELEASE
                 + settings.node_timeout.unwrap_or(MAX_RELEASE / 2).min(5 * MAX_RELEASE),
             keeps_nodes: program.keep_nodes,
@@ -131,13 +131,13 @@ impl Runner {
                 }
                 return Ok(Exit::Command(0));
             }
-            // Many programs stop half-way and exit with 0.
+            // Many programs exit with 0 when a signal interrupts their work.
             Ok(Ended { exit: Exit::Command(0), stopped_by: Some(signal) }) => Err(Failure::new(
                 signals::exit(signal),
                 format!("job {job} was stopped, so it is not done"),
             )),
             Ok(Ended { exit, .. }) => {
-                // With one of redlatch's own codes, a line would say that the code is redlatch's.
+                // Scripts take a reserved code with a `redlatch:` line for redlatch's own failure.
                 let code = exit.code();
                 let is_reserved = matches!(exit, Exit::Command(64..=76 | 126 | 127));
                 let write = if is_reserved { Log::info } else { Log::warn };
@@ -183,7 +183,7 @@ impl Runner {
         let (lock, elapsed) = (guard.resources(), human(begun.elapsed()));
         self.log.info(format_args!("acquired {lock} after {elapsed}{fence}"));
         if !guard.is_valid() {
-            // Redlatch was paused after it acquired the lock.
+            // This process was suspended between the grant and now.
             let why = format!("lock {lock} was lost before the command was started; try again");
             return Err(Failure::new(Exit::Contended, why));
         }

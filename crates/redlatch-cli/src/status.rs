@@ -211,7 +211,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     if fresh == all {
         Ok(Exit::Done)
     } else {
-        // The client does not distinguish these two.
+        // `declare_fresh` does not report which of the two reasons applies.
         let why = "the others were used before, or have failed (see `redlatch doctor`)";
         let message = format!("{fresh} of {all} nodes are fresh now; {why}");
         Err(Failure::new(Exit::NoQuorum, message))

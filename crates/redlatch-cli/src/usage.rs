@@ -28,7 +28,7 @@ fn asks_for_text(args: &[OsString]) -> bool {
     }
     let lenient = Arguments::command().ignore_errors(true);
     let names_command = before.len() == 2 && lenient.find_subcommand(last).is_some();
-    // This fails only if the flag has come earlier.
+    // Parsing fails only if an earlier argument asks for the help or the version.
     match lenient.try_get_matches_from(before).as_ref().map(|it| it.subcommand()) {
         Ok(Some(("run", run))) => !run.contains_id("resources"),
         Ok(Some(("lead", lead))) => !lead.contains_id("role"),

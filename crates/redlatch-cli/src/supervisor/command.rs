@@ -63,7 +63,7 @@ pub(super) struct Watchdog(Child);
 impl Watchdog {
     pub(super) fn start(command: Pid) -> Option<Self> {
         let mut watchdog = ourselves(WATCHDOG, command)?;
-        // Its input ends with redlatch. A signal to our process group must not reach it.
+        // The pipe closes when redlatch dies. A separate group survives a signal to ours.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         watchdog.spawn().ok().map(Self)
     }

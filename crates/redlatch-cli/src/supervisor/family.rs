@@ -85,7 +85,7 @@ impl Family {
             }
             self.watchdog.take_if(|watchdog| watchdog.pid() == pid);
         }
-        // Its number may be given to another group.
+        // Forget an empty group: the system may reuse its id for another one.
         self.group.take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
         has_reaped
     }
@@ -113,7 +113,7 @@ impl Family {
             is_nested: false,
             is_daemon: false,
         });
-        // Parents come before their children.
+        // One pass is enough, because `found` lists parents before their children.
         let (mut supervisors, mut nested) = (Vec::new(), Vec::new());
         for process in &found {
             if supervisors.contains(&process.parent) || nested.contains(&process.parent) {
@@ -137,11 +137,11 @@ impl Family {
 
     /// Passes a signal on to the process group of the command, or at a terminal to the command.
     pub(super) fn signal(&self, signal: Signal) {
-        // Here and below, whether a signal had its effect shows in the members that are left.
+        // Errors are ignored: the supervisor checks later which processes are left.
         let _failed = match (self.group, self.status) {
             (Some(group), _) => kill_process_group(group, signal),
             (None, None) => kill_process(self.command, signal),
-            // Its pid may belong to another process.
+            // The command was reaped, so another process may have its pid.
             (None, Some(_)) => return,
         };
     }
@@ -149,7 +149,7 @@ impl Family {
     /// Asks the command and all other members to end.
     pub(super) fn terminate(&mut self) {
         self.signal(Signal::TERM);
-        // A suspended process could not react.
+        // A suspended process handles TERM only after CONT.
         self.signal(Signal::CONT);
         self.asked.push(Some(self.command));
         self.terminate_rest(Signal::TERM);
@@ -160,7 +160,7 @@ impl Family {
     pub(super) fn terminate_rest(&mut self, signal: Signal) {
         let had_it = match self.terminal {
             Terminal::Absent if STOPS.contains(&signal) => self.group,
-            // The terminal sends these to its foreground, where redlatch is too.
+            // The terminal has sent these to the foreground group, which is redlatch's.
             Terminal::Present if [Signal::INT, Signal::QUIT].contains(&signal) => Some(getpgrp()),
             Terminal::Absent | Terminal::Present => None,
         };

@@ -90,7 +90,7 @@ impl Supervisor {
         loop {
             tokio::select! {
                 result = &mut task => return result,
-                // The first process of a container inherits the orphans of all others.
+                // As the first process of a container, redlatch has to reap all orphans.
                 _ = self.child_ended.recv() => ended_children().for_each(drop),
             }
         }
@@ -157,7 +157,7 @@ impl Run<'_> {
                 None => self.handle_next_event(false).await?,
             }
         };
-        // The terminal and systemd signal both processes, and the command may be the quicker one.
+        // The terminal and systemd signal both processes. Ours may arrive after the command's exit.
         if let Ok(signal) = timeout(SIGNAL_DELAY, self.supervisor.signals.next_ending()).await {
             self.note(signal);
         }
@@ -207,14 +207,14 @@ impl Run<'_> {
     async fn handle_next_event(&mut self, has_command_ended: bool) -> Result<(), Failure> {
         let is_killed = matches!(self.stage, Stage::Killed { .. });
         if is_killed {
-            // Again and again, because a process may start another one just before it is killed.
+            // Kill at each turn, because a process may fork just before it is killed.
             self.family.kill();
         }
         let Supervisor { limits, signals, child_ended, .. } = &mut *self.supervisor;
         tokio::select! {
             biased;
             stage = self.stage.next(self.guard, *limits, self.held_since) => {
-                // A command that has ended was not stopped.
+                // If the command has just ended by itself, do not report it as stopped.
                 if has_command_ended || self.family.status().is_none() {
                     self.enter(stage);
                 }
@@ -265,7 +265,7 @@ impl Run<'_> {
         if ENDS.contains(&signal) {
             self.supervisor.stop = Some(signal);
         }
-        // `timeout` and systemd send CONT after TERM.
+        // `timeout` and systemd send CONT after TERM, which must not hide the TERM.
         if signal != Signal::CONT {
             self.latest_signal = Some(signal);
         }

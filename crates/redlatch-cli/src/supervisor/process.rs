@@ -51,7 +51,6 @@ impl Process {
     }
 
     fn of(entry: &str) -> Option<Self> {
-        // A name need not be UTF-8.
         Self::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{entry}/stat")).ok()?))
     }
 
@@ -71,7 +70,7 @@ impl Process {
             session: pid_at(3)?,
             name: name.escape_debug().to_string(),
             ignores_interrupt: is_in(fields.get(30)?.parse().ok()?, Signal::INT),
-            // The state is that of the first thread, and others may go on.
+            // The state is the main thread's, so also check the number of threads.
             has_ended: matches!(*fields.first()?, "Z" | "X")
                 && matches!(*fields.get(17)?, "0" | "1"),
         })

@@ -64,7 +64,7 @@ impl Stage {
         let lost = async || Some(about_to_be_lost(guard, limits, held_since).await);
         match self {
             Self::Running => match lost().await {
-                // Redlatch has slept through the grace, and the next holder may be at work.
+                // Redlatch was suspended past the expiry. Another holder may run, so give no grace.
                 loss @ Some(Loss::Expired) if !limits.lead.is_zero() && !guard.is_valid() => {
                     Self::Killed { loss }
                 }
@@ -90,7 +90,7 @@ async fn about_to_be_lost(guard: &Guard, limits: Limits, held_since: Instant) ->
     loop {
         let left = guard.remaining();
         if left <= limits.lead {
-            // The lock is not renewed beyond its longest hold.
+            // If the lease ends at about `max_hold`, renewal has stopped on purpose.
             let end = held_since.elapsed() + left;
             return if end >= limits.max_hold.saturating_sub(limits.lead / 2) {
                 Loss::MaxHold
@@ -100,7 +100,6 @@ async fn about_to_be_lost(guard: &Guard, limits: Limits, held_since: Instant) ->
         }
         tokio::select! {
             loss = &mut lost => return loss,
-            // The lock may be renewed in the meantime.
             () = sleep(left - limits.lead) => {}
         }
     }
