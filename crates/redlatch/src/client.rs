@@ -189,11 +189,9 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn inspect(&self, resources: impl Into<Resources>) -> Result<Inspection, Error> {
-        let resources = resources.into().prefixed(&self.inner.key_prefix);
-        resources.keys()?;
-        let inspection =
-            inspect::inspect(self.context(resources), self.inner.quorum, self.inner.names.clone());
-        self.spawn(inspection).await
+        let context = self.context(&resources.into());
+        context.resources.keys()?;
+        self.spawn(inspect::inspect(context, self.inner.quorum, self.inner.names.clone())).await
     }
 
     /// Checks the nodes: whether they can be reached and grant locks, are separate servers without
@@ -206,7 +204,7 @@ impl Redlatch {
     pub async fn check_health(&self, options: impl Into<Options>) -> Result<HealthReport, Error> {
         let config = self.options(options).config(self.inner.quorum)?;
         let name = format!("redlatch-doctor-{:032x}", u128::from_be_bytes(self.nonce()?));
-        let context = self.context(Resources::from(name).prefixed(&self.inner.key_prefix));
+        let context = self.context(&name.into());
         self.spawn(health::check(context, self.nonce()?, self.inner.settings.clone(), config)).await
     }
 
@@ -297,7 +295,7 @@ impl Redlatch {
         let options = self.adjusted(&resources, options);
         settings::check_ttl(dialect.with(Compare::Script), Ttl::new(options.ttl)?)
             .map_err(Error::refused)?;
-        let context = self.context(resources.prefixed(&self.inner.key_prefix));
+        let context = self.context(&resources);
         let has_fence = self.has_fence(&context, &options)?;
         let (now, nonce) = (clock::now(), self.nonce()?);
         let session = LockSession::new(options.config(self.inner.quorum)?);
@@ -359,7 +357,7 @@ impl Redlatch {
         let (config, resources) = (options.config(self.inner.quorum)?, guard.resources().clone());
         let (lease, now) = (guard.into_lease(End::Continued)?, clock::now());
         self.drive(NewLock {
-            context: self.context(resources.prefixed(&self.inner.key_prefix)),
+            context: self.context(&resources),
             resources,
             ttl: options.ttl,
             fence: lease.fence,
@@ -413,7 +411,7 @@ impl Redlatch {
 
     fn adopted(&self, parts: &LeaseParts, options: &Options) -> Result<NewLock, Error> {
         let config = options.config(self.inner.quorum)?;
-        let context = self.context(parts.resources.prefixed(&self.inner.key_prefix));
+        let context = self.context(&parts.resources);
         context.wire(self.inner.dialect.with(Compare::Script))?;
         match self.inner.dialect {
             _ if parts.fence.is_none() => {}
@@ -487,8 +485,7 @@ impl Redlatch {
     pub async fn with_holder(&self, error: Error) -> Error {
         let mut error = self.with_own_lock(error, usize::MAX);
         if let Error::Contended { resources, holder: holder @ None, .. } = &mut error {
-            let context = self.context(resources.prefixed(&self.inner.key_prefix));
-            let find = inspect::find_holder(context, self.inner.names.clone());
+            let find = inspect::find_holder(self.context(resources), self.inner.names.clone());
             *holder = self.spawn(find).await.ok().flatten();
         }
         error
@@ -527,18 +524,17 @@ impl Redlatch {
         self.inner.notifications.nonce().map_err(no_random)
     }
 
-    /// Creates a context for each of these resources, which lack the key prefix.
+    /// Creates a context for each of these resources.
     pub(crate) fn keys(&self, resources: &Resources) -> Vec<Arc<LockContext>> {
-        let prefixed = resources.prefixed(&self.inner.key_prefix);
-        prefixed.names().map(|name| self.context(name.into())).collect()
+        resources.names().map(|name| self.context(&name.into())).collect()
     }
 
-    /// Creates the context for these resources, which have the key prefix.
-    pub(crate) fn context(&self, resources: Resources) -> Arc<LockContext> {
+    /// Creates the context for these resources, and adds the key prefix to them.
+    pub(crate) fn context(&self, resources: &Resources) -> Arc<LockContext> {
         let Inner { nodes, dialect, key_prefix, clock, .. } = &*self.inner;
         Arc::new(LockContext {
             nodes: nodes.clone(),
-            resources,
+            resources: resources.prefixed(key_prefix),
             dialect: *dialect,
             key_prefix: key_prefix.clone(),
             clock: clock.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use redlatch_core::wire::{Compare, DECLARE_FRESH, Dialect};
+use redlatch_core::wire::{DECLARE_FRESH, Dialect};
 use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
 use redlatch_types::redact;
 
@@ -222,9 +222,8 @@ impl Prober<'_> {
         &self,
         command: redis::Cmd,
     ) -> Result<redis::RedisResult<redis::Value>, NodeError> {
-        let answer =
-            clock::timeout(self.node.ask_timeout(), self.node.send(&self.connection, command))
-                .await;
+        let answer = self.node.send(&self.connection, command);
+        let answer = clock::timeout(self.node.ask_timeout(), answer).await;
         match answer.map_err(|_| self.node.timed_out())?.and_then(redis::Value::extract_error) {
             Err(error) if error.is_unrecoverable_error() => Err(error.into()),
             answer => Ok(answer),
@@ -292,9 +291,7 @@ impl Prober<'_> {
     }
 
     async fn scripts_problem(&self, trial: &Trial) -> Option<Problem> {
-        if let Dialect::Plain { compare: Compare::Delex | Compare::Delifeq } =
-            trial.context.dialect.with(self.connection.compare)
-        {
+        if !trial.context.dialect.has_scripts(self.connection.compare) {
             return None;
         }
         let scripts = self.connection.missing_scripts().await;

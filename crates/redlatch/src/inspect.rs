@@ -141,10 +141,8 @@ async fn read_key_and_queue(
     let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
     let key = read_key(context, node, &connection, true);
     let mut buffer = vec![0; wire.buffer_len()];
-    let queue = wire
-        .encode_waiters(&mut buffer)
-        .map_err(NodeError::new)?
-        .map(|it| command(&it).arg("WITHSCORES").clone());
+    let args = wire.encode_waiters(&mut buffer).map_err(NodeError::new)?;
+    let queue = args.map(|it| command(&it).arg("WITHSCORES").clone());
     let waiters = async { node.send(&connection, queue?).await.ok() };
     let (answer, waiters) = join(key, waiters).await;
     let sighting = sighting(&answer?)?;

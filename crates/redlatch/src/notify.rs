@@ -178,9 +178,8 @@ impl Notifications {
     /// Subscribes to all nodes where that is missing. Returns those that are subscribed already.
     fn subscribe(self: &Arc<Self>) -> NodeSet {
         let mut subscribed = NodeSet::EMPTY;
-        for (index, (subscription, node)) in self.subscriptions.iter().zip(&*self.nodes).enumerate()
-        {
-            let Some(id) = NodeId::new(index) else { continue };
+        let ids = (0..).map_while(NodeId::new);
+        for (id, (subscription, node)) in ids.zip(self.subscriptions.iter().zip(&*self.nodes)) {
             if subscription.is_current(node) {
                 subscribed.insert(id);
             } else if node.can_notify() {
@@ -310,12 +309,7 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
 
 /// Returns when the subscription is outdated, or no lock has waited for a while.
 async fn until_useless(notifications: &Weak<Notifications>, end: &Notify) {
-    loop {
-        tokio::select! {
-            biased;
-            () = end.notified() => return,
-            () = clock::sleep(CHECK_INTERVAL) => {}
-        }
+    while clock::timeout(CHECK_INTERVAL, end.notified()).await.is_err() {
         if notifications.upgrade().is_none_or(|notifications| notifications.is_unused()) {
             return;
         }

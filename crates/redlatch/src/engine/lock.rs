@@ -234,9 +234,7 @@ impl ManagedLock {
         };
         if is_refused {
             let error = self.lost_error();
-            for caller in self.extenders.drain(..).chain(self.releaser.take()) {
-                respond(caller, Err(error.clone()));
-            }
+            respond(self.extenders.drain(..).chain(self.releaser.take()), Err(error));
         }
     }
 
@@ -373,10 +371,8 @@ impl ManagedLock {
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub(crate) fn timeout(&self) -> Option<Instant> {
         let first_answer = self.answer_due.iter().flatten().min().copied();
-        [self.start_by(), self.renew_at, first_answer, self.session.poll_timeout()]
-            .into_iter()
-            .flatten()
-            .min()
+        let times = [self.start_by(), self.renew_at, first_answer, self.session.poll_timeout()];
+        times.into_iter().flatten().min()
     }
 
     // Output.
@@ -448,17 +444,11 @@ impl ManagedLock {
             }
             // A renewal does not complete a longer extension that is still in the backlog.
             Event::Extended(_) if matches!(self.call, Some(Call::Extend(Some(_)))) => {}
-            Event::Extended(_) => {
-                for caller in self.extenders.drain(..) {
-                    respond(caller, Ok(()));
-                }
-            }
+            Event::Extended(_) => respond(self.extenders.drain(..), Ok(())),
             Event::AtRisk { lease, .. } => self.report_risk(&lease),
             Event::Lost { loss, .. } => {
                 self.metrics.ended(End::Lost);
-                for caller in std::mem::take(&mut self.extenders) {
-                    respond(caller, Err(self.lost(loss)));
-                }
+                respond(std::mem::take(&mut self.extenders), Err(self.lost(loss)));
                 // The lease may have ended before its grant was reported.
                 self.fail_acquire(self.lost(loss));
             }
@@ -476,9 +466,7 @@ impl ManagedLock {
 
     fn fail_acquire(&mut self, error: Error) {
         self.end_wait();
-        if let Some(caller) = self.acquirer.take() {
-            respond(caller, Err(error));
-        }
+        respond(self.acquirer.take(), Err(error));
     }
 
     fn end_wait(&mut self) {
@@ -491,9 +479,7 @@ impl ManagedLock {
         let resources = &self.context.resources;
         self.span.in_scope(|| trace::not_renewed(resources, &votes, remaining));
         let error = Error::AtRisk { resources: self.resource_names(), remaining, votes };
-        for caller in self.extenders.drain(..) {
-            respond(caller, Err(error.clone()));
-        }
+        respond(self.extenders.drain(..), Err(error));
     }
 
     fn report_release(&mut self, released: Released, results: &mut Results) {
@@ -509,7 +495,7 @@ impl ManagedLock {
                 votes: self.votes(),
             },
         };
-        respond(caller, Err(error));
+        respond([caller], Err(error));
     }
 
     fn lost(&self, loss: Loss) -> Error {

@@ -185,7 +185,7 @@ impl Requests {
         let (packed, recipient) = (&mut outbox.packed, Recipient::Lock(lock, id));
         let is_first = if call.is_usual() && !request.is_moving {
             packed.set(lock, &self.context, dialect, op)?;
-            socket.queue(packed.bytes(), packed.parts().filter(|_| !request.is_alone), recipient)
+            socket.queue(&packed.bytes, packed.parts().filter(|_| !request.is_alone), recipient)
         } else {
             socket.queue(&encode()?.get_packed_command(), None, recipient)
         };
@@ -355,10 +355,6 @@ impl Packed {
         Ok(())
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
     /// Returns the command in batch form, if it can be batched.
     pub(super) fn parts(&self) -> Option<&Parts> {
         Some(&self.parts).filter(|parts| !parts.is_empty())
@@ -368,9 +364,11 @@ impl Packed {
 /// The channel that delivers the result of a call.
 pub(crate) type Caller<T> = oneshot::Sender<Result<T, Error>>;
 
-/// Sends the result to a caller, which may be gone.
-pub(super) fn respond<T>(caller: Caller<T>, result: Result<T, Error>) {
-    let _gone = caller.send(result);
+/// Sends the result to callers, which may be gone.
+pub(super) fn respond<T: Clone>(callers: impl IntoIterator<Item = oneshot::Sender<T>>, result: T) {
+    for caller in callers {
+        let _gone = caller.send(result.clone());
+    }
 }
 
 /// Grants and confirmed releases, which their callers get when this is dropped. A caller that was
@@ -383,7 +381,7 @@ pub(crate) struct Results {
 
 impl Drop for Results {
     fn drop(&mut self) {
-        self.granted.drain(..).for_each(|(caller, lease)| respond(caller, Ok(lease)));
-        self.released.drain(..).for_each(|caller| respond(caller, Ok(())));
+        self.granted.drain(..).for_each(|(caller, lease)| respond([caller], Ok(lease)));
+        respond(self.released.drain(..), Ok(()));
     }
 }

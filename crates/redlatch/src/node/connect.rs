@@ -1,5 +1,6 @@
 //! Connects to nodes. The address and the credentials are looked up for each connection.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -167,10 +168,8 @@ impl Connector {
     }
 
     async fn login(&self, node: &str) -> Result<Option<Credentials>, NodeError> {
-        match &self.credentials {
-            Some(provider) => provider(node).await.map(Some),
-            None => Ok(None),
-        }
+        let Some(provider) = &self.credentials else { return Ok(None) };
+        provider(node).await.map(Some)
     }
 
     async fn connect_to_server(
@@ -248,10 +247,8 @@ impl Connector {
         let login = info.redis_settings();
         let failed = |error| NodeError::of_login(&error, login.password());
         let Some(stream) = self.open_stream(info.addr()).await? else {
-            return client
-                .get_multiplexed_async_connection_with_config(&config)
-                .await
-                .map_err(failed);
+            let connecting = client.get_multiplexed_async_connection_with_config(&config);
+            return connecting.await.map_err(failed);
         };
         let connecting =
             MultiplexedConnection::new_with_config(login, Limited::new(stream), config);
@@ -268,7 +265,7 @@ impl Connector {
         sentinels: &Sentinels,
         inbox: &Inbox,
     ) -> Result<Connected, NodeError> {
-        let named = Mutex::new(Vec::new());
+        let named = Mutex::default();
         let ask = |sentinel| {
             let (login, named) = (login.clone(), &named);
             async move {
@@ -300,19 +297,15 @@ impl Connector {
         sentinel: &Client,
         login: Option<Credentials>,
         sentinels: &Sentinels,
-        named: &Mutex<Vec<(String, u16)>>,
+        named: &Mutex<HashSet<(String, u16)>>,
         inbox: &Inbox,
     ) -> Result<Option<Connected>, NodeError> {
         let mut sentinel = self.connect_multiplexed(sentinel, None).await?;
         let Some(address) = ask_sentinel(&mut sentinel, &sentinels.primary).await? else {
             return Err(NodeError::new(format!("knows no primary {}", sentinels.primary)));
         };
-        {
-            let mut named = lock(named);
-            if named.contains(&address) {
-                return Ok(None);
-            }
-            named.push(address.clone());
+        if !lock(named).insert(address.clone()) {
+            return Ok(None);
         }
         let info = sentinels.server_at(address.0.clone(), address.1);
         let name = display(info.addr());

@@ -14,45 +14,42 @@ use super::script::args;
 use super::socket::{Channel, Subscriber};
 use crate::transport::{Messages, Reply, Transport};
 
-pub(crate) struct Custom<T>(Arc<Shared<T>>);
-
-struct Shared<T> {
-    transport: T,
+pub(crate) struct Custom<T> {
+    transport: Arc<T>,
     /// `true` until the transport reports that it cannot subscribe.
     may_subscribe: AtomicBool,
 }
 
 impl<T: Transport> Custom<T> {
     pub(crate) fn new(transport: T) -> Self {
-        Self(Arc::new(Shared { transport, may_subscribe: AtomicBool::new(true) }))
+        Self { transport: Arc::new(transport), may_subscribe: AtomicBool::new(true) }
     }
 }
 
 impl<T: Transport> Channel for Custom<T> {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
-        let shared = self.0.clone();
+        let transport = self.transport.clone();
         Box::pin(async move {
             // A panic would end the task, and the lock would wait for its deadline without a cause.
-            let send = AssertUnwindSafe(async { shared.transport.send(&args(&command)).await });
+            let send = AssertUnwindSafe(async { transport.send(&args(&command)).await });
             let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
             // Report a broken connection: the command may have run, and the server restarted.
-            value_of(
-                reply.map_err(|error| io::Error::new(io::ErrorKind::ConnectionAborted, error))?,
-            )
+            let broken = |error| io::Error::new(io::ErrorKind::ConnectionAborted, error);
+            value_of(reply.map_err(broken)?)
         })
     }
 
     fn subscriber(&self) -> Option<&dyn Subscriber> {
-        self.0.may_subscribe.load(Ordering::Relaxed).then_some(self)
+        self.may_subscribe.load(Ordering::Relaxed).then_some(self)
     }
 }
 
 impl<T: Transport> Subscriber for Custom<T> {
     fn subscribe<'a>(&'a self, channel: &'a str) -> BoxFuture<'a, Result<Messages, NodeError>> {
         Box::pin(async move {
-            let messages = self.0.transport.subscribe(channel).await.map_err(NodeError::new)?;
+            let messages = self.transport.subscribe(channel).await.map_err(NodeError::new)?;
             messages.ok_or_else(|| {
-                self.0.may_subscribe.store(false, Ordering::Relaxed);
+                self.may_subscribe.store(false, Ordering::Relaxed);
                 NodeError::new("its transport cannot subscribe")
             })
         })

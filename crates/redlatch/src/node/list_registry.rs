@@ -144,11 +144,9 @@ impl ListRegistry {
     /// Returns how the settings differ from those of other clients, with a node that shows it.
     pub(crate) async fn compare(&self) -> Vec<(usize, Problem)> {
         let mut comparison = self.comparison();
-        let round = self
-            .ask(self.quorum.nodes(), lists::TIMEOUT, |node, arg| {
-                comparison.encode_read(&self.key, node, arg)
-            })
-            .await;
+        let nodes = self.quorum.nodes();
+        let read = |node, arg: &mut dyn FnMut(&[u8])| comparison.encode_read(&self.key, node, arg);
+        let round = self.ask(nodes, lists::TIMEOUT, read).await;
         self.problems(comparison.judge(&round.texts), &round)
     }
 

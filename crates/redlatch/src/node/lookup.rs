@@ -33,8 +33,6 @@ pub(crate) async fn ask(node: &Arc<Node>, command: redis::Cmd) -> Option<String>
         redis::from_redis_value::<Option<String>>(value).ok()
     };
     // Allow one timeout for connecting and one for the answer.
-    clock::timeout(node.ask_timeout().saturating_mul(2), answer)
-        .await
-        .ok()?
-        .map(Option::unwrap_or_default)
+    let timeout = node.ask_timeout().saturating_mul(2);
+    clock::timeout(timeout, answer).await.ok()?.map(Option::unwrap_or_default)
 }

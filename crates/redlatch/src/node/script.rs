@@ -139,11 +139,8 @@ impl Connection {
             match call.failed(&command, error) {
                 Ok(()) => {}
                 Err(error) if error.kind == NodeErrorKind::Forbidden => {
-                    return Err(NodeError {
-                        kind: NodeErrorKind::NoScripts,
-                        is_denied: true,
-                        ..error
-                    });
+                    let kind = NodeErrorKind::NoScripts;
+                    return Err(NodeError { kind, is_denied: true, ..error });
                 }
                 Err(_) => break,
             }
@@ -162,10 +159,8 @@ impl Connection {
             VERSIONS.iter().map(|it| self.error_of(without_keys("EVALSHA", it.current.sha1)));
         let is_missing = |error: &NodeError| error.text.starts_with("NOSCRIPT");
         let scripts = VERSIONS.iter().zip(join_all(calls).await);
-        scripts
-            .filter(|(_, error)| error.as_ref().is_some_and(is_missing))
-            .map(|(it, _)| it.name)
-            .collect()
+        let missing = scripts.filter(|(_, error)| error.as_ref().is_some_and(is_missing));
+        missing.map(|(it, _)| it.name).collect()
     }
 
     async fn error_of(&self, command: redis::Cmd) -> Option<NodeError> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join4;
+use futures_util::future::join_all;
 use redlatch_core::lists::server_id;
 use redlatch_types::redact;
 
@@ -35,21 +35,12 @@ impl ServerInfo {
         server: Option<&redis::Client>,
     ) -> Result<Self, NodeError> {
         let has_shared_log = server.is_some_and(is_memory_db);
-        let (server, replication, memory, persistence) = join4(
-            ask_section(channel, "server"),
-            ask_section(channel, "replication"),
-            ask_section(channel, "memory"),
-            ask_section(channel, "persistence"),
-        )
-        .await;
+        let names = ["server", "replication", "memory", "persistence"];
+        let answers = join_all(names.map(|name| ask_section(channel, name))).await;
         let mut info = Self { has_shared_log, ..Self::default() };
-        let sections = [
-            (&mut info.server, server),
-            (&mut info.replication, replication),
-            (&mut info.memory, memory),
-            (&mut info.persistence, persistence),
-        ];
-        for (section, answer) in sections {
+        let sections =
+            [&mut info.server, &mut info.replication, &mut info.memory, &mut info.persistence];
+        for (section, answer) in sections.into_iter().zip(answers) {
             match answer {
                 Ok(Section::Text(text)) => *section = text,
                 Ok(Section::Missing(error)) => info.error = error,

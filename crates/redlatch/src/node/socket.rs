@@ -301,9 +301,7 @@ impl Shared {
             (Recipient::Lock(lock, id), result) => {
                 self.report(lock, id, Progress::Answered(result))
             }
-            (Recipient::Query(sender), result) => {
-                let _gone = sender.send(result);
-            }
+            (Recipient::Query(sender), result) => drop(sender.send(result)),
             (Recipient::Batch(members), Ok(answer)) => {
                 let progress = lock(&self.queue).batcher.answered(answer, members.len());
                 for (member, progress) in members.into_iter().zip(progress) {

@@ -162,7 +162,7 @@ impl Redlatch {
         nodes: NodeSet,
         mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
     ) -> Result<(), Error> {
-        let context = self.context(name.prefixed(&self.inner.key_prefix));
+        let context = self.context(name);
         context.resources.keys()?;
         let read = |id: NodeId| {
             let context = context.clone();
