@@ -121,10 +121,8 @@ impl Guard {
         let is_held = driver.session().extend_for(now, ttl).is_ok();
         let extended = is_held.then(|| driver.host.extended());
         driver.run();
-        match extended {
-            Some(extended) => extended.await.unwrap_or_else(|_| Err(self.view.lost_error())),
-            None => Err(self.view.lost_error()),
-        }
+        let extended = extended.ok_or_else(|| self.view.lost_error())?;
+        extended.await.unwrap_or_else(|_| Err(self.view.lost_error()))
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be

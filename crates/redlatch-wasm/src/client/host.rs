@@ -212,12 +212,11 @@ impl Host {
     }
 
     fn lose(&self, loss: Loss) {
-        for caller in self.extenders.take() {
-            respond(caller, Err(Error::Lost { resources: self.resources.clone(), loss }));
-        }
-        for caller in self.loss_waiters.take() {
-            respond(caller, loss);
-        }
+        respond(
+            self.extenders.take(),
+            Err(Error::Lost { resources: self.resources.clone(), loss }),
+        );
+        respond(self.loss_waiters.take(), loss);
     }
 }
 
@@ -295,9 +294,7 @@ impl driver::Host for Host {
                 Self::end_attempt(driver, None);
                 host.resume();
                 host.fence.set(lease.fence);
-                if let Some(caller) = host.acquirer.take() {
-                    respond(caller, Ok(()));
-                }
+                respond(host.acquirer.take(), Ok(()));
             }
             Event::Retrying { cause, .. } => {
                 Self::end_attempt(driver, Some(cause));
@@ -309,21 +306,15 @@ impl driver::Host for Host {
                 let error = Error::of(cause, resources(), Self::votes(driver));
                 if Self::may_leave_keys(driver) {
                     host.failure.set(Some(error));
-                } else if let Some(caller) = host.acquirer.take() {
-                    respond(caller, Err(error));
+                } else {
+                    respond(host.acquirer.take(), Err(error));
                 }
             }
-            Event::Extended(_) => {
-                for caller in host.extenders.take() {
-                    respond(caller, Ok(()));
-                }
-            }
+            Event::Extended(_) => respond(host.extenders.take(), Ok(())),
             Event::AtRisk { lease, .. } => {
                 let (remaining, votes) = (left(lease.valid_until), Self::votes(driver));
-                for caller in host.extenders.take() {
-                    let (resources, votes) = (resources(), votes.clone());
-                    respond(caller, Err(Error::AtRisk { resources, remaining, votes }));
-                }
+                let error = Error::AtRisk { resources: resources(), remaining, votes };
+                respond(host.extenders.take(), Err(error));
             }
             Event::Lost { loss, .. } => host.lose(loss),
             Event::Released(released) => {
@@ -339,9 +330,7 @@ impl driver::Host for Host {
                         votes: Self::votes(driver),
                     }),
                 };
-                if let Some(caller) = host.releaser.take() {
-                    respond(caller, result);
-                }
+                respond(host.releaser.take(), result);
             }
         }
     }
@@ -364,22 +353,21 @@ impl driver::Host for Host {
     fn after_input(driver: &Rc<Driver<Self>>) {
         if driver.session().is_quiet()
             && let Some(error) = driver.host.failure.take()
-            && let Some(caller) = driver.host.acquirer.take()
         {
-            respond(caller, Err(error));
+            respond(driver.host.acquirer.take(), Err(error));
         }
         if driver.session().is_over() {
             if let Some(timer) = driver.host.timer.take() {
                 timer.abort();
             }
-            for caller in driver.host.end_waiters.take() {
-                respond(caller, ());
-            }
+            respond(driver.host.end_waiters.take(), ());
         }
     }
 }
 
-/// Sends the result to a caller, which may be gone.
-fn respond<T>(caller: Caller<T>, result: T) {
-    let _gone = caller.send(result);
+/// Sends the result to callers, which may be gone.
+fn respond<T: Clone>(callers: impl IntoIterator<Item = Caller<T>>, result: T) {
+    for caller in callers {
+        let _gone = caller.send(result.clone());
+    }
 }

@@ -70,15 +70,14 @@ impl Peer {
                 }
                 Err(error) => error,
             };
-            call = call.after(sha1, error.to_string().as_bytes()).map_err(
-                |failure| match failure {
-                    ScriptFailure::Missing => NodeError::new(format!(
-                        "has no scripts (run `redlatch load-scripts`): {error}"
-                    ))
-                    .denied(),
-                    ScriptFailure::Forbidden | ScriptFailure::Other => error,
-                },
-            )?;
+            call = match call.after(sha1, error.to_string().as_bytes()) {
+                Ok(next) => next,
+                Err(ScriptFailure::Missing) => {
+                    let text = format!("has no scripts (run `redlatch load-scripts`): {error}");
+                    return Err(NodeError::new(text).denied());
+                }
+                Err(ScriptFailure::Forbidden | ScriptFailure::Other) => return Err(error),
+            };
         }
     }
 }

@@ -59,10 +59,8 @@ impl Redlatch {
         };
         match guard.run(work(guard.view())).await? {
             Ok(output) => {
-                self.inner
-                    .finish(mark_done(self.inner.clone(), guard, keep.ttl))
-                    .await
-                    .transpose()?;
+                let mark = mark_done(self.inner.clone(), guard, keep.ttl);
+                self.inner.finish(mark).await.transpose()?;
                 Ok(Outcome::Ran(output))
             }
             Err(error) => {
