@@ -128,8 +128,8 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
         let message = format!("{error}. If this is one name, put quotation marks around it");
         return Failure::usage(message);
     }
+    let lock: Resources = resources.iter().collect();
     if error.is_contended() && is_held_above(resources) {
-        let lock: Resources = resources.iter().collect();
         let message = format!(
             "lock {lock} is taken, and this command runs under it; locks are not re-entrant"
         );
@@ -139,9 +139,7 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
     if !is_late && !matches!(error, Error::NoQuorum { .. }) {
         return error.into();
     }
-    let lock: Resources = resources.iter().collect();
-    let is_rejection = |(_, vote): (&str, &Vote)| matches!(vote, Vote::Rejected { .. });
-    if let Some(votes) = error.votes().filter(|votes| is_late && votes.iter().any(is_rejection)) {
+    if let Some(votes) = error.votes().filter(|_| is_late && error.is_contended()) {
         let message = format!("lock {lock} is held");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
     }

@@ -40,7 +40,7 @@ pub(crate) struct Settings {
     anonymous: bool,
     accept_other_nodes: bool,
     plain: bool,
-    fence: Option<bool>,
+    no_fence: bool,
     /// Only a flag sets it.
     pub(crate) is_shared: bool,
 }
@@ -92,7 +92,7 @@ impl Settings {
             ttl: flags.ttl.or(self.ttl),
             wait: flags.wait.or(self.wait),
             is_shared: flags.shared,
-            fence: if flags.no_fence { Some(false) } else { self.fence },
+            no_fence: flags.no_fence || self.no_fence,
             ..self
         }
     }
@@ -115,10 +115,7 @@ impl Settings {
         if self.is_shared {
             options = options.shared();
         }
-        match self.fence {
-            Some(false) => options.without_fence(),
-            Some(true) | None => options,
-        }
+        if self.no_fence { options.without_fence() } else { options }
     }
 
     /// Creates a client. If nodes may take long to answer, it waits as long for connections.
@@ -310,7 +307,7 @@ impl Settings {
             "accept_other_nodes" => self.accept_other_nodes = boolean(key, value)?,
             "anonymous" => self.anonymous = boolean(key, value)?,
             "plain" => self.plain = boolean(key, value)?,
-            "fence" => self.fence = Some(boolean(key, value)?),
+            "fence" => self.no_fence = !boolean(key, value)?,
             unknown => {
                 return Err(format!(
                     "unknown key `{unknown}`; there are nodes, ttl, wait, max_hold, grace, \

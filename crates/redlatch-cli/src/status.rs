@@ -200,10 +200,8 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     let settings = Settings::load(&args.common.nodes)?;
     let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
     output::print(&if args.json {
-        output::json(&Fresh {
-            version: VERSION,
-            fresh: fresh.iter().map(|name| &**name).collect(),
-        })?
+        let fresh = fresh.iter().map(|name| &**name).collect();
+        output::json(&Fresh { version: VERSION, fresh })?
     } else {
         fresh.iter().map(|name| format!("{name}\n")).collect()
     })?;

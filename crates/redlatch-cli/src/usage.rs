@@ -52,8 +52,7 @@ pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
         Some(reason) => format!("redlatch: {reason}"),
         None => text,
     };
-    let safe = text.lines().map(|line| redlatch::redact(line) + "\n");
-    safe.collect()
+    text.lines().map(|line| redlatch::redact(line) + "\n").collect()
 }
 
 /// Says what to write instead, for habits from `flock` and `consul lock`.
