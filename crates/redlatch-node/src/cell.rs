@@ -168,7 +168,7 @@ pub fn apply<const W: usize>(
             }
             Reply::Accepted { fence: None }
         }
-        Op::Seal { .. } | Op::Extend { .. } => Reply::Rejected { remaining: None, fence: None },
+        Op::Seal { .. } | Op::Extend { .. } => reply(false),
         Op::Release { token, position } => {
             let mut is_done = false;
             for cell in cells {
@@ -193,24 +193,18 @@ fn acquire<const W: usize>(
     let taken = |cell: &&Cell<W>| cell.key.is_some_and(|key| key.keeps_out(now, &token));
     let remaining = cells.iter().filter(taken).map(|cell| cell.remaining(now)).max();
     let is_mine = mine == cells.len();
+    let latest = cells.iter().map(|cell| cell.fence).max().unwrap_or(0);
     if remaining.is_some() || (mine > 0 && !is_mine) {
-        let fence = cells.iter().map(|cell| cell.fence).max().filter(|_| proposal > 0);
         return Reply::Rejected {
             remaining: Some(Duration::from_millis(remaining.unwrap_or(0))),
-            fence: fence.and_then(Fence::new),
+            fence: Fence::new(latest).filter(|_| proposal > 0),
         };
     }
-    let fence = if proposal > 0 {
-        let latest = cells.iter().map(|cell| cell.fence).max().unwrap_or(0);
+    let fence = match proposal {
+        0 => None,
+        _ if is_mine && latest > 0 => Fence::new(latest),
         // R15: each new owner gets a higher fence.
-        let fence = if is_mine && latest > 0 {
-            latest
-        } else {
-            raise_fences(cells, proposal.max(latest + 1))
-        };
-        Fence::new(fence)
-    } else {
-        None
+        _ => Fence::new(raise_fences(cells, proposal.max(latest + 1))),
     };
     if !is_mine {
         for cell in cells {

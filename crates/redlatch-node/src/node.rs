@@ -289,14 +289,11 @@ impl Node {
             Op::Release { .. } => (&[][..], own_keys),
             Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => (own_keys, &[][..]),
         };
+        let queue = |index: usize| self.queues.get(*queues.get(index)?).copied();
         let cell = |(index, name): (usize, &&[u8])| Cell {
             key: self.locks.get(*name).copied(),
             fence: fences.get(index).map_or(0, |fence| self.read_fence(now, fence)),
-            queue: queues
-                .get(index)
-                .and_then(|queue| self.queues.get(*queue))
-                .copied()
-                .unwrap_or_default(),
+            queue: queue(index).unwrap_or_default(),
         };
         let mut cells: Vec<Cell> = names.iter().enumerate().map(cell).collect();
         let reply = match (names, &mut cells[..]) {

@@ -271,11 +271,8 @@ impl<const R: usize> Readers<R> {
     }
 
     fn insert(&mut self, entry: Key) -> bool {
-        self.entries
-            .iter_mut()
-            .find(|slot| slot.is_none())
-            .map(|slot| *slot = Some(entry))
-            .is_some()
+        let free = self.entries.iter_mut().find(|slot| slot.is_none());
+        free.map(|slot| *slot = Some(entry)).is_some()
     }
 
     fn remove(&mut self, is_meant: impl Fn(&Key) -> bool) -> bool {
