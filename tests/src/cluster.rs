@@ -77,6 +77,11 @@ impl Cluster {
         self.servers.is_empty()
     }
 
+    /// Runs one command on each server, as [`RedisServer::command`].
+    pub fn command(&self, args: &[&str]) {
+        self.iter().for_each(|server| drop(server.command(args)));
+    }
+
     /// The holder of `resource` on each node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Vec<Owner> {

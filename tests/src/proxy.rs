@@ -65,6 +65,12 @@ impl FaultProxy {
         self.link.reset_all().expect("the proxy obeys");
     }
 
+    /// Breaks all connections, and refuses new ones.
+    pub fn cut(&self) {
+        self.connections(Connections::Refuse);
+        self.reset_all();
+    }
+
     /// As [`Link::heal`].
     ///
     /// # Panics

@@ -6,24 +6,19 @@ use std::time::Duration;
 use redlatch::metrics::{ALL, Kind};
 use redlatch::{Error, Loss, Options, Redlatch};
 use redlatch_core::wire::{ACQUIRE, EXTEND};
-use redlatch_tests::{
-    Cluster, Connections, Fault, Owner, Then, client_builder, eventually, in_virtual_time,
-    unique_resource,
-};
+use redlatch_tests::{Cluster, Fault, Owner, Then, eventually, in_virtual_time, unique_resource};
 
 use crate::Recorder;
-use crate::native::{FOREVER, Nodes, connected, endless, ends, runs, settled, take};
-
-/// The node timeout in virtual time.
-const IMPATIENT: Duration = Duration::from_millis(200);
+use crate::native::{
+    FOREVER, IMPATIENT, Nodes, assert_granted, builder, connected, contended, endless, ends, runs,
+    settled, struck, turn_of, wait,
+};
 
 /// Servers behind proxies, and a client of them that reports to a recorder of its own.
 async fn measured(count: usize) -> (Nodes, Redlatch, Recorder) {
     let nodes = Nodes::start(count);
     let recorder = Recorder::new();
-    let builder =
-        nodes.proxies.iter().fold(client_builder(), |builder, proxy| builder.node(proxy.url()));
-    let redlatch = recorder.build(builder).expect("a client");
+    let redlatch = recorder.build(nodes.builder()).expect("a client");
     connected(&redlatch).await;
     (nodes, redlatch, recorder)
 }
@@ -96,9 +91,7 @@ async fn the_life_of_a_lock_is_counted() {
 #[tokio::test]
 async fn all_that_is_listed_is_told_and_nothing_else() {
     let (nodes, redlatch, recorder) = measured(3).await;
-    let resource = unique_resource("listed");
-    let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
-    ends(guard.release()).await.expect("three nodes");
+    assert_granted(redlatch.acquire("job", endless())).await;
     settled(&redlatch).await;
 
     let seen = recorder.scrape();
@@ -145,12 +138,8 @@ async fn all_that_is_listed_is_told_and_nothing_else() {
 #[tokio::test]
 async fn a_lock_that_is_taken_is_contended_and_tried_again() {
     let (nodes, redlatch, recorder) = measured(3).await;
-    let resource = unique_resource("contended");
-    for server in &nodes.servers {
-        take(server, &resource);
-    }
-    let error = ends(redlatch.try_acquire(&resource, endless())).await.expect_err("taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error}");
+    nodes.take(0..3, "job");
+    contended(ends(redlatch.try_acquire("job", endless())).await);
     let contended = [("outcome", "contended")];
     becomes(&recorder, "redlatch_acquires_total", &contended, 1.0).await;
     becomes(&recorder, "redlatch_acquire_duration_seconds_count", &contended, 1.0).await;
@@ -158,18 +147,13 @@ async fn a_lock_that_is_taken_is_contended_and_tried_again() {
     let refused = [("command", "acquire"), ("outcome", "rejected")];
     becomes(&recorder, "redlatch_node_commands_total", &refused, 3.0).await;
 
-    let waiting = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        async move { redlatch.acquire(&resource, endless().wait(FOREVER)).await }
-    });
+    let waiting = wait(&redlatch, "job", endless().wait(FOREVER));
     eventually("it is tried again", async || {
         recorder.scrape().value("redlatch_retries_total", &[("cause", "contended")]) >= 1.0
     })
     .await;
-    for server in &nodes.servers {
-        server.command(&["DEL", &resource]);
-    }
-    let guard = ends(waiting).await.expect("no panic").expect("it is free");
+    nodes.command(&["DEL", "job"]);
+    let guard = turn_of(waiting).await;
     becomes(&recorder, "redlatch_acquires_total", &[("outcome", "granted")], 1.0).await;
     ends(guard.release()).await.expect("three nodes");
     settled(&redlatch).await;
@@ -181,15 +165,9 @@ async fn a_lock_that_is_taken_is_contended_and_tried_again() {
 #[tokio::test]
 async fn an_acquire_that_is_given_up_is_cancelled() {
     let (nodes, redlatch, recorder) = measured(3).await;
-    let resource = unique_resource("cancelled");
     let held = nodes.inject(|| runs(ACQUIRE), Fault::HoldRequest);
-    let waiting = tokio::spawn({
-        let redlatch = redlatch.clone();
-        async move { redlatch.acquire(&resource, endless()).await }
-    });
-    for rule in &held {
-        rule.wait_struck(1).await;
-    }
+    let waiting = wait(&redlatch, "job", endless());
+    struck(&held).await;
     waiting.abort();
     becomes(&recorder, "redlatch_acquires_total", &[("outcome", "cancelled")], 1.0).await;
     nodes.heal();
@@ -204,9 +182,8 @@ async fn an_acquire_that_is_given_up_is_cancelled() {
 fn a_missed_extension_and_the_loss_after_it_are_counted() {
     in_virtual_time(async {
         let (nodes, redlatch, recorder) = measured(3).await;
-        let resource = unique_resource("lost");
         let options = Options::new(Duration::from_secs(2)).node_timeout(IMPATIENT);
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
         nodes.inject(|| runs(EXTEND), Fault::DropRequest(Then::Reset));
         let error = ends(guard.extend()).await.expect_err("nobody extends");
         assert!(matches!(error, Error::AtRisk { .. }), "{error}");
@@ -247,11 +224,8 @@ fn a_lock_that_was_held_for_as_long_as_it_may_be_is_lost_by_that() {
 async fn a_lease_that_is_handed_over_is_held_where_it_is_adopted() {
     let (nodes, redlatch, recorder) = measured(3).await;
     let elsewhere = Recorder::new();
-    let builder =
-        nodes.servers.urls().into_iter().fold(client_builder(), |builder, url| builder.node(url));
-    let adopter = elsewhere.build(builder).expect("a client");
-    let resource = unique_resource("handed-over");
-    let guard = nodes.granted(redlatch.acquire(&resource, endless())).await;
+    let adopter = elsewhere.build(builder(&nodes)).expect("a client");
+    let guard = nodes.granted(redlatch.acquire("job", endless())).await;
     let parts = guard.into_parts().expect("it is held");
     becomes(&recorder, "redlatch_held_locks", &[], 0.0).await;
     let handed_over = [("end", "handed_over")];
@@ -288,8 +262,7 @@ fn a_node_is_up_suspect_and_down_as_it_is_seen() {
         is("up").await;
 
         // It is gone.
-        nodes.proxies[0].connections(Connections::Refuse);
-        nodes.proxies[0].reset_all();
+        nodes.proxies[0].cut();
         let failed = [("node", &*node), ("outcome", "failed")];
         becomes(&recorder, "redlatch_node_connections_total", &failed, 0.0).await;
         // It is noticed when there is something to send.
@@ -336,8 +309,7 @@ fn commands_that_are_never_answered_are_silent() {
 async fn a_node_that_may_have_forgotten_is_quarantined() {
     let servers = Cluster::start(3);
     let recorder = Recorder::new();
-    let builder = servers.urls().into_iter().fold(client_builder(), |b, url| b.node(url));
-    let redlatch = recorder.build(builder.restart_guard(FOREVER)).expect("a client");
+    let redlatch = recorder.build(builder(&servers).restart_guard(FOREVER)).expect("a client");
     let error = ends(redlatch.try_acquire(unique_resource("new"), endless())).await;
     let error = error.expect_err("nodes that nobody has seen before");
     assert!(matches!(error, Error::Quarantined { .. }), "{error}");
@@ -349,8 +321,7 @@ async fn a_node_that_may_have_forgotten_is_quarantined() {
 /// Without a recorder, everything works as it does without the feature.
 #[tokio::test]
 async fn nobody_needs_a_recorder() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (_nodes, redlatch) = Nodes::with_client(3).await;
     let guard = ends(redlatch.acquire(unique_resource("unseen"), endless())).await;
     ends(guard.expect("three nodes").release()).await.expect("three nodes");
     settled(&redlatch).await;

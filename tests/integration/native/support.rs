@@ -13,8 +13,9 @@ use redlatch_core::Token;
 use redlatch_core::wire::{Script, all_scripts};
 use redlatch_tests::{
     Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Rule,
-    Then, client_builder, eventually, new_client,
+    Then, client_builder, eventually,
 };
+use tokio::task::JoinHandle;
 
 /// Longer than any test runs, so a test that passes has not waited for a timeout of this length.
 pub(crate) const FOREVER: Duration = Duration::from_secs(600);
@@ -74,6 +75,13 @@ pub(crate) fn client(cluster: &Cluster) -> Redlatch {
     builder(cluster).build().expect("a client")
 }
 
+/// Starts `count` servers, and creates a client of them.
+pub(crate) fn start(count: usize) -> (Cluster, Redlatch) {
+    let cluster = Cluster::start(count);
+    let redlatch = client(&cluster);
+    (cluster, redlatch)
+}
+
 /// Returns a builder that logs in as the user that [`grant`] creates.
 pub(crate) fn as_locker(server: &RedisServer) -> Builder {
     client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
@@ -110,6 +118,51 @@ pub(crate) async fn acquire_and_check(redlatch: &Redlatch, resource: &str) -> Gu
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
     guard.extend().await.expect("an extension");
     guard
+}
+
+/// Checks that an acquire succeeds, and releases its lock.
+pub(crate) async fn assert_granted(acquire: impl Future<Output = Result<Guard, Error>>) {
+    let guard = ends(acquire).await.expect("a lock");
+    ends(guard.release()).await.expect("a release");
+}
+
+/// An acquire in a task of its own.
+pub(crate) type Waiting = JoinHandle<Result<Guard, Error>>;
+
+pub(crate) fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
+    let (redlatch, resource) = (redlatch.clone(), resource.to_owned());
+    tokio::spawn(async move { redlatch.acquire(resource, options).await })
+}
+
+/// Returns the lock of a waiter, which must get it.
+pub(crate) async fn turn_of(waiting: Waiting) -> Guard {
+    ends(waiting).await.expect("no panic").expect("the lock")
+}
+
+/// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter,
+/// which would otherwise try again only after an hour (R18).
+pub(crate) async fn assert_notified(redlatch: &Redlatch, server: &RedisServer, guard: Guard) {
+    let resource = guard.resources().to_string();
+    let waiting = wait(redlatch, &resource, options().wait(10 * HOUR).retry_delay(ms(1), HOUR));
+    eventually("it waits in the queue", async || places(server, &resource) == 1).await;
+    guard.release().await.expect("a release");
+    turn_of(waiting).await.release().await.expect("a release");
+}
+
+/// Returns an `Error::Contended`, and panics on any other result.
+#[track_caller]
+pub(crate) fn contended<T: std::fmt::Debug>(result: Result<T, Error>) -> Error {
+    let error = result.expect_err("it is taken");
+    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    error
+}
+
+/// Returns an `Error::NoQuorum`, and panics on any other result.
+#[track_caller]
+pub(crate) fn no_quorum<T: std::fmt::Debug>(result: Result<T, Error>) -> Error {
+    let error = result.expect_err("too few nodes answer");
+    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    error
 }
 
 /// Returns the reason of an `Error::Invalid`, and panics on any other result.
@@ -169,6 +222,11 @@ pub(crate) fn calls_of(node: &RedisServer, command: &str) -> u64 {
     value.map_or(0, |rest| rest.split(',').next().expect("a value").parse().expect("a number"))
 }
 
+/// Counts the entries in the queue of `resource`.
+pub(crate) fn places(server: &RedisServer, resource: &str) -> usize {
+    server.query(&["ZCARD", &format!("redlatch:queue:{{{resource}}}")])
+}
+
 /// Returns the channels for notifications, one for each client that listens.
 pub(crate) fn channels(node: &RedisServer) -> Vec<String> {
     node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
@@ -205,11 +263,21 @@ impl Nodes {
         Self { servers, proxies }
     }
 
+    /// Starts the nodes, and [connects](Self::connect) a client.
+    pub(crate) async fn with_client(count: usize) -> (Self, Redlatch) {
+        let nodes = Self::start(count);
+        let redlatch = nodes.connect().await;
+        (nodes, redlatch)
+    }
+
+    /// Returns a builder with the proxies as its nodes.
+    pub(crate) fn builder(&self) -> Builder {
+        self.proxies.iter().map(FaultProxy::url).fold(client_builder(), Builder::node)
+    }
+
     /// Returns a client that is connected to all nodes through the proxies.
     pub(crate) async fn connect(&self) -> Redlatch {
-        let redlatch = new_client(self.proxies.iter().map(FaultProxy::url));
-        connected(&redlatch).await;
-        redlatch
+        ready(self.builder()).await
     }
 
     /// Returns a client that bypasses the proxies. It is not connected yet.
@@ -217,6 +285,11 @@ impl Nodes {
         // Its node list differs from that of a proxied client, whose keys would otherwise keep it
         // out even on a minority.
         builder(&self.servers).accept_other_nodes().build().expect("a client")
+    }
+
+    /// Locks `resource` on these nodes, as another client would.
+    pub(crate) fn take(&self, nodes: impl IntoIterator<Item = usize>, resource: &str) {
+        nodes.into_iter().for_each(|node| take(&self.servers[node], resource));
     }
 
     /// Injects a fault on every proxy.
@@ -242,6 +315,20 @@ impl Deref for Nodes {
 
     fn deref(&self) -> &Cluster {
         &self.servers
+    }
+}
+
+/// Waits until each of the rules has struck a command.
+pub(crate) async fn struck(rules: &[Rule]) {
+    for rule in rules {
+        rule.wait_struck(1).await;
+    }
+}
+
+/// Waits until the server of each rule has answered a command that it struck.
+pub(crate) async fn answered(rules: &[Rule]) {
+    for rule in rules {
+        rule.wait_answered(1).await;
     }
 }
 

@@ -5,22 +5,21 @@ use std::time::{Duration, Instant};
 use redlatch::{Error, Guard, Options, Redlatch, Vote};
 use redlatch_core::Token;
 use redlatch_core::wire::{ACQUIRE, RELEASE};
-use redlatch_tests::{Cluster, PATIENCE, in_virtual_time, unique_resource};
+use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
 use crate::support::{
-    FOREVER, Nodes, calls_of, client, count, holder, invalid, options, take, total_connections,
+    FOREVER, Nodes, assert_granted, calls_of, client, contended, count, ends, holder, invalid,
+    options, start, take, total_connections, turn_of, wait,
 };
 
 #[tokio::test]
 async fn a_free_lock_is_acquired_on_every_node() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let resource = unique_resource("free");
-    let guard = redlatch.acquire(&resource, options()).await.expect("a free lock");
+    let (cluster, redlatch) = start(3);
+    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     assert!(guard.is_valid());
-    let token = holder(&cluster, &resource).expect("a majority");
+    let token = holder(&cluster, "job").expect("a majority");
     assert!(Token::from_hex(token.as_bytes()).is_ok(), "{token}");
-    assert_eq!(cluster.token(&resource).await, token);
+    assert_eq!(cluster.token("job").await, token);
     cluster.release(guard).await;
 }
 
@@ -37,10 +36,9 @@ async fn a_duration_alone_is_enough_to_ask_for() {
 async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), client(&cluster));
-    let resource = unique_resource("taken");
-    let guard = cluster.granted(ours.acquire(&resource, options())).await;
-    let holder_before = holder(&cluster, &resource);
-    let error = theirs.try_acquire(&resource, options()).await.expect_err("it is taken");
+    let guard = cluster.granted(ours.acquire("job", options())).await;
+    let holder_before = holder(&cluster, "job");
+    let error = theirs.try_acquire("job", options()).await.expect_err("it is taken");
     let Error::Contended { retry_after: Some(after), votes, .. } = &error else {
         panic!("{error:?}")
     };
@@ -48,53 +46,37 @@ async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
     let refused = votes.iter().filter(|(_, vote)| matches!(vote, Vote::Rejected { .. })).count();
     assert!(refused >= 2, "{votes}");
     assert!(error.to_string().contains(": no, for "), "{error}");
-    assert_eq!(holder(&cluster, &resource), holder_before);
+    assert_eq!(holder(&cluster, "job"), holder_before);
     cluster.release(guard).await;
-    theirs
-        .try_acquire(&resource, options())
-        .await
-        .expect("it is free")
-        .release()
-        .await
-        .expect("it");
+    assert_granted(theirs.try_acquire("job", options())).await;
 }
 
 /// Locks are not re-entrant.
 #[tokio::test]
 async fn a_client_excludes_itself() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     let _guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let error = redlatch.clone().try_acquire("job", options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.clone().try_acquire("job", options()).await);
 }
 
 /// R13.
 #[tokio::test]
 async fn an_acquire_waits_until_the_lock_is_released() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
-    let resource = unique_resource("wait");
-    let guard = redlatch.acquire(&resource, options()).await.expect("a free lock");
-    let waiter = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        async move { redlatch.acquire(&resource, options()).await }
-    });
+    let (cluster, redlatch) = start(3);
+    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
+    let waiter = wait(&redlatch, "job", options());
     cluster.all("the waiter has asked", |node| calls_of(node, "evalsha") >= 2).await;
     assert!(!waiter.is_finished());
     guard.release().await.expect("a release");
-    let next = waiter.await.expect("no panic").expect("the lock");
+    let next = turn_of(waiter).await;
     assert!(next.is_valid());
 }
 
 #[test]
 fn an_acquire_waits_until_the_holders_key_expires() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
-        for node in &cluster {
-            node.command(&["SET", "job", "a holder that is gone", "PX", "200"]);
-        }
+        let (cluster, redlatch) = start(3);
+        cluster.command(&["SET", "job", "a holder that is gone", "PX", "200"]);
         let guard = redlatch.acquire("job", options()).await.expect("the lock");
         // A minority of the keys may have a moment left.
         assert!(cluster.holds("job", "a holder that is gone") <= 1);
@@ -106,14 +88,12 @@ fn an_acquire_waits_until_the_holders_key_expires() {
 #[test]
 fn attempts_are_bounded_by_their_number() {
     in_virtual_time(async {
-        let nodes = Nodes::start(1);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(1).await;
         take(&nodes.servers[0], "job");
         let few = options()
             .max_attempts(3.try_into().expect("not zero"))
             .retry_delay(Duration::from_millis(1), Duration::from_millis(2));
-        let error = redlatch.acquire("job", few).await.expect_err("it is taken");
-        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        contended(redlatch.acquire("job", few).await);
         redlatch.shutdown().await;
         assert_eq!(count(&nodes.proxies[0], ACQUIRE), 3);
         // One release follows each acquire (R4). The client may send one more when it begins to
@@ -126,8 +106,7 @@ fn attempts_are_bounded_by_their_number() {
 /// R13: no node is asked after the time that the caller gave.
 #[tokio::test]
 async fn a_deadline_that_has_passed_asks_no_node() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let before: Vec<_> = cluster.iter().map(total_connections).collect();
     for deadline in [Instant::now(), Instant::now().checked_sub(PATIENCE).expect("uptime")] {
         let error = redlatch.acquire_by(deadline, "job", options()).await.expect_err("too late");
@@ -144,8 +123,7 @@ async fn a_deadline_that_has_passed_asks_no_node() {
 #[test]
 fn a_deadline_ends_the_wait_for_a_taken_lock() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         let guard = cluster.granted(redlatch.acquire("job", options())).await;
         let token = holder(&cluster, "job").expect("a majority");
         let deadline = Instant::now() + Duration::from_secs(5);
@@ -164,22 +142,14 @@ fn a_deadline_ends_the_wait_for_a_taken_lock() {
 #[test]
 fn a_deadline_ends_the_wait_for_silent_nodes() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
-        redlatch
-            .acquire("warm", options())
-            .await
-            .expect("a lock")
-            .release()
-            .await
-            .expect("a release");
+        let (cluster, redlatch) = start(3);
+        assert_granted(redlatch.acquire("warm", options())).await;
         cluster[0].pause();
         cluster[1].pause();
         let deadline = Instant::now() + Duration::from_secs(5);
         let patient = options().node_timeout(FOREVER).wait(FOREVER);
         let acquire = redlatch.acquire_by(deadline, "job", patient);
-        let error =
-            tokio::time::timeout(PATIENCE, acquire).await.expect("an end").expect_err("silence");
+        let error = ends(acquire).await.expect_err("silence");
         let votes = error.votes().expect("nodes were asked");
         assert!(
             matches!(error, Error::DeadlineExceeded { .. } | Error::NoQuorum { .. }),
@@ -196,8 +166,7 @@ fn a_deadline_ends_the_wait_for_silent_nodes() {
 
 #[tokio::test]
 async fn a_deadline_that_is_far_away_changes_nothing() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     let deadline = Instant::now() + FOREVER;
     let guard = redlatch.acquire_by(deadline, "job", options()).await.expect("a free lock");
     assert!(guard.is_valid());
@@ -206,8 +175,7 @@ async fn a_deadline_that_is_far_away_changes_nothing() {
 /// R2.
 #[tokio::test]
 async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let before = total_connections(&cluster[0]);
     for (asked, expected) in [
         (Options::new(Duration::ZERO), "1 ms to 100 years"),
@@ -226,8 +194,7 @@ async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
 
 #[tokio::test]
 async fn a_client_that_is_shut_down_takes_no_locks() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     drop(redlatch.acquire("job", options()).await.expect("a free lock"));
     redlatch.shutdown().await;
     assert!(cluster.is_free("job"), "shutdown waits for releases");

@@ -9,7 +9,7 @@ use redlatch::blocking::Redlatch;
 use redlatch::{Error, LockState, Loss};
 use redlatch_tests::{Cluster, PATIENCE, eventually_blocking};
 
-use crate::support::{FOREVER, block_on, builder, client, eager, options};
+use crate::support::{FOREVER, block_on, builder, client, contended, eager, options};
 
 fn blocking_client(cluster: &Cluster) -> Redlatch {
     client(cluster).into()
@@ -27,15 +27,12 @@ fn a_lock_is_taken_extended_and_released() {
     assert_eq!(guard.view().fence(), guard.fence());
     assert_eq!(guard.resources().to_string(), "job");
     assert!(!guard.is_at_risk());
-    for node in &cluster {
-        node.command(&["PEXPIRE", "job", "60000"]);
-    }
+    cluster.command(&["PEXPIRE", "job", "60000"]);
     guard.extend().expect("an extension");
     let extended = cluster.pttl_ms("job").iter().filter(|left| **left > Some(60_000)).count();
     assert!(extended >= 2);
 
-    let error = redlatch.try_acquire("job", options()).expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire("job", options()));
     let inspection = redlatch.inspect("job").expect("a name");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
 
@@ -52,8 +49,7 @@ fn work_is_done_under_a_lock_that_is_renewed_and_released() {
     let renewed = options().ttl(Duration::from_secs(15));
     let output = redlatch.using("job", renewed, |lease| {
         assert!(lease.fence().is_some());
-        let error = redlatch.try_acquire("job", options()).expect_err("it is taken");
-        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        contended(redlatch.try_acquire("job", options()));
         let before = Cell::new(lease.remaining());
         eventually_blocking("it is renewed", || before.replace(lease.remaining()) < before.get());
         lease.is_valid()
@@ -123,7 +119,7 @@ fn a_thread_waits_for_the_loss() {
         block_on(cluster.taken(resource));
         thread::scope(|scope| {
             let waiting = scope.spawn(|| guard.wait_until_lost());
-            cluster.iter().for_each(|node| drop(node.command(&["DEL", resource])));
+            cluster.command(&["DEL", resource]);
             assert_eq!(guard.extend().unwrap_err().loss(), Some(Loss::Rejected));
             assert_eq!(waiting.join().expect("no panic"), Loss::Rejected);
         });

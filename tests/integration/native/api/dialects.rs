@@ -6,7 +6,10 @@ use std::path::Path;
 use redlatch::{Error, InvalidInput, LockState, Loss, Outcome, Redlatch};
 use redlatch_tests::{Cluster, Owner, RedisServer, RedisServerBuilder, client_builder, eventually};
 
-use crate::support::{FOREVER, PASSWORD, as_locker, builder, calls_of, client, grant, options};
+use crate::support::{
+    FOREVER, PASSWORD, as_locker, builder, calls_of, client, contended, grant, options, turn_of,
+    wait,
+};
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,16 +74,13 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let owners = cluster.owner_of("job");
     assert!(owners.iter().all(|owner| *owner == owners[0]), "{owners:?}");
-    let error = rival.try_acquire("job", options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(rival.try_acquire("job", options()).await);
     let inspection = rival.inspect("job").await.expect("a name");
     assert_eq!(inspection.nodes.len(), 3);
     assert!(inspection.nodes.iter().all(|node| node.state.is_ok()), "{inspection:?}");
 
     // R10: an extension prolongs only our own keys.
-    for node in cluster {
-        node.command(&["PEXPIRE", "job", "60000"]);
-    }
+    cluster.command(&["PEXPIRE", "job", "60000"]);
     guard.extend().await.expect("an extension");
     cluster.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
     assert_eq!(cluster.owner_of("job"), owners);
@@ -294,15 +294,12 @@ async fn the_plain_dialect_waits_for_a_lock() {
         let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
         let Error::Contended { retry_after, .. } = error else { panic!("{error:?}") };
         assert_eq!(retry_after, None);
-        let waiter = tokio::spawn({
-            let redlatch = redlatch.clone();
-            async move { redlatch.acquire("job", options()).await.map(drop) }
-        });
+        let waiter = wait(&redlatch, "job", options());
         let asked: u64 = cluster.iter().map(|node| calls_of(node, "set")).sum();
         let asks = || cluster.iter().map(|node| calls_of(node, "set")).sum::<u64>() > asked;
         eventually("the waiter asks", async || asks()).await;
         guard.release().await.expect("a release");
-        waiter.await.expect("no panic").expect("the lock");
+        drop(turn_of(waiter).await);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch::{Error, Guard, LeaseParts, LeaseView, Redlatch};
 use redlatch_tests::{Cluster, new_client};
 
-use crate::support::{block_on, client, eager, new_runtime, options};
+use crate::support::{block_on, client, eager, new_runtime, options, start};
 
 /// Calls each async operation once.
 async fn round_trip(redlatch: &Redlatch, resource: &str) {
@@ -28,8 +28,7 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) {
 
 #[test]
 fn no_executor_is_needed() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     pollster::block_on(async {
         round_trip(&redlatch, "job").await;
         redlatch.shutdown().await;
@@ -39,8 +38,7 @@ fn no_executor_is_needed() {
 
 #[test]
 fn an_executor_that_is_not_tokio_will_do() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     smol::block_on(async {
         let tasks: Vec<_> = (0..4)
             .map(|i| {
@@ -57,8 +55,7 @@ fn an_executor_that_is_not_tokio_will_do() {
 
 #[test]
 fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let first = new_runtime();
     let guard = first.block_on(redlatch.acquire("job", options())).expect("a free lock");
     drop(first);
@@ -73,8 +70,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn sixty_four_workers_have_a_resource_each() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let workers: Vec<_> = (0..64)
         .map(|worker| {
             let redlatch = redlatch.clone();

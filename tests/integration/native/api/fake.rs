@@ -1,9 +1,9 @@
 //! Runs the same random steps on `Redlatch::fake` and on Redis, and compares the results.
 
 use redlatch::{Error, Guard, LockState, NodeState, Redlatch};
-use redlatch_tests::{Cluster, PATIENCE};
+use redlatch_tests::Cluster;
 
-use crate::support::{FOREVER, HOUR, client, endless, patient};
+use crate::support::{FOREVER, HOUR, client, endless, patient, turn_of, wait};
 
 /// The locks under test: two single resources, both together, and a name that cannot have a fence.
 const SUBJECTS: [&[&str]; 4] = [&["{a}:1"], &["{a}:2"], &["{a}:1", "{a}:2"], &["a}b"]];
@@ -142,20 +142,11 @@ async fn the_nodes_of_a_fake_call_those_who_wait() {
     let (redlatch, _commands) = Redlatch::fake().expect("a fake");
     let guard = redlatch.acquire("job", endless()).await.expect("a free lock");
     let options = endless().wait(10 * HOUR).retry_delay(HOUR, HOUR);
-    let waiting: Vec<_> = (0..WAITERS)
-        .map(|_| {
-            let (redlatch, options) = (redlatch.clone(), options.clone());
-            tokio::spawn(async move {
-                let guard = redlatch.acquire("job", options).await.expect("the lock");
-                guard.release().await.expect("a release");
-            })
-        })
-        .collect();
+    let waiting: Vec<_> = (0..WAITERS).map(|_| wait(&redlatch, "job", options.clone())).collect();
     // Lets each waiter make its first attempt.
     tokio::task::yield_now().await;
     redlatch.try_acquire("job", FOREVER).await.expect_err("it is taken");
     guard.release().await.expect("a release");
-    for waiting in waiting {
-        tokio::time::timeout(PATIENCE, waiting).await.expect("it is called").expect("no panic");
-    }
+    let turn = async |waiting| turn_of(waiting).await.release().await.expect("a release");
+    futures_util::future::join_all(waiting.into_iter().map(turn)).await;
 }

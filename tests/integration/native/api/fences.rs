@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch::{Error, LockState, NodeState};
+use redlatch::{LockState, NodeState};
 use redlatch_tests::Cluster;
 
-use crate::support::{builder, client, holder, invalid, options};
+use crate::support::{builder, client, contended, holder, invalid, options, start};
 
 /// How many grants a run has, and how many contenders share them.
 const GRANTS: usize = 200;
@@ -39,8 +39,7 @@ async fn fences_rise_from_grant_to_grant_and_are_never_given_twice() {
 /// R15: a lease is granted only when a majority has registered its exact fence.
 #[tokio::test]
 async fn nodes_whose_numbers_differ_are_brought_to_one_fence() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let ahead = 1_u64 << 51;
     for (node, number) in cluster.iter().zip([ahead, ahead + 1_000, ahead + 77]) {
         node.command(&["SET", "redlatch:fence:{job}", &number.to_string()]);
@@ -67,8 +66,7 @@ async fn nodes_whose_numbers_differ_are_brought_to_one_fence() {
 
 #[tokio::test]
 async fn a_fence_survives_the_loss_of_a_minority() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let fence = guard.fence();
     cluster.release(guard).await;
@@ -79,8 +77,7 @@ async fn a_fence_survives_the_loss_of_a_minority() {
 
 #[tokio::test]
 async fn who_asks_for_no_fence_gets_none_and_leaves_none() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let guard = cluster.granted(redlatch.acquire("job", options().without_fence())).await;
     assert_eq!(guard.fence(), None);
     assert_eq!(guard.view().fence(), None);
@@ -89,15 +86,13 @@ async fn who_asks_for_no_fence_gets_none_and_leaves_none() {
         let keys: Vec<String> = node.query(&["KEYS", "redlatch:fence:*"]);
         assert_eq!(keys, Vec::<String>::new());
     }
-    let error = redlatch.try_acquire("job", options()).await.expect_err("fences or not");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire("job", options()).await);
     cluster.release(guard).await;
 }
 
 #[tokio::test]
 async fn a_name_that_can_have_no_fence_can_be_locked_without() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let error = invalid(redlatch.acquire("open}brace", options()).await);
     assert!(error.to_string().contains("lock it without a fence"), "{error}");
     let unfenced = options().without_fence();

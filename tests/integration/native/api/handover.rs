@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use redlatch::{Error, LeaseParts, Loss, Redlatch};
 use redlatch_core::Token;
-use redlatch_tests::{Cluster, PATIENCE, eventually, in_virtual_time};
+use redlatch_tests::{Cluster, eventually, in_virtual_time};
 
-use crate::support::{FOREVER, client, hex, holder, options};
+use crate::support::{FOREVER, client, contended, ends, hex, holder, options, start};
 
 /// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {
@@ -47,9 +47,7 @@ async fn a_lease_is_handed_over_and_held_on() {
     assert_eq!(adopted.fence(), fence);
     let left = parts.valid_until.duration_since(SystemTime::now()).expect("it is later");
     assert!(adopted.remaining() <= left, "adopting adds no time");
-    for node in &cluster {
-        node.command(&["PEXPIRE", "job", "60000"]);
-    }
+    cluster.command(&["PEXPIRE", "job", "60000"]);
     adopted.extend().await.expect("an extension");
     cluster.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
     assert_eq!(holder(&cluster, "job"), Some(token));
@@ -60,8 +58,7 @@ async fn a_lease_is_handed_over_and_held_on() {
 /// sees the drop or the handover first.
 #[tokio::test]
 async fn a_guard_that_hands_its_lease_over_releases_nothing() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let names: Vec<_> = (0..500).map(|index| format!("job {index}")).collect();
     for name in &names {
         let guard = redlatch.acquire(name.as_str(), options()).await.expect("a free lock");
@@ -74,11 +71,9 @@ async fn a_guard_that_hands_its_lease_over_releases_nothing() {
 
 #[tokio::test]
 async fn an_adopted_lease_is_a_guard_like_any_other() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let parts = parts_of(&cluster, &redlatch, "job").await;
-    let error = redlatch.try_acquire("job", options()).await.expect_err("it is held");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire("job", options()).await);
     let again = redlatch.adopt(&parts, &options()).expect("a lease").into_parts();
     let again = again.expect("a lease");
     assert_eq!((again.token, again.fence), (parts.token, parts.fence));
@@ -93,12 +88,11 @@ async fn an_adopted_lease_is_a_guard_like_any_other() {
 #[test]
 fn an_adopted_lease_renews_itself_if_asked() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         let parts = parts_of(&cluster, &redlatch, "job").await;
         let brief = options().renew_up_to(Duration::from_millis(300));
         let guard = redlatch.adopt(&parts, &brief).expect("a lease");
-        let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        let lost = ends(guard.lost()).await;
         assert_eq!(lost, Loss::MaxHold);
     });
 }
@@ -106,8 +100,7 @@ fn an_adopted_lease_renews_itself_if_asked() {
 /// R11: somebody else may have held the lock since.
 #[tokio::test]
 async fn a_lease_that_has_ended_cannot_be_adopted() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let parts = parts_of(&cluster, &redlatch, "job").await;
     let token = holder(&cluster, "job");
     let ended = LeaseParts { valid_until: SystemTime::now(), ..parts.clone() };
@@ -124,8 +117,7 @@ async fn a_lease_that_has_ended_cannot_be_adopted() {
 /// Even if the giver's wall clock is ahead, the taker gets at most one ttl.
 #[tokio::test]
 async fn a_lease_from_the_future_is_good_for_its_ttl_at_most() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let parts = parts_of(&cluster, &redlatch, "job").await;
     let future = LeaseParts { valid_until: SystemTime::now() + 10 * FOREVER, ..parts };
     let guard = redlatch.adopt(&future, &options()).expect("a lease");
@@ -151,8 +143,7 @@ async fn parts_are_released_without_adopting_them() {
 /// R12.
 #[tokio::test]
 async fn parts_of_a_lease_that_has_ended_are_released_as_well() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let parts = parts_of(&cluster, &redlatch, "job").await;
     let ended = LeaseParts { valid_until: SystemTime::now(), ..parts };
     let error = redlatch.release(&ended).await.expect_err("it has ended");
@@ -162,8 +153,7 @@ async fn parts_of_a_lease_that_has_ended_are_released_as_well() {
 
 #[tokio::test]
 async fn parts_that_no_lock_can_have_are_refused() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let parts = parts_of(&cluster, &redlatch, "job").await;
     for wrong in [
         LeaseParts { ttl: Duration::ZERO, ..parts.clone() },
@@ -181,19 +171,17 @@ async fn parts_that_no_lock_can_have_are_refused() {
 #[test]
 fn a_lost_lease_has_no_parts() {
     in_virtual_time(async {
-        let cluster = Cluster::start(1);
-        let redlatch = client(&cluster);
+        let (_cluster, redlatch) = start(1);
         let brief = options().ttl(Duration::from_millis(300));
         let guard = redlatch.acquire("job", brief).await.expect("a free lock");
-        tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        ends(guard.lost()).await;
         assert_eq!(guard.into_parts().unwrap_err().loss(), Some(Loss::Expired));
     });
 }
 
 #[tokio::test]
 async fn several_resources_and_a_lock_without_a_fence_are_handed_over() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let unfenced = options().without_fence();
     let guard = cluster.granted(redlatch.acquire(["{a}1", "{a}2"], unfenced.clone())).await;
     let parts = guard.into_parts().expect("a lease");

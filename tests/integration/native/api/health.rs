@@ -8,9 +8,10 @@ use redis::{Cmd, Pipeline, RedisFuture, Value};
 use redlatch::{Builder, Diagnostic, HealthReport, Problem, Property, Redlatch, Severity};
 use redlatch_tests::{
     Cluster, PATIENCE, RedisServer, client_builder, connect, eventually, in_virtual_time,
+    new_client,
 };
 
-use crate::support::{FOREVER, builder, client, patient};
+use crate::support::{FOREVER, assert_granted, builder, client, patient};
 
 /// Server arguments that cause no diagnostic.
 const SAFE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
@@ -57,8 +58,7 @@ async fn a_listener_hears_once_of_each_problem_of_a_node() {
     let redlatch = heard.listen(client_builder().named_node("attic", server.url()));
     let redlatch = redlatch.build().expect("a client");
     let round_trip = async || {
-        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
-        guard.release().await.expect("a release");
+        assert_granted(redlatch.acquire("job", patient())).await;
     };
     round_trip().await;
     heard.wait_for("not_persistent").await;
@@ -91,8 +91,7 @@ async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
         [client(&safe, client_builder()), client(&guarded, client_builder().restart_guard(FOREVER))]
     {
         redlatch.declare_fresh().await;
-        let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
-        guard.release().await.expect("a release");
+        assert_granted(redlatch.acquire("job", patient())).await;
         redlatch.shutdown().await;
     }
     // The safe nodes have all been checked. An unsafe node now shows that the callback works.
@@ -237,7 +236,7 @@ async fn a_health_check_leaves_no_key() {
 #[test]
 fn programs_without_async_can_examine() {
     let server = RedisServer::start();
-    let redlatch = client_builder().node(server.url()).build().expect("a client");
+    let redlatch = new_client([server.url()]);
     let report = redlatch::blocking::Redlatch::from(redlatch).check_health(patient());
     let report = report.expect("options that fit");
     assert_eq!(kinds(&report.diagnostics), ["not_persistent", "one_node"]);

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use redlatch::{Drift, Loss};
-use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
+use redlatch_tests::{Cluster, in_virtual_time};
 
-use crate::support::{FOREVER, Nodes, client, endless, ends, options, settled};
+use crate::support::{FOREVER, Nodes, client, endless, ends, options, settled, start};
 
 /// A ttl that a test waits for, in virtual time.
 const SHORT: Duration = Duration::from_millis(300);
@@ -13,8 +13,7 @@ const SHORT: Duration = Duration::from_millis(300);
 /// R1: counted from before the first byte was sent, with the drift taken off.
 #[tokio::test]
 async fn a_guard_tells_how_long_it_is_good_for() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     let before = Instant::now();
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");
     let validity = FOREVER - FOREVER / 100 - Duration::from_millis(2);
@@ -47,14 +46,13 @@ async fn extensions_asked_for_at_once_are_all_answered() {
 #[test]
 fn a_lock_that_is_not_extended_is_lost_for_good() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         let guard = cluster.granted(redlatch.acquire("job", options().ttl(SHORT))).await;
         let (fence, view) = (guard.fence(), guard.view());
         for node in &cluster {
             node.pause();
         }
-        let lost = tokio::time::timeout(PATIENCE, guard.lost()).await.expect("news in time");
+        let lost = ends(guard.lost()).await;
         assert_eq!(lost, Loss::Expired);
         assert!(!guard.is_valid());
         assert!(!view.is_valid());
@@ -79,8 +77,7 @@ fn a_lock_that_is_not_extended_is_lost_for_good() {
 
 #[tokio::test]
 async fn a_guard_that_is_dropped_is_released() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     drop(redlatch.acquire("job", options()).await.expect("a free lock"));
     nodes.freed("job").await;
     let guard = redlatch.acquire("job", options()).await.expect("a free lock");

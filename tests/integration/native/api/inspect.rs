@@ -5,12 +5,11 @@ use std::time::Duration;
 use redlatch::{LockState, NodeState};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
-use crate::support::{FOREVER, builder, client, options};
+use crate::support::{FOREVER, builder, options, start};
 
 #[tokio::test]
 async fn a_look_tells_a_free_lock_from_a_held_one() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let inspection = redlatch.inspect("job").await.expect("a name");
     assert_eq!(inspection.state, LockState::Free);
     let names: Vec<_> = inspection.nodes.iter().map(|node| node.node.to_string()).collect();
@@ -40,8 +39,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
 /// rslock reports a node that is down as free.
 #[tokio::test]
 async fn a_look_names_the_node_that_is_down() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let _guard = cluster.granted(redlatch.acquire("job", options())).await;
     cluster[1].kill();
     let inspection = redlatch.inspect("job").await.expect("a name");
@@ -56,15 +54,12 @@ async fn a_look_names_the_node_that_is_down() {
 /// Servers close idle connections, which can happen between two inspections.
 #[tokio::test]
 async fn a_look_is_not_spoiled_by_connections_that_were_closed_meanwhile() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     for _ in 0..2 {
         let inspection = redlatch.inspect("job").await.expect("a name");
         assert_eq!(inspection.state, LockState::Free);
         assert!(inspection.nodes.iter().all(|node| node.state.is_ok()), "{inspection:?}");
-        for node in &cluster {
-            node.command(&["CLIENT", "KILL", "USER", "default"]);
-        }
+        cluster.command(&["CLIENT", "KILL", "USER", "default"]);
     }
     assert_eq!(redlatch.declare_fresh().await.len(), 3);
 }
@@ -72,8 +67,7 @@ async fn a_look_is_not_spoiled_by_connections_that_were_closed_meanwhile() {
 #[test]
 fn a_look_at_silent_nodes_ends() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         redlatch.inspect("job").await.expect("a name");
         for node in &cluster {
             node.pause();
@@ -88,8 +82,7 @@ fn a_look_at_silent_nodes_ends() {
 /// R5: neither free nor held.
 #[tokio::test]
 async fn a_split_is_undecided() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     cluster[0].command(&["SET", "job", "one", "PX", "60000"]);
     cluster[1].command(&["SET", "job", "other", "PX", "60000"]);
     let inspection = redlatch.inspect("job").await.expect("a name");
@@ -110,8 +103,7 @@ async fn a_split_is_undecided() {
 /// all nodes agree.
 #[tokio::test]
 async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
-    let cluster = Cluster::start(5);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(5);
     for (node, ttl) in cluster.iter().zip(["500000", "300000", "400000", "200000", "100000"]) {
         node.command(&["SET", "job", "one", "PX", ttl]);
     }
@@ -134,8 +126,7 @@ async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
 
 #[tokio::test]
 async fn a_look_at_several_resources_sees_one_that_is_taken() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let _guard = cluster.granted(redlatch.acquire("{a}2", options())).await;
     let inspection = redlatch.inspect(["{a}1", "{a}2"]).await.expect("names");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
@@ -145,8 +136,7 @@ async fn a_look_at_several_resources_sees_one_that_is_taken() {
 
 #[tokio::test]
 async fn a_lock_without_a_fence_can_be_looked_at_whatever_its_name() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let unfenced = options().without_fence();
     let _guard = cluster.granted(redlatch.acquire("open}brace", unfenced)).await;
     let inspection = redlatch.inspect("open}brace").await.expect("a name that was locked");

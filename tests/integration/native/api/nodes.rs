@@ -6,7 +6,7 @@ use redis::aio::{ConnectionManager, ConnectionManagerConfig};
 use redlatch::{Builder, Error, InvalidInput, Redlatch, Vote};
 use redlatch_tests::{Cluster, PATIENCE, RedisServer, client_builder, connect};
 
-use crate::support::{FOREVER, client, options};
+use crate::support::{FOREVER, assert_granted, client, no_quorum, options};
 
 fn redis_client(server: &RedisServer) -> redis::Client {
     redis::Client::open(server.url()).expect("a URL")
@@ -84,10 +84,9 @@ async fn a_managed_connection_finds_its_restarted_server_again() {
         .connection("garage", managed(&cluster[0]).await)
         .build()
         .expect("a client");
-    redlatch.acquire("job", options()).await.expect("a lock").release().await.expect("a release");
+    assert_granted(redlatch.acquire("job", options())).await;
     cluster[0].restart();
-    let guard = redlatch.acquire("job", options()).await.expect("the manager reconnects");
-    guard.release().await.expect("a release");
+    assert_granted(redlatch.acquire("job", options())).await;
 }
 
 /// A quorum counts servers and not names, even with `accept_other_nodes`.
@@ -101,8 +100,7 @@ async fn one_server_under_two_names_counts_once_and_is_told() {
     };
     for alias in [format!("redis://localhost:{port}"), cluster[0].unix_url()] {
         let redlatch = twice(alias).build().expect("two names");
-        let error = redlatch.try_acquire("job", options()).await.expect_err("one server");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+        let error = no_quorum(redlatch.try_acquire("job", options()).await);
         let text = error.to_string();
         assert!(text.contains("is the same server as "), "{text}");
         assert!(text.contains("nodes must be independent servers"), "{text}");
@@ -119,8 +117,7 @@ async fn one_server_under_two_names_counts_once_and_is_told() {
     assert!(twins.clone().all(|why| why.contains("is the same server as")), "{inspection:?}");
     guard.release().await.expect("a release");
     cluster[1].kill();
-    let error = redlatch.try_acquire("job", options()).await.expect_err("one server");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    no_quorum(redlatch.try_acquire("job", options()).await);
 }
 
 #[test]
@@ -179,11 +176,9 @@ async fn nodes_that_start_after_the_client_are_used() {
         node.kill();
     }
     let redlatch = client(&cluster);
-    let error = redlatch.try_acquire("job", options()).await.expect_err("all are down");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    no_quorum(redlatch.try_acquire("job", options()).await);
     for node in &cluster {
         node.restart();
     }
-    let guard = redlatch.acquire("job", options()).await.expect("the nodes are there");
-    guard.release().await.expect("a release");
+    assert_granted(redlatch.acquire("job", options())).await;
 }

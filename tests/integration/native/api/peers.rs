@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use redlatch::{Error, LockState, Loss, Redlatch};
 use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
 
-use crate::support::{FOREVER, block_on, builder, eager, options};
+use crate::support::{FOREVER, assert_granted, block_on, builder, contended, eager, options};
 
 /// Creates a Redlatch client for each dialect.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
@@ -169,14 +169,12 @@ async fn a_lock_of_theirs_keeps_us_out_until_they_release_it() {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("theirs");
             let lock = peer.lock(&resource).await;
-            let error = redlatch.try_acquire(&resource, options()).await.expect_err("theirs");
-            assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+            contended(redlatch.try_acquire(&resource, options()).await);
             let inspection = redlatch.inspect(&resource).await.expect("a name");
             assert!(matches!(inspection.state, LockState::Held { .. } | LockState::Undecided));
             assert!(cluster.holds(&resource, &lock.token()) >= 2, "it is still theirs");
             peer.unlock(&cluster, &lock).await;
-            let guard = redlatch.try_acquire(&resource, options()).await.expect("it is free");
-            guard.release().await.expect("a release");
+            assert_granted(redlatch.try_acquire(&resource, options())).await;
         }
     }
 }
@@ -225,9 +223,7 @@ async fn our_late_release_and_extension_leave_their_lock_alone() {
             let resource = unique_resource("late");
             let guard = cluster.granted(redlatch.acquire(&resource, options())).await;
             // As if our keys had expired early.
-            for node in &cluster {
-                node.command(&["DEL", &resource]);
-            }
+            cluster.command(&["DEL", &resource]);
             let brief = Duration::from_secs(60);
             let locked = async || peer.try_lock(&resource, brief).await.is_some();
             eventually("the peer gets the lock", locked).await;
@@ -248,9 +244,7 @@ async fn their_late_release_leaves_our_lock_alone() {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("late");
             let lock = peer.lock(&resource).await;
-            for node in &cluster {
-                node.command(&["DEL", &resource]);
-            }
+            cluster.command(&["DEL", &resource]);
             let guard = cluster.granted(redlatch.acquire(&resource, options())).await;
             let before = cluster.owner_of(&resource);
             peer.unlock_once(&lock).await;
@@ -272,8 +266,7 @@ async fn a_lock_of_a_peer_that_is_gone_is_ours_when_it_expires() {
             let locked = async || peer.try_lock(&resource, brief).await.is_some();
             eventually("the peer gets the lock", locked).await;
             drop(peer);
-            let guard = redlatch.acquire(&resource, options()).await.expect("it expires");
-            guard.release().await.expect("a release");
+            assert_granted(redlatch.acquire(&resource, options())).await;
         }
     }
 }

@@ -1,16 +1,17 @@
 //! Several resources at once, and names that cannot be locked.
 
-use redlatch::{Error, InvalidInput, LockState, Resources};
+use redlatch::{InvalidInput, LockState, Resources};
 use redlatch_tests::{Cluster, Owner, eventually};
 
-use crate::support::{builder, client, holder, invalid, options, total_connections};
+use crate::support::{
+    builder, client, contended, holder, invalid, options, start, total_connections,
+};
 
 const PAIR: [&str; 2] = ["{order:7}:stock", "{order:7}:invoice"];
 
 #[tokio::test]
 async fn several_resources_are_locked_and_released_together() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let guard = redlatch.acquire(PAIR, options()).await.expect("free locks");
     let token = holder(&cluster, PAIR[0]).expect("a majority");
     assert_eq!(holder(&cluster, PAIR[1]), Some(token));
@@ -22,12 +23,10 @@ async fn several_resources_are_locked_and_released_together() {
 
 #[tokio::test]
 async fn sets_that_share_a_resource_exclude_each_other() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let first = cluster.granted(redlatch.acquire(["{a:b}1", "{a:b}2"], options())).await;
     for overlap in [vec!["{a:b}2", "{a:b}3"], vec!["{a:b}0", "{a:b}1"], vec!["{a:b}2"]] {
-        let error = redlatch.try_acquire(overlap, options()).await.expect_err("they overlap");
-        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        contended(redlatch.try_acquire(overlap, options()).await);
     }
     cluster.freed("{a:b}3").await;
     cluster.freed("{a:b}0").await;
@@ -42,8 +41,7 @@ async fn sets_that_share_a_resource_exclude_each_other() {
 
 #[tokio::test]
 async fn a_node_takes_all_resources_or_none() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     cluster[0].command(&["SET", PAIR[1], "somebody"]);
     let guard = redlatch.acquire(PAIR, options()).await.expect("a majority is free");
     let token = holder(&cluster, PAIR[0]).expect("a majority");
@@ -54,8 +52,7 @@ async fn a_node_takes_all_resources_or_none() {
 
     // If two nodes each have one of the keys, the attempt fails and leaves no key behind.
     cluster[1].command(&["SET", PAIR[0], "somebody"]);
-    let error = redlatch.try_acquire(PAIR, options()).await.expect_err("a majority is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire(PAIR, options()).await);
     let left = || {
         cluster[2].owner_of(PAIR[0]) == Owner::Nobody
             && cluster[2].owner_of(PAIR[1]) == Owner::Nobody
@@ -67,8 +64,7 @@ async fn a_node_takes_all_resources_or_none() {
 
 #[tokio::test]
 async fn names_that_cannot_be_locked_are_refused_before_any_node_is_asked() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let before = total_connections(&cluster[0]);
     let (longest, too_long) = ("x".repeat(1024), "x".repeat(1025));
     let nine: Vec<_> = (0..9).map(|i| format!("{{tag}}{i}")).collect();
@@ -99,8 +95,7 @@ async fn names_that_cannot_be_locked_are_refused_before_any_node_is_asked() {
 
 #[tokio::test]
 async fn a_name_is_bytes() {
-    let cluster = Cluster::start(1);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(1);
     let name: &[u8] = b"\x00\xff\r\n $3 {";
     let guard = redlatch.acquire(name, options()).await.expect("a free lock");
     let keys: Vec<Vec<u8>> = cluster[0].query(&["KEYS", "*"]);
@@ -119,8 +114,7 @@ async fn a_prefix_is_put_before_every_key_and_shown_nowhere() {
     assert!(cluster.is_free("job"));
     assert_eq!(guard.resources().to_string(), "job");
     let other = plain.acquire("job", options()).await.expect("another key");
-    let error = plain.try_acquire("app:job", options()).await.expect_err("the same key");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(plain.try_acquire("app:job", options()).await);
     let inspection = prefixed.inspect("job").await.expect("a name");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
     guard.release().await.expect("a release");
@@ -148,8 +142,7 @@ async fn a_prefix_may_give_all_names_one_hash_tag() {
 
 #[tokio::test]
 async fn several_names_of_which_one_has_no_queue_are_released() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let guard = redlatch.acquire(["{b}", "{b}job"], options().without_fence()).await;
     cluster.release(guard.expect("free locks")).await;
 }

@@ -32,8 +32,7 @@ async fn locks_are_carried_on_the_runtime_that_was_given() {
         });
     }
     let redlatch = builder.build().expect("a client");
-    let resource = unique_resource("here");
-    let guard = redlatch.acquire(&resource, endless()).await.expect("a lock");
+    let guard = redlatch.acquire("job", endless()).await.expect("a lock");
     assert!(guard.is_valid());
     guard.release().await.expect("a release");
     let seen = seen.lock().expect("no panic").clone();
@@ -44,11 +43,10 @@ async fn locks_are_carried_on_the_runtime_that_was_given() {
 async fn a_guard_that_is_dropped_is_released_by_the_runtime() {
     let (cluster, runtime) = (Cluster::start(3), runtime());
     let redlatch = client_on(runtime.handle(), &cluster);
-    let resource = unique_resource("dropped");
-    let guard = redlatch.acquire(&resource, endless()).await.expect("a lock");
-    assert!(!cluster.is_free(&resource));
+    let guard = redlatch.acquire("job", endless()).await.expect("a lock");
+    assert!(!cluster.is_free("job"));
     drop(guard);
-    cluster.freed(&resource).await;
+    cluster.freed("job").await;
     runtime.shutdown_background();
 }
 
@@ -56,11 +54,10 @@ async fn a_guard_that_is_dropped_is_released_by_the_runtime() {
 fn shutdown_waits_for_what_the_runtime_has_to_release() {
     let (cluster, runtime) = (Cluster::start(3), runtime());
     let redlatch = client_on(runtime.handle(), &cluster);
-    let resource = unique_resource("shutdown");
     // The caller is on no runtime at all.
-    drop(pollster::block_on(redlatch.acquire(&resource, endless())).expect("a lock"));
+    drop(pollster::block_on(redlatch.acquire("job", endless())).expect("a lock"));
     pollster::block_on(redlatch.shutdown());
-    assert!(cluster.is_free(&resource));
+    assert!(cluster.is_free("job"));
 }
 
 #[test]
@@ -68,8 +65,7 @@ fn no_lock_is_got_and_none_is_kept_after_the_runtime_has_ended() {
     let (cluster, runtime) = (Cluster::start(3), runtime());
     let redlatch = client_on(runtime.handle(), &cluster);
     let options = endless().renew_up_to(FOREVER);
-    let resource = unique_resource("ended");
-    let guard = pollster::block_on(redlatch.acquire(&resource, options)).expect("a lock");
+    let guard = pollster::block_on(redlatch.acquire("job", options)).expect("a lock");
     drop(runtime);
     // Nothing can renew the lock now, so the guard reports it as lost.
     pollster::block_on(guard.lost());

@@ -3,12 +3,12 @@
 use std::fmt::{Debug, Display};
 use std::time::{Duration, Instant, SystemTime};
 
-use redlatch::{Error, LeaseParts};
+use redlatch::LeaseParts;
 use redlatch_core::Token;
 use redlatch_core::wire::SCRIPTS;
 use redlatch_tests::{Cluster, new_client};
 
-use crate::support::{PASSWORD, builder, client, hex, holder, options};
+use crate::support::{PASSWORD, builder, client, hex, holder, no_quorum, options};
 
 const WRONG: &str = "wrong-horse-battery-staple";
 
@@ -115,8 +115,7 @@ async fn assert_no_entry(login: &str, expected: &str) {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
     let urls = cluster.iter().map(|node| format!("redis://{login}{}", node.addr()));
     let redlatch = new_client(urls);
-    let error = redlatch.try_acquire("job", options()).await.expect_err("no entry");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    let error = no_quorum(redlatch.try_acquire("job", options()).await);
     assert!(error.to_string().contains(expected), "{error}");
     let mut paper = Paper::default();
     paper.error(&error);

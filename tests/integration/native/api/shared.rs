@@ -3,31 +3,23 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch::{Error, Guard, LockState, Options, Redlatch};
+use redlatch::{Error, Guard, LockState, Redlatch};
 use redlatch_core::wire::{RELEASE, SHARED};
-use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time, new_client};
+use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time};
 use tokio::time::sleep;
 
-use crate::support::{FOREVER, Nodes, connected, endless, ends, runs};
+use crate::support::{FOREVER, Nodes, connected, endless, runs, start, turn_of, wait};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
-async fn start() -> (Cluster, Redlatch) {
-    let cluster = Cluster::start(1);
-    let redlatch = new_client(cluster.urls());
+async fn one_node() -> (Cluster, Redlatch) {
+    let (cluster, redlatch) = start(1);
     connected(&redlatch).await;
     (cluster, redlatch)
 }
 
 async fn read(redlatch: &Redlatch) -> Result<Guard, Error> {
     redlatch.try_acquire("db", endless().shared()).await
-}
-
-fn wait(redlatch: &Redlatch, options: Options) -> tokio::task::JoinHandle<Guard> {
-    let redlatch = redlatch.clone();
-    tokio::spawn(
-        async move { redlatch.acquire("db", options.wait(FOREVER)).await.expect("its turn") },
-    )
 }
 
 async fn wanted(cluster: &Cluster) {
@@ -37,7 +29,7 @@ async fn wanted(cluster: &Cluster) {
 
 #[tokio::test]
 async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last_has_left() {
-    let (cluster, redlatch) = start().await;
+    let (cluster, redlatch) = one_node().await;
     let writer = redlatch.acquire("db", endless()).await.unwrap();
     let written = writer.fence();
     assert!(read(&redlatch).await.unwrap_err().is_contended());
@@ -61,14 +53,15 @@ async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last
 
 #[tokio::test]
 async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
-    let (cluster, redlatch) = start().await;
+    let (cluster, redlatch) = one_node().await;
     let polling = client_builder().node(cluster[0].url()).plain().build().unwrap();
     for client in [&redlatch, &polling] {
         let first = read(&redlatch).await.unwrap();
-        let writer = wait(client, endless());
+        let writer = wait(client, "db", endless().wait(FOREVER));
         wanted(&cluster).await;
         assert!(read(&redlatch).await.unwrap_err().is_contended());
-        let readers: Vec<_> = (0..20).map(|_| wait(&redlatch, endless().shared())).collect();
+        let readers: Vec<_> =
+            (0..20).map(|_| wait(&redlatch, "db", endless().wait(FOREVER).shared())).collect();
         eventually("they wait", async || {
             redlatch.inspect("db").await.unwrap().waiters.len()
                 >= 20 + usize::from(std::ptr::eq(client, &redlatch))
@@ -76,10 +69,10 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
         .await;
         first.extend().await.unwrap();
         first.release().await.unwrap();
-        let writer = ends(writer).await.unwrap();
+        let writer = turn_of(writer).await;
         assert!(readers.iter().all(|reader| !reader.is_finished()));
         writer.release().await.unwrap();
-        assert!(ends(join_all(readers)).await.iter().all(Result::is_ok));
+        join_all(readers.into_iter().map(turn_of)).await;
         eventually("all have released it", async || redlatch.is_idle()).await;
     }
 }
@@ -88,35 +81,34 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
 #[test]
 fn a_slow_answer_does_not_put_a_reader_ahead_of_a_waiting_writer() {
     in_virtual_time(async {
-        let nodes = Nodes::start(1);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(1).await;
         let first = read(&redlatch).await.unwrap();
-        let writer = wait(&redlatch, endless());
+        let writer = wait(&redlatch, "db", endless().wait(FOREVER));
         wanted(&nodes.servers).await;
 
         let slow = nodes.inject(|| runs(SHARED).nth(1), Fault::HoldReply);
-        let reader = wait(&redlatch, endless().shared());
+        let reader = wait(&redlatch, "db", endless().wait(FOREVER).shared());
         sleep(Duration::from_millis(400)).await;
         slow[0].release();
         sleep(Duration::from_secs(2)).await;
         assert!(slow[0].struck() == 1 && !reader.is_finished());
 
         first.release().await.unwrap();
-        ends(writer).await.unwrap().release().await.unwrap();
-        ends(reader).await.unwrap().release().await.unwrap();
+        turn_of(writer).await.release().await.unwrap();
+        turn_of(reader).await.release().await.unwrap();
     });
 }
 
 #[test]
 fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up() {
     in_virtual_time(async {
-        let (cluster, redlatch) = start().await;
+        let (cluster, redlatch) = one_node().await;
         let token = format!("{:040}", 2);
         let clean_up =
             || cluster[0].command(&["EVAL", RELEASE.text, "2", "db", QUEUE, &token, "1"]);
         let first = read(&redlatch).await.unwrap();
         clean_up();
-        let _reader = wait(&redlatch, endless().shared());
+        let _reader = wait(&redlatch, "db", endless().wait(FOREVER).shared());
         eventually("it waits", async || redlatch.inspect("db").await.unwrap().waiters.len() == 1)
             .await;
         first.release().await.unwrap();
@@ -127,7 +119,7 @@ fn a_writer_that_polls_does_not_hand_the_lock_to_readers_when_it_cleans_up() {
 
 #[tokio::test]
 async fn a_reader_that_is_gone_blocks_writers_for_its_own_ttl_only() {
-    let (cluster, redlatch) = start().await;
+    let (cluster, redlatch) = one_node().await;
     let long = read(&redlatch).await.unwrap();
     let short = endless().shared().ttl(Duration::from_secs(60));
     redlatch.acquire("db", short).await.unwrap().into_parts().unwrap();
@@ -138,7 +130,7 @@ async fn a_reader_that_is_gone_blocks_writers_for_its_own_ttl_only() {
 
 #[tokio::test]
 async fn revoked_readers_do_not_come_back_with_new_ones() {
-    let (_cluster, redlatch) = start().await;
+    let (_cluster, redlatch) = one_node().await;
     let readers = [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()];
     assert!(redlatch.revoke_now("db").await.unwrap());
     let _new = read(&redlatch).await.unwrap();
@@ -149,7 +141,7 @@ async fn revoked_readers_do_not_come_back_with_new_ones() {
 
 #[tokio::test]
 async fn what_cannot_be_shared_is_refused() {
-    let (_cluster, redlatch) = start().await;
+    let (_cluster, redlatch) = one_node().await;
     let shared = || endless().shared().without_fence();
     for error in [
         redlatch.acquire(["{a}1", "{a}2"], shared()).await.unwrap_err(),

@@ -5,21 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redlatch::{Error, LeaseView, Loss};
-use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
+use redlatch_tests::in_virtual_time;
 
-use crate::support::{FOREVER, Stopped, client, holder, ms, options};
+use crate::support::{FOREVER, Stopped, contended, ends, holder, ms, options, start};
 
 #[tokio::test]
 async fn the_work_is_done_under_the_lock_and_its_output_returned() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let output = redlatch
         .using("job", options(), async |lease| {
             assert!(lease.is_valid());
             assert!(lease.fence().is_some());
             assert!(holder(&cluster, "job").is_some());
-            let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
-            assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+            contended(redlatch.try_acquire("job", options()).await);
             "done".to_owned()
         })
         .await;
@@ -31,8 +29,7 @@ async fn the_work_is_done_under_the_lock_and_its_output_returned() {
 
 #[tokio::test]
 async fn work_that_fails_releases_the_lock_and_keeps_its_own_error() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let output: Result<Result<(), String>, Error> =
         redlatch.using("job", options(), async |_| Err("no paper".to_owned())).await;
     assert_eq!(output, Ok(Err("no paper".to_owned())));
@@ -41,14 +38,12 @@ async fn work_that_fails_releases_the_lock_and_keeps_its_own_error() {
 
 #[tokio::test]
 async fn work_whose_lock_is_taken_is_not_begun() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     let _guard = redlatch.acquire("job", options()).await.expect("a free lock");
     let impatient = options().wait(Duration::ZERO);
     let output: Result<(), _> =
         redlatch.using("job", impatient, async |_| panic!("not begun")).await;
-    let error = output.expect_err("it is taken");
-    assert!(matches!(&error, Error::Contended { .. }), "{error:?}");
+    let error = contended(output);
     assert!(error.to_string().starts_with("lock job is held by this client"), "{error}");
     assert!(std::error::Error::source(&error).is_none(), "it would be printed twice");
 }
@@ -57,19 +52,16 @@ async fn work_whose_lock_is_taken_is_not_begun() {
 #[test]
 fn work_whose_lock_is_lost_is_stopped() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         let stopped = Arc::new(AtomicBool::new(false));
         let brief = options().ttl(Duration::from_secs(2));
         let work = redlatch.using("job", brief, async |lease| {
             let _stopped = Stopped(Arc::clone(&stopped));
-            for node in &cluster {
-                node.command(&["DEL", "job"]);
-            }
+            cluster.command(&["DEL", "job"]);
             lease.into_lost().await;
             std::future::pending::<()>().await;
         });
-        let output = tokio::time::timeout(PATIENCE, work).await.expect("an end");
+        let output = ends(work).await;
         let error = output.expect_err("it is lost");
         assert_eq!(error.loss(), Some(Loss::Rejected));
         assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
@@ -81,8 +73,7 @@ fn work_whose_lock_is_lost_is_stopped() {
 #[test]
 fn work_that_takes_longer_than_the_ttl_keeps_its_lock() {
     in_virtual_time(async {
-        let cluster = Cluster::start(3);
-        let redlatch = client(&cluster);
+        let (cluster, redlatch) = start(3);
         let renewed = options().ttl(Duration::from_millis(300));
         let held_on = redlatch.using("job", &renewed, async |_| {
             let token = holder(&cluster, "job").expect("a majority");
@@ -103,8 +94,7 @@ fn work_that_takes_longer_than_the_ttl_keeps_its_lock() {
 /// This compiles only if the future is `Send`.
 #[tokio::test]
 async fn the_future_of_work_moves_between_threads() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (_cluster, redlatch) = start(3);
     let sum = tokio::spawn(async move {
         let mut sum = 40;
         let output = redlatch.using(["{a}1", "{a}2"], options(), async |lease: LeaseView| {

@@ -5,17 +5,17 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use redis::Value;
-use redlatch::{Credentials, Error, Guard, InvalidInput, Redlatch};
+use redlatch::{Credentials, Error, InvalidInput, Redlatch};
 use redlatch_tests::{
-    Cluster, Owner, PATIENCE, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
-    eventually, redis_cluster,
+    Cluster, Owner, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
+    eventually, new_client, redis_cluster,
 };
 
 use crate::support::{
-    FOREVER, HOUR, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, builder, options,
+    FOREVER, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, assert_granted, assert_notified,
+    builder, contended, no_quorum, options,
 };
 
 // Protocols.
@@ -112,8 +112,7 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
 
     watched.fail_over().await;
     let meanwhile = async || {
-        let guard = redlatch.try_acquire("other", options()).await.expect("a majority");
-        guard.release().await.expect("a majority");
+        assert_granted(redlatch.try_acquire("other", options())).await;
         watched.replica_leads()
     };
     eventually("the replica has taken over", meanwhile).await;
@@ -121,28 +120,13 @@ async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     held.release().await.expect("a majority");
 }
 
-/// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter,
-/// which would otherwise try again only after an hour.
-async fn assert_waiter_is_notified(redlatch: &Redlatch, server: &RedisServer, guard: Guard) {
-    let waiting = tokio::spawn({
-        let options = options().wait(10 * HOUR).retry_delay(Duration::from_millis(1), HOUR);
-        let redlatch = redlatch.clone();
-        async move { redlatch.acquire("job", options).await }
-    });
-    let queued = || server.query::<u32>(&["ZCARD", "redlatch:queue:{job}"]) == 1;
-    eventually("it waits in the queue", async || queued()).await;
-    guard.release().await.expect("a release");
-    let notified = tokio::time::timeout(PATIENCE, waiting).await.expect("a notification");
-    notified.expect("no panic").expect("the lock").release().await.expect("a release");
-}
-
 /// R18: the master notifies waiters, also after a failover.
 #[tokio::test]
 async fn the_master_that_sentinels_name_notifies_waiters() {
     let watched = Watched::start().await;
-    let redlatch = client_builder().node(watched.url()).build().expect("a client");
+    let redlatch = new_client([watched.url()]);
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
-    assert_waiter_is_notified(&redlatch, &watched.servers[0], guard).await;
+    assert_notified(&redlatch, &watched.servers[0], guard).await;
 
     watched.fail_over().await;
     eventually("the replica has taken over", async || watched.replica_leads()).await;
@@ -153,7 +137,7 @@ async fn the_master_that_sentinels_name_notifies_waiters() {
         guard.is_some() && is_there
     })
     .await;
-    assert_waiter_is_notified(&redlatch, &watched.servers[1], guard.expect("a guard")).await;
+    assert_notified(&redlatch, &watched.servers[1], guard.expect("a guard")).await;
 }
 
 /// R18: for some seconds after a failover, sentinels name different masters. A client listens to
@@ -167,12 +151,12 @@ async fn waiters_are_notified_while_sentinels_disagree() {
     let answers = |it: &Sentinels| it.try_query::<Value>(SENTINEL_PASSWORD, &question).is_ok();
     eventually("both sentinels answer", async || answers(&first) && answers(&second)).await;
     let hosts = format!("{},{}", first.hosts(), second.hosts());
-    let redlatch = client_builder().node(sentinel_url(&hosts)).build().expect("a client");
+    let redlatch = new_client([sentinel_url(&hosts)]);
     second.pause();
     let guard = redlatch.try_acquire("job", options()).await.expect("a free lock");
     second.resume();
     first.pause();
-    assert_waiter_is_notified(&redlatch, &servers[0], guard).await;
+    assert_notified(&redlatch, &servers[0], guard).await;
 }
 
 /// R16: a promoted replica has another `run_id`, so it votes only after its master's keys have
@@ -202,7 +186,7 @@ async fn a_sentinel_that_hangs_or_is_down_is_in_nobodys_way() {
     let down = Cluster::start(1);
     down[0].kill();
     let hosts = format!("{hung_addr},{},{}", down[0].addr(), watched.sentinels.hosts());
-    let redlatch = client_builder().node(sentinel_url(&hosts)).build().expect("a client");
+    let redlatch = new_client([sentinel_url(&hosts)]);
     acquire_and_check(&redlatch, "job").await.release().await.expect("a release");
     assert_eq!(format!("{redlatch:?}").matches(PASSWORD).count(), 0);
 }
@@ -215,7 +199,7 @@ async fn what_is_wrong_with_sentinels_is_told_without_passwords() {
     for (url, reason) in
         [(wrong_name, "knows no primary nobody"), (wrong_login, "sentinel 127.0.0.1")]
     {
-        let redlatch = client_builder().node(url).build().expect("a client");
+        let redlatch = new_client([url]);
         let error = redlatch.try_acquire("job", options()).await.expect_err("no node");
         let text = format!("{error} {error:?}");
         assert!(text.contains(reason), "{text}");
@@ -265,7 +249,7 @@ fn cluster_url(servers: &Cluster) -> String {
 #[tokio::test]
 async fn a_redis_cluster_is_one_node() {
     let servers = three_masters().await;
-    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
+    let redlatch = new_client([cluster_url(&servers)]);
     let plain = client_builder().node(cluster_url(&servers)).plain().build().expect("a client");
     // These names cover the slots of all three masters.
     for name in ["a", "b", "c", "d", "e", "f"] {
@@ -298,15 +282,14 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
             let rights: Vec<_> = RIGHTS.split(' ').chain([right]).collect();
             server.command(&[&user, rights.as_slice()].concat());
         }
-        let redlatch = client_builder().node(&url).build().expect("a client");
+        let redlatch = new_client([&url]);
         let guard = redlatch.try_acquire("job:1", options()).await?;
         guard.extend().await.expect("an extension");
         guard.release().await.expect("a release");
         Ok::<_, Error>(())
     };
     attempt("+cluster|slots").await.expect("these rights are enough");
-    let error = attempt("+ping").await.expect_err("the slots are needed");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    let error = no_quorum(attempt("+ping").await);
     assert!(!error.to_string().contains(PASSWORD), "{error}");
 }
 
@@ -314,7 +297,7 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
 #[tokio::test]
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
-    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
+    let redlatch = new_client([cluster_url(&servers)]);
     let guard = acquire_and_check(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
@@ -331,8 +314,7 @@ async fn a_lock_follows_its_slot_to_another_server() {
     for server in [to, from] {
         server.command(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);
     }
-    let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire("job", options()).await);
     let first = guard.fence();
     guard.release().await.expect("a release");
     // R15: the new server has the fence too.
@@ -344,7 +326,7 @@ async fn a_lock_follows_its_slot_to_another_server() {
 #[tokio::test]
 async fn a_lock_is_released_while_its_slot_is_being_moved() {
     let servers = three_masters().await;
-    let redlatch = client_builder().node(cluster_url(&servers)).build().expect("a client");
+    let redlatch = new_client([cluster_url(&servers)]);
     let guard = acquire_and_check(&redlatch, "job").await;
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
@@ -410,7 +392,7 @@ impl Replicated {
 #[tokio::test]
 async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     let cluster = Replicated::start().await;
-    let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
+    let redlatch = new_client([cluster_url(&cluster.servers)]);
     let guard = acquire_and_check(&redlatch, "job").await;
     // The master waits until the replica has everything.
     let begun = async || cluster.replica().try_query::<()>(&["CLUSTER", "FAILOVER"]).is_ok();
@@ -418,8 +400,7 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     cluster.replica_leads().await;
     // The new master may briefly report the cluster as down, which fails an extension.
     eventually("the new master extends it", async || guard.extend().await.is_ok()).await;
-    let error = redlatch.try_acquire("job", options()).await.expect_err("it is taken");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(redlatch.try_acquire("job", options()).await);
     let first = guard.fence();
     guard.release().await.expect("a release");
     assert_eq!(cluster.replica().owner_of("job"), Owner::Nobody);
@@ -433,7 +414,7 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
 #[tokio::test]
 async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {
     let cluster = Replicated::start().await;
-    let redlatch = client_builder().node(cluster_url(&cluster.servers)).build().expect("a client");
+    let redlatch = new_client([cluster_url(&cluster.servers)]);
     cluster.replica().pause();
     // Disconnects the replica, so that later writes do not reach its socket buffer.
     cluster.master().command(&["CLIENT", "KILL", "TYPE", "REPLICA"]);

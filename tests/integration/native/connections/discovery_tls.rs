@@ -3,32 +3,31 @@
 
 use std::env;
 
-use redlatch::{Error, Redlatch};
+use redlatch::Redlatch;
 use redlatch_tests::{
-    Certificates, ClientAuth, Cluster, RedisServer, RedisServerBuilder, Sentinels, client_builder,
+    Certificates, ClientAuth, Cluster, RedisServer, RedisServerBuilder, Sentinels, new_client,
     redis_cluster,
 };
 use tempfile::TempDir;
 
 use crate::support::{
-    CHILD, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, block_on, new_runtime, options,
-    run_in_child,
+    CHILD, PASSWORD, SENTINEL_PASSWORD, acquire_and_check, block_on, new_runtime, no_quorum,
+    options, run_in_child,
 };
 
 /// In a child process, runs `work` with a client of the node and returns true. These tests need a
 /// child because an environment variable selects the system's certificates.
 fn in_child(work: impl AsyncFnOnce(Redlatch)) -> bool {
     let Ok(url) = env::var(CHILD) else { return false };
-    let redlatch = client_builder().node(url).build().expect("a client");
+    let redlatch = new_client([url]);
     block_on(work(redlatch));
     true
 }
 
 /// Checks that the error blames the certificate and shows no password.
 async fn assert_not_trusted(url: &str) {
-    let redlatch = client_builder().node(url).build().expect("a client");
-    let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    let redlatch = new_client([url]);
+    let error = no_quorum(redlatch.try_acquire("job", options()).await);
     let text = format!("{error} {error:?}");
     assert!(text.contains("certificate"), "{text}");
     for secret in [PASSWORD, SENTINEL_PASSWORD] {
@@ -52,7 +51,7 @@ async fn a_certificate_that_cannot_be_trusted_is_answered_by_what_to_do() {
     let second = second.args(&["--tls-cert-file", &certificate, "--tls-key-file", &key]).start();
     let insecure = format!("{}#insecure", server.tls_url());
     for (url, advice) in [(second.tls_url(), "CA:FALSE"), (insecure, "leave out `#insecure`")] {
-        let redlatch = client_builder().node(&url).build().expect("a client");
+        let redlatch = new_client([&url]);
         let error = redlatch.try_acquire("job", options()).await.expect_err(&url);
         assert!(error.to_string().contains(advice), "{error}");
     }

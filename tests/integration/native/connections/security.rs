@@ -13,8 +13,8 @@ use redlatch_tests::{
 };
 
 use crate::support::{
-    CHILD, FOREVER, HOUR, PASSWORD, as_locker, block_on, endless, ends, grant, load_scripts,
-    options, run_in_child,
+    CHILD, FOREVER, PASSWORD, as_locker, assert_notified, block_on, endless, ends, grant,
+    load_scripts, no_quorum, options, run_in_child, turn_of, wait,
 };
 
 /// Runs every operation that needs a different ACL right.
@@ -139,16 +139,7 @@ async fn with_these_rights_in_addition_waiters_are_called() {
     grant(&server, &[SCRIPTS, CALLS].concat());
     let redlatch = as_locker(&server).build().expect("a client");
     let guard = redlatch.try_acquire("job:1", options()).await.expect("a free lock");
-    let waiting = tokio::spawn({
-        let options = options().wait(10 * HOUR).retry_delay(Duration::from_millis(1), HOUR);
-        let redlatch = redlatch.clone();
-        async move { redlatch.acquire("job:1", options).await }
-    });
-    let queued = || server.query::<u32>(&["ZCARD", "redlatch:queue:{job:1}"]) == 1;
-    eventually("it waits in the queue", async || queued()).await;
-    guard.release().await.expect("a release");
-    let ended = tokio::time::timeout(PATIENCE, waiting).await.expect("it is called");
-    ended.expect("no panic").expect("the lock").release().await.expect("a release");
+    assert_notified(&redlatch, &server, guard).await;
 }
 
 /// A client that lacks a right for notifications polls instead.
@@ -161,15 +152,12 @@ async fn whatever_right_to_be_called_is_missing_who_waits_gets_the_lock() {
         grant(&server, &rights);
         let redlatch = as_locker(&server).build().expect("a client");
         let guard = redlatch.try_acquire("job:1", options()).await.expect("a free lock");
-        let waiting = tokio::spawn({
-            let redlatch = redlatch.clone();
-            async move { redlatch.acquire("job:1", options()).await }
-        });
+        let waiting = wait(&redlatch, "job:1", options());
         let asked = || server.query::<String>(&["INFO", "commandstats"]);
         let refused = |info: &str| info.contains("cmdstat_pttl");
         eventually("it is refused", async || refused(&asked())).await;
         guard.release().await.expect(left_out);
-        let guard = waiting.await.expect("no panic").expect(left_out);
+        let guard = turn_of(waiting).await;
         guard.release().await.expect(left_out);
     }
 }
@@ -360,8 +348,7 @@ async fn tls_to_a_port_without_it_and_the_reverse_are_errors_in_time() {
         let redlatch = brief.build().expect("a client");
         let acquire = redlatch.try_acquire("job", options());
         let error = tokio::time::timeout(2 * PATIENCE, acquire).await.expect("an end");
-        let error = error.expect_err("no common language");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+        let error = no_quorum(error);
         assert!(error.to_string().starts_with(&expected), "{error}");
     }
 }

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::{RedisResult, Value};
-use redlatch::{Error, Redlatch};
+use redlatch::Redlatch;
 use redlatch_core::wire::{ACQUIRE, RELEASE, RELEASE_SEVERAL};
 use redlatch_tests::{Certificates, PATIENCE, RedisServer, client_builder, eventually, new_client};
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +17,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use tempfile::TempDir;
 
-use crate::support::{CHILD, FOREVER, PASSWORD, new_runtime, options, patient, run_in_child};
+use crate::support::{
+    CHILD, FOREVER, PASSWORD, assert_granted, new_runtime, no_quorum, options, patient,
+    run_in_child, turn_of, wait,
+};
 
 /// The rights that `docs/permissions.md` grants to an application with the key prefix `a:`, whose
 /// scripts an operator loads.
@@ -122,13 +125,7 @@ async fn an_application_cannot_reach_the_locks_of_another() {
     ours.declare_fresh().await;
     theirs.declare_fresh().await;
     let mine = ours.try_acquire("job", options()).await.expect("a lock");
-    theirs
-        .try_acquire("job", options())
-        .await
-        .expect("another lock")
-        .release()
-        .await
-        .expect("a release");
+    assert_granted(theirs.try_acquire("job", options())).await;
     mine.release().await.expect("a release");
 }
 
@@ -139,10 +136,7 @@ async fn a_forged_notification_gives_no_lock_and_delays_nobody() {
     let redlatch = client(&server, "b");
     redlatch.declare_fresh().await;
     let guard = redlatch.try_acquire("job", options()).await.expect("a lock");
-    let waiting = tokio::spawn({
-        let redlatch = redlatch.clone();
-        async move { redlatch.acquire("job", options()).await }
-    });
+    let waiting = wait(&redlatch, "job", options());
     let queue = "redlatch:queue:{b:job}";
     eventually("it waits", async || server.query::<u32>(&["ZCARD", queue]) == 1).await;
     // Even if the attacker knew what only the operator can see.
@@ -155,8 +149,7 @@ async fn a_forged_notification_gives_no_lock_and_delays_nobody() {
     }
     assert!(guard.extend().await.is_ok() && !waiting.is_finished());
     guard.release().await.expect("a release");
-    let guard = tokio::time::timeout(PATIENCE, waiting).await.expect("its turn").expect("no panic");
-    guard.expect("the lock").release().await.expect("a release");
+    turn_of(waiting).await.release().await.expect("a release");
 }
 
 /// A script blocks the server, so its work must be bounded.
@@ -243,8 +236,7 @@ fn an_endless_answer_ends_the_connection() {
     let acquire = async |url: &str| {
         let redlatch = new_client([url]);
         let options = patient().wait(Duration::ZERO);
-        let error = redlatch.acquire("job", options).await.expect_err("no answer");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+        let error = no_quorum(redlatch.acquire("job", options).await);
         let (text, (_, address)) = (error.to_string(), url.split_once("://").expect("a URL"));
         assert!(text.contains(address) && text.contains("256 KiB"), "{text}");
     };

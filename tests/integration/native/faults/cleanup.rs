@@ -19,13 +19,19 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use crate::support::{
-    CHILD, FOREVER, IMPATIENT, Nodes, STRANGER, connected, connections, count, endless, ends,
-    impatient, is_run, is_token, load_scripts, ms, new_runtime, run_in_child, runs, settled, take,
+    CHILD, FOREVER, IMPATIENT, Nodes, STRANGER, answered, assert_granted, connected, connections,
+    contended, count, endless, ends, impatient, is_run, is_token, load_scripts, ms, new_runtime,
+    no_quorum, places, ready, run_in_child, runs, settled, struck, take, turn_of, wait,
 };
 
 /// Returns the keys whose names begin with `resource`, which excludes fence keys.
 fn keys(server: &RedisServer, resource: &str) -> Vec<String> {
     server.query(&["KEYS", &format!("{resource}*")])
+}
+
+#[track_caller]
+fn assert_no_keys(cluster: &Cluster, resource: &str) {
+    assert_eq!(cluster.iter().flat_map(|it| keys(it, resource)).collect::<Vec<_>>(), [""; 0]);
 }
 
 /// Polls `future` once to start its operation.
@@ -73,17 +79,14 @@ impl Held {
 #[test]
 fn an_acquire_that_arrives_after_its_release_is_released_again() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("late");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
         let held = Held::on(proxy);
-        let guard = ends(redlatch.try_acquire(&resource, impatient())).await.expect("two nodes");
-        ends(guard.release()).await.expect("two nodes");
+        assert_granted(redlatch.try_acquire("job", impatient())).await;
         held.overtaken(proxy).await;
-        assert_eq!(server.owner_of(&resource), Owner::Nobody);
+        assert_eq!(server.owner_of("job"), Owner::Nobody);
         held.deliver().await;
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     });
 }
 
@@ -91,20 +94,16 @@ fn an_acquire_that_arrives_after_its_release_is_released_again() {
 #[test]
 fn a_late_acquire_of_a_failed_attempt_is_released() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("late");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
         let held = Held::on(proxy);
-        take(&nodes.servers[0], &resource);
-        take(&nodes.servers[1], &resource);
-        let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("taken");
-        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        nodes.take([0, 1], "job");
+        contended(ends(redlatch.try_acquire("job", impatient())).await);
         held.overtaken(proxy).await;
-        assert_eq!(server.owner_of(&resource), Owner::Nobody);
+        assert_eq!(server.owner_of("job"), Owner::Nobody);
         held.deliver().await;
-        eventually("the node is free", async || server.owner_of(&resource) == Owner::Nobody).await;
-        assert_eq!(nodes.servers.holds(&resource, STRANGER), 2);
+        eventually("the node is free", async || server.owner_of("job") == Owner::Nobody).await;
+        assert_eq!(nodes.servers.holds("job", STRANGER), 2);
     });
 }
 
@@ -113,26 +112,19 @@ fn a_late_acquire_of_a_failed_attempt_is_released() {
 #[test]
 fn a_late_acquire_of_an_earlier_attempt_is_released() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("late");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let proxy = &nodes.proxies[2];
         let held = Held::on(proxy);
-        take(&nodes.servers[0], &resource);
-        take(&nodes.servers[1], &resource);
-        let waiting = tokio::spawn({
-            let (redlatch, resource) = (redlatch.clone(), resource.clone());
-            let options = impatient().wait(FOREVER);
-            async move { redlatch.acquire(&resource, options).await }
-        });
+        nodes.take([0, 1], "job");
+        let waiting = wait(&redlatch, "job", impatient().wait(FOREVER));
         held.overtaken(proxy).await;
         held.deliver().await;
         eventually("it tries on", async || count(&nodes.proxies[0], ACQUIRE) > 4).await;
         for server in nodes.servers.iter().take(2) {
-            server.command(&["DEL", &resource]);
+            server.command(&["DEL", "job"]);
         }
-        drop(ends(waiting).await.expect("no panic").expect("a free lock"));
-        nodes.freed(&resource).await;
+        drop(turn_of(waiting).await);
+        nodes.freed("job").await;
     });
 }
 
@@ -141,38 +133,31 @@ fn a_late_acquire_of_an_earlier_attempt_is_released() {
 #[test]
 fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("late");
-        take(&nodes.servers[0], &resource);
-        take(&nodes.servers[1], &resource);
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        nodes.take([0, 1], "job");
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
         // Later commands wait behind it, too, so the next attempts reach the node by another
         // connection.
         let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
-        let waiting = tokio::spawn({
-            let (redlatch, resource) = (redlatch.clone(), resource.clone());
-            let options = impatient().wait(FOREVER);
-            async move { redlatch.acquire(&resource, options).await }
-        });
+        let waiting = wait(&redlatch, "job", impatient().wait(FOREVER));
         held.wait_struck(1).await;
         eventually("the release of a later attempt frees the node", async || {
-            server.owner_of(&resource) == Owner::Nobody
+            server.owner_of("job") == Owner::Nobody
         })
         .await;
         for server in nodes.servers.iter().take(2) {
-            server.command(&["DEL", &resource]);
+            server.command(&["DEL", "job"]);
         }
-        let guard = ends(waiting).await.expect("no panic").expect("a free lock");
+        let guard = turn_of(waiting).await;
         let has_voted = async || {
-            let owners = nodes.servers.owner_of(&resource);
+            let owners = nodes.servers.owner_of("job");
             is_token(&owners[2]) && owners[..2].contains(&owners[2])
         };
         eventually("the node has the token of the grant", has_voted).await;
-        let granted = server.owner_of(&resource);
+        let granted = server.owner_of("job");
         held.release();
         held.wait_answered(1).await;
-        assert_eq!(server.owner_of(&resource), granted);
+        assert_eq!(server.owner_of("job"), granted);
         ends(guard.extend()).await.expect("two nodes");
         nodes.release(guard).await;
     });
@@ -183,23 +168,20 @@ fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
 #[test]
 fn what_arrives_after_the_connection_was_cut_ends_with_its_ttl() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("cut");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
         let held = Held::on(proxy);
         let options = Options::new(ms(5_000)).node_timeout(IMPATIENT);
-        let guard = ends(redlatch.try_acquire(&resource, &options)).await.expect("two nodes");
-        ends(guard.release()).await.expect("two nodes");
+        assert_granted(redlatch.try_acquire("job", &options)).await;
         held.overtaken(proxy).await;
         settled(&redlatch).await;
         drop(redlatch);
         proxy.reset_all();
         held.deliver().await;
-        assert!(matches!(server.owner_of(&resource), Owner::Token(_)));
+        assert!(matches!(server.owner_of("job"), Owner::Token(_)));
 
         let other = nodes.bystander();
-        let guard = ends(other.try_acquire(&resource, endless())).await.expect("two nodes");
+        let guard = ends(other.try_acquire("job", endless())).await.expect("two nodes");
         nodes.release(guard).await;
     });
 }
@@ -211,11 +193,8 @@ fn a_key_whose_reply_was_lost_is_released() {
     in_virtual_time(async {
         for is_plain in [false, true] {
             let nodes = Nodes::start(3);
-            let urls: Vec<_> = nodes.proxies.iter().map(FaultProxy::url).collect();
-            let builder = urls.iter().fold(client_builder(), |builder, url| builder.node(url));
-            let builder = if is_plain { builder.plain() } else { builder };
-            let redlatch = builder.build().expect("a client");
-            connected(&redlatch).await;
+            let redlatch =
+                ready(if is_plain { nodes.builder().plain() } else { nodes.builder() }).await;
             let acquires = || if is_plain { Match::command("SET") } else { runs(ACQUIRE) };
             let lose = |proxy: &FaultProxy| {
                 // The command is repeated once; both replies are lost.
@@ -226,18 +205,14 @@ fn a_key_whose_reply_was_lost_is_released() {
             let lost = lose(&nodes.proxies[2]);
             let resource = unique_resource("lost-reply");
             let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
-            for rule in &lost {
-                rule.wait_answered(1).await;
-            }
+            answered(&lost).await;
             assert!(matches!(nodes.servers[2].owner_of(&resource), Owner::Token(_)));
             nodes.release(guard).await;
 
             // A majority: no quorum, although two nodes have the token.
             let lost = [lose(&nodes.proxies[1]), lose(&nodes.proxies[2])];
             let resource = unique_resource("lost-replies");
-            let error =
-                ends(redlatch.try_acquire(&resource, endless())).await.expect_err("unknown");
-            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            no_quorum(ends(redlatch.try_acquire(&resource, endless())).await);
             assert!(lost.iter().flatten().all(|rule| rule.struck() == 1));
             settled(&redlatch).await;
             assert!(nodes.is_free(&resource));
@@ -248,20 +223,16 @@ fn a_key_whose_reply_was_lost_is_released() {
 /// R4. With pottery 8 of 20 such rounds left a key on the slow node.
 #[tokio::test]
 async fn a_slow_minority_keeps_nothing() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     nodes.proxies[2].inject(runs(ACQUIRE), Fault::DelayRequest(ms(20)));
     nodes.proxies[2].inject(runs(RELEASE), Fault::DelayReply(ms(20)));
     let resource = unique_resource("slow");
     for round in 0..20 {
         let resource = format!("{resource}:{round}");
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
-        ends(guard.release()).await.expect("two nodes");
+        assert_granted(redlatch.try_acquire(&resource, endless())).await;
     }
     settled(&redlatch).await;
-    for server in &nodes.servers {
-        assert_eq!(keys(server, &resource), Vec::<String>::new());
-    }
+    assert_no_keys(&nodes, &resource);
 }
 
 // Attempts that fail.
@@ -271,17 +242,13 @@ async fn a_slow_minority_keeps_nothing() {
 async fn a_failed_acquire_leaves_no_key() {
     for taken in 1..=3 {
         for count in [3, 4, 5] {
-            let nodes = Nodes::start(count);
-            let redlatch = nodes.connect().await;
-            let resource = unique_resource("failed");
+            let (nodes, redlatch) = Nodes::with_client(count).await;
             let blocking = (count / 2).max(taken.min(count)).max(count - count / 2);
-            nodes.servers.iter().take(blocking).for_each(|server| take(server, &resource));
-            let error = ends(redlatch.try_acquire(&resource, endless())).await;
-            let error = error.expect_err("taken");
-            assert!(matches!(error, Error::Contended { .. }), "{error}");
+            nodes.take(0..blocking, "job");
+            contended(ends(redlatch.try_acquire("job", endless())).await);
             settled(&redlatch).await;
-            assert_eq!(nodes.servers.holds(&resource, STRANGER), blocking);
-            let others = nodes.servers.owner_of(&resource).split_off(blocking);
+            assert_eq!(nodes.servers.holds("job", STRANGER), blocking);
+            let others = nodes.servers.owner_of("job").split_off(blocking);
             assert!(others.iter().all(|owner| *owner == Owner::Nobody), "{others:?}");
         }
     }
@@ -295,19 +262,16 @@ fn stalled_nodes_keep_nothing_when_they_go_on() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
         connected(&redlatch).await;
-        let resource = unique_resource("stalled");
         nodes.servers[1].pause();
         nodes.servers[2].pause();
-        let error = ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("one node");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+        no_quorum(ends(redlatch.try_acquire("job", impatient())).await);
         nodes.servers[1].resume();
         nodes.servers[2].resume();
         let other = nodes.bystander();
-        let guard = ends(other.acquire(&resource, endless().wait(FOREVER))).await.expect("free");
-        ends(guard.release()).await.expect("three nodes");
+        assert_granted(other.acquire("job", endless().wait(FOREVER))).await;
         settled(&redlatch).await;
         settled(&other).await;
-        assert!(nodes.is_free(&resource));
+        assert!(nodes.is_free("job"));
     });
 }
 
@@ -317,8 +281,7 @@ fn stalled_nodes_keep_nothing_when_they_go_on() {
 /// leave them until the ttl.
 #[tokio::test]
 async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     // Different delays give more intermediate states in which to drop the future.
     nodes.proxies[1].inject(runs(ACQUIRE), Fault::DelayRequest(ms(2)));
     nodes.proxies[2].inject(runs(ACQUIRE), Fault::DelayReply(ms(3)));
@@ -348,9 +311,7 @@ async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
         }
     }
     settled(&redlatch).await;
-    for server in &nodes.servers {
-        assert_eq!(keys(server, &resource), Vec::<String>::new());
-    }
+    assert_no_keys(&nodes, &resource);
     println!("{granted} of {round} were granted before they were dropped");
 }
 
@@ -358,8 +319,7 @@ async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
 /// while it waits, and after the grant.
 #[tokio::test]
 async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let options = endless().wait(FOREVER);
 
     let unpolled = unique_resource("unpolled");
@@ -367,28 +327,17 @@ async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
 
     let asked = unique_resource("asked");
     let rules = nodes.inject(|| runs(ACQUIRE), Fault::HoldRequest);
-    drop_when(redlatch.acquire(&asked, &options), async {
-        for rule in &rules {
-            rule.wait_struck(1).await;
-        }
-    })
-    .await;
+    drop_when(redlatch.acquire(&asked, &options), struck(&rules)).await;
     nodes.heal();
 
     let applied = unique_resource("applied");
     let rules = nodes.inject(|| runs(ACQUIRE), Fault::HoldReply);
-    drop_when(redlatch.acquire(&applied, &options), async {
-        for rule in &rules {
-            rule.wait_answered(1).await;
-        }
-    })
-    .await;
+    drop_when(redlatch.acquire(&applied, &options), answered(&rules)).await;
     assert_eq!(nodes.servers.owner_of(&applied).len(), 3);
     nodes.heal();
 
     let waiting = unique_resource("waiting");
-    take(&nodes.servers[0], &waiting);
-    take(&nodes.servers[1], &waiting);
+    nodes.take([0, 1], &waiting);
     nodes.proxies.iter().for_each(FaultProxy::clear_log);
     drop_when(redlatch.acquire(&waiting, &options), async {
         eventually("it waits", async || count(&nodes.proxies[2], RELEASE) > 1).await;
@@ -425,11 +374,6 @@ async fn drop_when<T>(future: impl Future<Output = T>, moment: impl Future<Outpu
     .await;
 }
 
-/// Counts the entries in the queue of `resource`.
-fn places(server: &RedisServer, resource: &str) -> usize {
-    server.query(&["ZCARD", &format!("redlatch:queue:{{{resource}}}")])
-}
-
 /// Waits for a locked `resource` until all servers have queued the waiter, and then gives up.
 async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     let options = endless().retry_delay(ms(1), ms(20)).wait(FOREVER);
@@ -453,15 +397,11 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         // last one is pending, so their number would depend on how its answers are split into
         // packets.
         nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
-        let urls = nodes.proxies.iter().map(FaultProxy::url);
-        let builder = urls.fold(client_builder(), |builder, url| builder.node(url));
-        let redlatch = builder.connect_timeout(FOREVER).build().expect("a client");
-        connected(&redlatch).await;
+        let redlatch = ready(nodes.builder().connect_timeout(FOREVER)).await;
         let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
-        nodes.servers.iter().for_each(|server| take(server, &warm));
+        nodes.take(0..3, &warm);
         wait_in_vain(&redlatch, &nodes.servers, &warm).await;
-        take(&nodes.servers[1], &resource);
-        take(&nodes.servers[2], &resource);
+        nodes.take([1, 2], &resource);
         // The first release to the second node breaks its connection, and reconnecting hangs.
         let broken =
             nodes.proxies[1].inject(next_run(RELEASE, &resource), Fault::DropRequest(Then::Reset));
@@ -497,8 +437,7 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
 /// R18: here the release is repeated because the node did not have the script.
 #[tokio::test]
 async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
-    let nodes = Nodes::start(1);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(1).await;
     let (proxy, server) = (&nodes.proxies[0], &nodes.servers[0]);
     let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
     take(server, &warm);
@@ -526,12 +465,11 @@ async fn a_node_that_is_slow_at_a_handover_gets_the_lock_all_the_same() {
     let nodes = Nodes::start(3);
     nodes.proxies[2].connections(Connections::Hang);
     let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
-    let resource = unique_resource("handover");
-    let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("two nodes");
+    let guard = ends(redlatch.try_acquire("job", endless())).await.expect("two nodes");
     let parts = guard.into_parts().expect("it is held");
-    assert_eq!(nodes.servers[2].owner_of(&resource), Owner::Nobody);
+    assert_eq!(nodes.servers[2].owner_of("job"), Owner::Nobody);
     nodes.heal();
-    nodes.taken(&resource).await;
+    nodes.taken("job").await;
     nodes.servers[0].kill();
     let adopted = redlatch.adopt(&parts, &endless()).expect("it is held");
     ends(adopted.extend()).await.expect("two nodes");
@@ -541,8 +479,7 @@ async fn a_node_that_is_slow_at_a_handover_gets_the_lock_all_the_same() {
 /// R12: an operation that has started finishes even if its future is dropped.
 #[tokio::test]
 async fn a_dropped_release_or_extension_is_finished_by_the_client() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     for polls in [0, 1] {
         let resource = unique_resource("unfinished");
         let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
@@ -565,24 +502,21 @@ async fn a_dropped_release_or_extension_is_finished_by_the_client() {
 
 #[tokio::test]
 async fn a_dropped_using_releases() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("using");
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let (working, is_working) = oneshot::channel();
-    let work = redlatch.using(&resource, endless(), async |lease| {
+    let work = redlatch.using("job", endless(), async |lease| {
         assert!(lease.is_valid());
         working.send(()).expect("the test waits");
         pending::<()>().await;
     });
     drop_when(work, async { is_working.await.expect("it works") }).await;
     settled(&redlatch).await;
-    assert!(nodes.is_free(&resource));
+    assert!(nodes.is_free("job"));
 }
 
 #[tokio::test]
 async fn work_that_panics_releases() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let resource = unique_resource("panic");
     let work = tokio::spawn({
         let (redlatch, resource) = (redlatch.clone(), resource.clone());
@@ -615,11 +549,7 @@ fn an_application_runtime_that_ends_releases_its_locks() {
             let (redlatch, asked) = (redlatch.clone(), asked.clone());
             async move { redlatch.acquire(&asked, endless()).await }
         });
-        watching.block_on(async {
-            for rule in &rules {
-                rule.wait_struck(1).await;
-            }
-        });
+        watching.block_on(struck(&rules));
         let kept = keeps_client.then_some(redlatch);
         drop(application);
         rules.iter().for_each(Rule::release);
@@ -635,12 +565,11 @@ fn an_application_runtime_that_ends_releases_its_locks() {
 fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
     let watching = new_runtime();
     let nodes = Nodes::start(3);
-    let resource = unique_resource("outlives");
     let guard = {
         let application = tokio::runtime::Runtime::new().expect("a runtime");
         let redlatch = application.block_on(nodes.connect());
         let options = endless().ttl(Duration::from_secs(15)).renew_up_to(FOREVER);
-        application.block_on(redlatch.try_acquire(&resource, options)).expect("three nodes")
+        application.block_on(redlatch.try_acquire("job", options)).expect("three nodes")
     };
     // It is renewed, and can be extended and released, without that runtime and without the client.
     watching.block_on(async {
@@ -649,7 +578,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
     assert!(guard.is_valid());
     watching.block_on(guard.extend()).expect("three nodes");
     watching.block_on(guard.release()).expect("three nodes");
-    watching.block_on(nodes.freed(&resource));
+    watching.block_on(nodes.freed("job"));
 }
 
 // Nodes that cannot be reached when the lock is released.
@@ -658,10 +587,8 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
 #[tokio::test]
 async fn a_lock_is_not_held_while_it_is_released() {
     for is_dropped in [false, true] {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("releasing");
-        let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        let guard = nodes.granted(redlatch.try_acquire("job", endless())).await;
         let view = guard.view();
         // All nodes free the lock, but the client gets no reply.
         let rules = nodes.inject(|| runs(RELEASE), Fault::HoldReply);
@@ -671,10 +598,8 @@ async fn a_lock_is_not_held_while_it_is_released() {
                 false => guard.release().await.expect("a release"),
             }
         });
-        for rule in &rules {
-            rule.wait_answered(1).await;
-        }
-        let rival = ends(nodes.bystander().try_acquire(&resource, endless())).await;
+        answered(&rules).await;
+        let rival = ends(nodes.bystander().try_acquire("job", endless())).await;
         let rival = rival.expect("a free lock");
         assert!(!view.is_valid(), "two clients believe that they hold the lock");
         assert_eq!(view.remaining(), Duration::ZERO);
@@ -682,7 +607,7 @@ async fn a_lock_is_not_held_while_it_is_released() {
         ends(release).await.expect("no panic");
         assert!(rival.is_valid());
         drop(rival);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     }
 }
 
@@ -690,8 +615,7 @@ async fn a_lock_is_not_held_while_it_is_released() {
 #[test]
 fn a_node_that_hangs_at_the_release_is_freed_when_it_goes_on() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         for options in [endless(), impatient()] {
             let resource = unique_resource("hangs");
             let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
@@ -711,16 +635,13 @@ fn a_node_that_hangs_at_the_release_is_freed_when_it_goes_on() {
 #[test]
 fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("unreachable");
-        let guard = nodes.granted(redlatch.try_acquire(&resource, impatient())).await;
-        nodes.proxies[2].connections(Connections::Refuse);
-        nodes.proxies[2].reset_all();
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        let guard = nodes.granted(redlatch.try_acquire("job", impatient())).await;
+        nodes.proxies[2].cut();
         ends(guard.release()).await.expect("two nodes");
-        assert!(is_token(&nodes.servers[2].owner_of(&resource)));
+        assert!(is_token(&nodes.servers[2].owner_of("job")));
         nodes.proxies[2].connections(Connections::Pass);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     });
 }
 
@@ -729,15 +650,10 @@ fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
 #[test]
 fn an_unconfirmed_release_is_told_and_finished() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("unconfirmed");
-        let guard = nodes.granted(redlatch.try_acquire(&resource, impatient())).await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        let guard = nodes.granted(redlatch.try_acquire("job", impatient())).await;
         let view = guard.view();
-        for proxy in nodes.proxies.iter().take(2) {
-            proxy.connections(Connections::Refuse);
-            proxy.reset_all();
-        }
+        nodes.proxies.iter().take(2).for_each(FaultProxy::cut);
         let error = ends(guard.release()).await.expect_err("one node");
         let Error::Unconfirmed { expires_in, votes, .. } = &error else { panic!("{error:?}") };
         assert!(*expires_in > Duration::ZERO);
@@ -746,10 +662,10 @@ fn an_unconfirmed_release_is_told_and_finished() {
             assert!(error.to_string().contains(&proxy.addr().to_string()), "{error}");
         }
         assert!(!view.is_valid());
-        let is_released = async || nodes.servers[2].owner_of(&resource) == Owner::Nobody;
+        let is_released = async || nodes.servers[2].owner_of("job") == Owner::Nobody;
         eventually("the reachable node is free", is_released).await;
         nodes.heal();
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     });
 }
 
@@ -758,13 +674,11 @@ fn an_unconfirmed_release_is_told_and_finished() {
 #[test]
 fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("expired");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(ms(1_000)).node_timeout(FOREVER);
-        let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("three nodes");
+        let guard = ends(redlatch.try_acquire("job", options)).await.expect("three nodes");
         ends(guard.lost()).await;
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
         eventually("clean-up is over", async || count(&nodes.proxies[0], RELEASE) == 1).await;
         let error = ends(guard.release()).await.expect_err("over");
         assert!(matches!(error, Error::Lost { .. }), "{error}");
@@ -777,8 +691,7 @@ fn a_release_after_the_end_is_told_at_once_and_sends_nothing() {
 
 #[tokio::test]
 async fn a_shutdown_waits_for_releases() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let resource = unique_resource("shutdown");
     let mut guards = Vec::new();
     for index in 0..100 {
@@ -788,9 +701,7 @@ async fn a_shutdown_waits_for_releases() {
     nodes.proxies[1].inject(runs(RELEASE), Fault::DelayRequest(ms(5)));
     drop(guards);
     settled(&redlatch).await;
-    for server in &nodes.servers {
-        assert_eq!(keys(server, &resource), Vec::<String>::new());
-    }
+    assert_no_keys(&nodes, &resource);
     let error = ends(redlatch.acquire(&resource, endless())).await.expect_err("shut down");
     assert!(matches!(error, Error::Closed), "{error}");
 }
@@ -802,28 +713,26 @@ fn a_shutdown_ends_whatever_the_nodes_do() {
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
         connected(&redlatch).await;
-        let resource = unique_resource("hung");
-        drop(ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes"));
-        nodes.freed(&resource).await;
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+        drop(ends(redlatch.try_acquire("job", endless())).await.expect("three nodes"));
+        nodes.freed("job").await;
+        let guard = ends(redlatch.try_acquire("job", endless())).await.expect("three nodes");
         nodes.servers.iter().for_each(RedisServer::pause);
         drop(guard);
         ends(redlatch.shutdown()).await;
 
         // Black holes, and a guard that is still alive.
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("three nodes");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        let guard = ends(redlatch.try_acquire("job", endless())).await.expect("three nodes");
         nodes.black_hole();
         let held = ends(redlatch.shutdown_within(ms(100))).await;
-        assert_eq!(held, [redlatch::Resources::from(&resource)]);
+        assert_eq!(held, [redlatch::Resources::from("job")]);
         assert!(!guard.is_valid());
 
         // Nodes that were down from the start.
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
         nodes.servers.iter().for_each(RedisServer::kill);
-        ends(redlatch.try_acquire(&resource, endless())).await.expect_err("nobody");
+        ends(redlatch.try_acquire("job", endless())).await.expect_err("nobody");
         ends(redlatch.shutdown()).await;
     });
 }
@@ -831,16 +740,12 @@ fn a_shutdown_ends_whatever_the_nodes_do() {
 #[test]
 fn a_shutdown_releases_what_is_still_held() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let (held, waited_for) = (unique_resource("held"), unique_resource("taken"));
         let guard = nodes.granted(redlatch.try_acquire(&held, endless())).await;
         let other = nodes.connect().await;
         let _other = ends(other.try_acquire(&waited_for, endless())).await.expect("three nodes");
-        let waiter = tokio::spawn({
-            let (redlatch, resource) = (redlatch.clone(), waited_for.clone());
-            async move { redlatch.acquire(&resource, endless()).await }
-        });
+        let waiter = wait(&redlatch, &waited_for, endless());
         nodes.all("it waits", |server| !keys(server, "redlatch:queue:").is_empty()).await;
         let mut left = ends(redlatch.shutdown_within(ms(100))).await;
         left.sort_by_key(ToString::to_string);
@@ -890,8 +795,7 @@ async fn no_connection_outlives_its_client() {
 /// Thousands of locks, half of them given up half-way, go over one connection per node.
 #[tokio::test]
 async fn two_thousand_locks_use_one_connection_per_node() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let resource = unique_resource("cycle");
     let workers: Vec<_> = (0..20)
         .map(|worker| {
@@ -962,13 +866,12 @@ fn no_thread_outlives_its_client() {
     runtime.block_on(async {
         let nodes = Nodes::start(3);
         let gone = async || threads().is_empty();
-        let resource = unique_resource("thread");
         // Without a lock, with one, with clones, and with a lock that is given up.
         drop(nodes.bystander());
         eventually("the thread ends", gone).await;
         let redlatch = nodes.connect().await;
         assert_eq!(threads().len(), 1);
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("free");
+        let guard = ends(redlatch.try_acquire("job", endless())).await.expect("free");
         let view = guard.view();
         drop((redlatch.clone(), redlatch));
         assert_eq!(threads().len(), 1, "the guard needs it");
@@ -982,13 +885,12 @@ fn no_thread_outlives_its_client() {
         };
         let redlatch = hurried();
         connected(&redlatch).await;
-        let guard =
-            ends(redlatch.acquire(&resource, impatient().wait(FOREVER))).await.expect("free");
+        let guard = ends(redlatch.acquire("job", impatient().wait(FOREVER))).await.expect("free");
         nodes.servers.iter().for_each(RedisServer::pause);
         drop((guard, redlatch));
         eventually("the thread ends", gone).await;
         let redlatch = hurried();
-        ends(redlatch.try_acquire(&resource, impatient())).await.expect_err("nobody");
+        ends(redlatch.try_acquire("job", impatient())).await.expect_err("nobody");
         drop(redlatch);
         eventually("the thread ends", gone).await;
     });
@@ -999,20 +901,18 @@ fn no_thread_outlives_its_client() {
 #[test]
 fn waiting_for_a_silent_node_costs_nothing() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("asleep");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
 
         // After the release, the driver keeps waiting for a late reply to its acquire. That reply
         // arrives just before the wait ends, and then the node is silent again.
         let options = Options::new(ms(4_000)).node_timeout(ms(400));
         let late = nodes.proxies[2].inject(runs(ACQUIRE), Fault::HoldReply);
         nodes.proxies[2].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Hang));
-        let guard = ends(redlatch.try_acquire(&resource, options)).await.expect("two nodes");
+        let guard = ends(redlatch.try_acquire("job", options)).await.expect("two nodes");
         late.wait_answered(1).await;
         ends(guard.release()).await.expect("two nodes");
-        let gone = async || nodes.is_free(&resource);
-        eventually("it is freed by another connection", gone).await;
+        // Another connection frees the node.
+        nodes.freed("job").await;
 
         tokio::time::sleep(ms(3_500)).await;
         nodes.servers[2].pause();

@@ -11,7 +11,7 @@ use redlatch_tests::{
     in_virtual_time,
 };
 
-use crate::support::{Nodes, count, endless, ends, is_run, ready, runs};
+use crate::support::{Nodes, contended, count, endless, ends, is_run, ready, runs};
 
 const KEY: &str = "redlatch:settings";
 
@@ -58,8 +58,7 @@ async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
         let other =
             other.on_diagnostic(move |it| heard.lock().expect("a list").push(it.problem.clone()));
         let other = ready(other).await;
-        let error = other.try_acquire("job", endless()).await.expect_err("a second holder");
-        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        contended(other.try_acquire("job", endless()).await);
         let is_warning =
             |problem: &Problem| matches!(problem, Problem::OtherNodes { theirs: 3, .. });
         eventually("it warns", async || warnings.lock().expect("a list").iter().any(is_warning))
@@ -102,10 +101,7 @@ async fn clients_outlive_servers_that_restart_empty_one_by_one() {
 #[test]
 fn the_first_lock_waits_for_nothing_but_its_acquire() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let builder = client_builder();
-        let urls = nodes.proxies.iter().map(|proxy| proxy.url());
-        let redlatch = ready(urls.fold(builder, Builder::node)).await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         // A lock that waited for the first round of the comparison would come after the second.
         let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
         for proxy in &nodes.proxies {

@@ -11,14 +11,13 @@ use futures_util::FutureExt;
 use redlatch::{Error, Guard, LeaseView, Loss, Options, Vote};
 use redlatch_core::wire::{EXTEND, RELEASE};
 use redlatch_tests::{
-    Connections, Fault, FaultProxy, Owner, RedisServer, Rule, Then, eventually, in_virtual_time,
-    unique_resource,
+    Fault, FaultProxy, Owner, RedisServer, Rule, Then, eventually, in_virtual_time, unique_resource,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    FOREVER, Nodes, STRANGER, Stopped, connections, count, endless, ends, holder, impatient,
-    is_run, ms, runs, settled, take,
+    FOREVER, Nodes, STRANGER, Stopped, answered, connections, count, endless, ends, holder,
+    impatient, is_run, ms, runs, settled, struck,
 };
 
 /// Waits until the log of `proxy` has `n` extensions.
@@ -31,20 +30,16 @@ async fn renewed(proxy: &FaultProxy, n: usize) {
 /// R10.
 #[tokio::test]
 async fn an_extension_holds_for_the_ttl_again() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("extend");
-    let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
-    for server in &nodes.servers {
-        // As if most of the ttl had passed.
-        server.command(&["PEXPIRE", &resource, "60000"]);
-    }
-    let token = holder(&nodes.servers, &resource).expect("a majority");
+    let (nodes, redlatch) = Nodes::with_client(3).await;
+    let guard = nodes.granted(redlatch.try_acquire("job", endless())).await;
+    // As if most of the ttl had passed.
+    nodes.command(&["PEXPIRE", "job", "60000"]);
+    let token = holder(&nodes.servers, "job").expect("a majority");
     let (before, fence) = (guard.valid_until(), guard.fence());
     ends(guard.extend()).await.expect("three nodes");
     assert!(guard.valid_until() > before);
-    nodes.all("it is extended", |node| node.pttl_ms(&resource) > Some(60_000)).await;
-    assert_eq!(nodes.servers.holds(&resource, &token), 3);
+    nodes.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
+    assert_eq!(nodes.servers.holds("job", &token), 3);
     assert_eq!(guard.fence(), fence);
     nodes.release(guard).await;
 }
@@ -52,19 +47,17 @@ async fn an_extension_holds_for_the_ttl_again() {
 /// R10.
 #[tokio::test]
 async fn an_extension_never_shortens_a_key() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("longer");
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let options = Options::new(Duration::from_secs(60)).node_timeout(FOREVER);
-    let guard = nodes.granted(redlatch.try_acquire(&resource, options)).await;
-    nodes.servers[0].command(&["PEXPIRE", &resource, "3600000"]);
-    nodes.servers[1].command(&["PERSIST", &resource]);
+    let guard = nodes.granted(redlatch.try_acquire("job", options)).await;
+    nodes.servers[0].command(&["PEXPIRE", "job", "3600000"]);
+    nodes.servers[1].command(&["PERSIST", "job"]);
     ends(guard.extend()).await.expect("three nodes");
     // All nodes have extended when all have answered.
     let extended = async || nodes.proxies.iter().all(|proxy| count(proxy, EXTEND) == 1);
     eventually("all nodes are asked", extended).await;
-    assert!(nodes.servers[0].pttl_ms(&resource).is_some_and(|left| left > 3_500_000));
-    assert_eq!(nodes.servers[1].pttl_ms(&resource), Some(-1));
+    assert!(nodes.servers[0].pttl_ms("job").is_some_and(|left| left > 3_500_000));
+    assert_eq!(nodes.servers[1].pttl_ms("job"), Some(-1));
     ends(guard.release()).await.expect("three nodes");
 }
 
@@ -73,17 +66,12 @@ async fn an_extension_never_shortens_a_key() {
 #[test]
 fn a_failed_extension_leaves_the_lock_as_it_was() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("at-risk");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = impatient();
-        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
-        let token = nodes.token(&resource).await;
+        let guard = nodes.granted(redlatch.acquire("job", options)).await;
+        let token = nodes.token("job").await;
         // Two nodes become unreachable, but keep their data.
-        for proxy in nodes.proxies.iter().skip(1) {
-            proxy.connections(Connections::Refuse);
-            proxy.reset_all();
-        }
+        nodes.proxies.iter().skip(1).for_each(FaultProxy::cut);
         for _ in 0..3 {
             let error = ends(guard.extend()).await.expect_err("one node");
             let Error::AtRisk { remaining, votes, .. } = &error else { panic!("{error}") };
@@ -91,14 +79,14 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
             assert_eq!(votes.iter().len(), 3);
             assert!(error.to_string().contains(&nodes.proxies[1].addr().to_string()), "{error}");
             assert!(guard.is_valid() && guard.is_at_risk());
-            assert_eq!(nodes.servers.holds(&resource, &token), 3);
+            assert_eq!(nodes.servers.holds("job", &token), 3);
         }
         assert_eq!(count(&nodes.proxies[0], RELEASE), 0);
         nodes.heal();
         eventually("it can be extended again", async || ends(guard.extend()).await.is_ok()).await;
         assert!(guard.is_valid() && !guard.is_at_risk());
         drop(guard);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     });
 }
 
@@ -106,12 +94,10 @@ fn a_failed_extension_leaves_the_lock_as_it_was() {
 #[test]
 fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("made-up-for");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let ttl = Duration::from_secs(16);
         let options = Options::new(ttl).node_timeout(ms(500));
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
         let end = Instant::now() + guard.remaining();
         let refusals = nodes.inject(|| runs(EXTEND).nth(1), Fault::DropRequest(Then::Reset));
         let again = nodes.inject(|| runs(EXTEND).nth(1), Fault::DropRequest(Then::Reset));
@@ -126,7 +112,7 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
         assert!(guard.is_valid());
         assert!(Instant::now() + guard.remaining() > end);
         drop(guard);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
     });
 }
 
@@ -134,11 +120,9 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
 #[test]
 fn an_error_tells_the_votes_of_its_own_round() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("votes");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = impatient();
-        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
+        let guard = nodes.granted(redlatch.acquire("job", options)).await;
         ends(guard.extend()).await.expect("three nodes");
         eventually("all are asked", async || nodes.proxies.iter().all(|p| count(p, EXTEND) > 0))
             .await;
@@ -158,11 +142,9 @@ fn an_error_tells_the_votes_of_its_own_round() {
 fn an_extension_that_comes_too_late_revives_nothing() {
     in_virtual_time(async {
         for fault in [Fault::HoldReply, Fault::HoldRequest] {
-            let nodes = Nodes::start(3);
-            let redlatch = nodes.connect().await;
-            let resource = unique_resource("revive");
+            let (nodes, redlatch) = Nodes::with_client(3).await;
             let options = Options::new(ms(600)).node_timeout(FOREVER);
-            let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+            let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
             let extensions = nodes.inject(|| runs(EXTEND), fault);
             let error = ends(guard.extend()).await.expect_err("too late");
             assert_eq!(error.loss(), Some(Loss::Expired));
@@ -171,12 +153,10 @@ fn an_extension_that_comes_too_late_revives_nothing() {
 
             // Another client acquires the lock meanwhile.
             let rival = nodes.bystander();
-            let theirs = ends(rival.acquire(&resource, endless().wait(FOREVER))).await;
+            let theirs = ends(rival.acquire("job", endless().wait(FOREVER))).await;
             let theirs = theirs.expect("a lock that is over");
             nodes.heal();
-            for extension in &extensions {
-                extension.wait_answered(1).await;
-            }
+            answered(&extensions).await;
             assert!(!guard.is_valid());
             assert!(theirs.is_valid());
             ends(theirs.release()).await.expect("three nodes");
@@ -189,7 +169,7 @@ fn an_extension_that_comes_too_late_revives_nothing() {
             drop(guard);
             settled(&redlatch).await;
             settled(&rival).await;
-            assert!(nodes.is_free(&resource));
+            assert!(nodes.is_free("job"));
         }
     });
 }
@@ -198,11 +178,9 @@ fn an_extension_that_comes_too_late_revives_nothing() {
 #[test]
 fn a_guard_that_was_over_is_not_valid_again() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("again");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(Duration::from_secs(2)).node_timeout(ms(200));
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
         // The nodes accept an extension shortly before the lease ends, but their answers come after
         // the round has timed out. The retries hang.
         let late = nodes.inject(|| runs(EXTEND).nth(1), Fault::HoldReply);
@@ -228,16 +206,14 @@ fn a_guard_that_was_over_is_not_valid_again() {
 fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
     in_virtual_time(async {
         for ttl in [ms(100), ms(200), ms(400), ms(1_000)] {
-            let nodes = Nodes::start(3);
-            let redlatch = nodes.connect().await;
-            let resource = unique_resource("short");
-            let using = redlatch.using(&resource, Options::new(ttl), async |lease| {
+            let (nodes, redlatch) = Nodes::with_client(3).await;
+            let using = redlatch.using("job", Options::new(ttl), async |lease| {
                 sleep(3 * ttl).await;
-                lease.is_valid() && !nodes.is_free(&resource)
+                lease.is_valid() && !nodes.is_free("job")
             });
             assert_eq!(ends(using).await, Ok(true), "{ttl:?}");
             settled(&redlatch).await;
-            assert!(nodes.is_free(&resource));
+            assert!(nodes.is_free("job"));
         }
     });
 }
@@ -246,17 +222,15 @@ fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
 #[test]
 fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("renewal");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(Duration::from_secs(2)).node_timeout(FOREVER).wait(FOREVER);
-        let guard = ends(redlatch.acquire(&resource, options.clone())).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", options.clone())).await.expect("three nodes");
         ends(guard.lost()).await;
         assert_eq!(count(&nodes.proxies[0], EXTEND), 0);
         drop(guard);
 
         let options = options.renew_up_to(FOREVER);
-        let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
         renewed(&nodes.proxies[0], 2).await;
         assert!(guard.is_valid());
         ends(guard.release()).await.expect("three nodes");
@@ -266,7 +240,7 @@ fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
             let last = |script| log.iter().rposition(|command| is_run(command, script));
             assert!(last(EXTEND) < last(RELEASE), "{log:?}");
         }
-        assert!(nodes.is_free(&resource));
+        assert!(nodes.is_free("job"));
     });
 }
 
@@ -274,27 +248,25 @@ fn a_lock_is_renewed_from_its_grant_to_its_release_and_only_if_asked() {
 #[test]
 fn the_longest_hold_ends_a_lock_whatever_its_ttl() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("hold-max");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = endless().renew_up_to(ms(300));
-        let guard = ends(redlatch.acquire(&resource, &options)).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", &options)).await.expect("three nodes");
         assert!(guard.remaining() <= ms(300));
         assert_eq!(ends(guard.lost()).await, Loss::MaxHold);
         assert!(!guard.is_valid());
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
         assert_eq!(ends(guard.release()).await.unwrap_err().loss(), Some(Loss::MaxHold));
 
         let renewed = Options::new(ms(2_000)).node_timeout(ms(500)).renew_up_to(ms(3_000));
         for options in [options, renewed] {
             let stopped = Arc::new(AtomicBool::new(false));
-            let using = redlatch.using(&resource, options, async |_| {
+            let using = redlatch.using("job", options, async |_| {
                 let _stopped = Stopped(stopped.clone());
                 pending::<()>().await;
             });
             assert_eq!(ends(using).await.unwrap_err().loss(), Some(Loss::MaxHold));
             assert!(stopped.load(Ordering::SeqCst));
-            nodes.freed(&resource).await;
+            nodes.freed("job").await;
         }
     });
 }
@@ -302,8 +274,7 @@ fn the_longest_hold_ends_a_lock_whatever_its_ttl() {
 /// A caller that sees the lease end before the client's timer fires gets the same reason.
 #[tokio::test]
 async fn the_reason_of_a_loss_does_not_depend_on_who_asks_first() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (_nodes, redlatch) = Nodes::with_client(3).await;
     let options = endless().renew_up_to(ms(50));
     // In real time, because it races with the thread of the client.
     let over = |lease: &LeaseView| {
@@ -330,22 +301,16 @@ async fn the_reason_of_a_loss_does_not_depend_on_who_asks_first() {
 #[test]
 fn work_goes_on_while_an_extension_is_under_way() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("meanwhile");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(Duration::from_secs(3)).node_timeout(FOREVER);
-        let result = ends(redlatch.using(&resource, options, async |lease| {
+        let result = ends(redlatch.using("job", options, async |lease| {
             let extensions = nodes.inject(|| runs(EXTEND), Fault::HoldRequest);
-            for extension in &extensions {
-                extension.wait_struck(1).await;
-            }
+            struck(&extensions).await;
             // Here rslock's routine would stand still.
             tokio::task::yield_now().await;
             assert!(lease.is_valid());
             nodes.heal();
-            for extension in &extensions {
-                extension.wait_answered(1).await;
-            }
+            answered(&extensions).await;
             "done"
         }));
         assert_eq!(result.await, Ok("done"));
@@ -359,17 +324,16 @@ fn a_release_that_fails_does_not_mask_what_the_work_says() {
     in_virtual_time(async {
         let nodes = Nodes::start(3);
         let redlatch = nodes.bystander();
-        let resource = unique_resource("mask");
         let options = impatient();
-        let result = ends(redlatch.using(&resource, options.clone(), async |_| {
+        let result = ends(redlatch.using("job", options.clone(), async |_| {
             nodes.servers.iter().for_each(RedisServer::pause);
             Err::<(), _>("the work failed")
         }));
         assert_eq!(result.await, Ok(Err("the work failed")));
         nodes.servers.iter().for_each(RedisServer::resume);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
 
-        let result = ends(redlatch.using(&resource, options, async |_| {
+        let result = ends(redlatch.using("job", options, async |_| {
             nodes.servers.iter().for_each(RedisServer::kill);
             7
         }));
@@ -399,10 +363,7 @@ impl Trouble {
             Self::Killed => majority().for_each(RedisServer::kill),
             Self::Hung => majority().for_each(RedisServer::pause),
             Self::BlackHoles => nodes.black_hole(),
-            Self::Refused => nodes.proxies.iter().take(2).for_each(|proxy| {
-                proxy.connections(Connections::Refuse);
-                proxy.reset_all();
-            }),
+            Self::Refused => nodes.proxies.iter().take(2).for_each(FaultProxy::cut),
             Self::Flushed => majority().for_each(|server| drop(server.command(&["FLUSHALL"]))),
         }
     }
@@ -414,16 +375,14 @@ impl Trouble {
 fn work_is_stopped_when_a_majority_is_lost() {
     in_virtual_time(async {
         for trouble in Trouble::ALL {
-            let nodes = Nodes::start(3);
-            let redlatch = nodes.connect().await;
-            let resource = unique_resource("stopped");
+            let (nodes, redlatch) = Nodes::with_client(3).await;
             let stopped = Arc::new(AtomicBool::new(false));
             let seen: Mutex<Option<LeaseView>> = Mutex::default();
-            let result = ends(redlatch.using(&resource, ms(1_000), async |lease| {
+            let result = ends(redlatch.using("job", ms(1_000), async |lease| {
                 let _stopped = Stopped(stopped.clone());
                 *seen.lock().expect("no panic") = Some(lease);
                 // An acquire that is still on its way would not be flushed.
-                nodes.taken(&resource).await;
+                nodes.taken("job").await;
                 trouble.begin(&nodes);
                 pending::<()>().await;
             }));
@@ -448,11 +407,9 @@ fn work_is_stopped_when_a_majority_is_lost() {
 #[tokio::test]
 async fn work_that_ends_after_its_lock_is_not_done_under_it() {
     for blocks in [false, true] {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("after");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let result =
-            ends(redlatch.using(&resource, endless().ttl(ms(500)).wait(FOREVER), async |lease| {
+            ends(redlatch.using("job", endless().ttl(ms(500)).wait(FOREVER), async |lease| {
                 Trouble::Killed.begin(&nodes);
                 while lease.is_valid() {
                     match blocks {
@@ -469,8 +426,7 @@ async fn work_that_ends_after_its_lock_is_not_done_under_it() {
 #[test]
 fn nobody_else_holds_the_lock_before_its_loss_is_told() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let resource = unique_resource("handover");
         let options = Options::new(ms(3_000)).renew_up_to(FOREVER);
         let guard = ends(redlatch.acquire(&resource, options)).await.expect("three nodes");
@@ -506,21 +462,18 @@ fn nobody_else_holds_the_lock_before_its_loss_is_told() {
 #[test]
 fn a_release_after_the_loss_touches_no_rival() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("rival");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let releases: Vec<_> = nodes.inject(|| runs(RELEASE), Fault::HoldRequest);
-        let guard = ends(redlatch.acquire(&resource, ms(500))).await.expect("three nodes");
+        let guard = ends(redlatch.acquire("job", ms(500))).await.expect("three nodes");
         assert_eq!(ends(guard.lost()).await, Loss::Expired);
         let rival = nodes.bystander();
-        let theirs =
-            ends(rival.acquire(&resource, endless().wait(FOREVER))).await.expect("its turn");
+        let theirs = ends(rival.acquire("job", endless().wait(FOREVER))).await.expect("its turn");
         // The clean-up of the first holder arrives when the second has the lock.
         releases[0].wait_struck(1).await;
         nodes.heal();
         assert_eq!(ends(guard.release()).await.unwrap_err().loss(), Some(Loss::Expired));
         settled(&redlatch).await;
-        let owners = nodes.servers.owner_of(&resource);
+        let owners = nodes.servers.owner_of("job");
         assert!(owners.iter().filter(|owner| matches!(owner, Owner::Token(_))).count() >= 2);
         ends(theirs.extend()).await.expect("it still has the lock");
         ends(theirs.release()).await.expect("three nodes");
@@ -533,17 +486,15 @@ fn a_release_after_the_loss_touches_no_rival() {
 #[test]
 fn a_stolen_lock_is_lost_with_the_next_renewal() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("stolen");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(ms(1_500)).renew_up_to(FOREVER);
-        let guard = nodes.granted(redlatch.acquire(&resource, options)).await;
-        nodes.servers.iter().for_each(|server| take(server, &resource));
+        let guard = nodes.granted(redlatch.acquire("job", options)).await;
+        nodes.take(0..3, "job");
         assert_eq!(ends(guard.lost()).await, Loss::Rejected);
         assert!(!guard.is_valid());
         drop(guard);
         settled(&redlatch).await;
-        assert_eq!(nodes.servers.holds(&resource, STRANGER), 3);
+        assert_eq!(nodes.servers.holds("job", STRANGER), 3);
     });
 }
 
@@ -551,12 +502,10 @@ fn a_stolen_lock_is_lost_with_the_next_renewal() {
 #[test]
 fn lost_pends_for_ever_after_a_release() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("pends");
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let acquire = async || {
             let options = Options::new(ms(1_000));
-            let guard: Guard = ends(redlatch.acquire(&resource, options)).await.expect("free");
+            let guard: Guard = ends(redlatch.acquire("job", options)).await.expect("free");
             guard
         };
         let released = acquire().await;
@@ -568,7 +517,7 @@ fn lost_pends_for_ever_after_a_release() {
         let dropped = acquire().await;
         futures.push(Box::pin(dropped.lost()));
         drop(dropped);
-        nodes.freed(&resource).await;
+        nodes.freed("job").await;
 
         // Waits until the leases would have expired and the client has shut down.
         let over = acquire().await;

@@ -10,14 +10,15 @@ use redlatch::{Drift, Error, InvalidInput, Loss, Options, Redlatch, Vote};
 use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, SCRIPTS, Script};
 use redlatch_core::{ConfigError, Ttl};
 use redlatch_tests::{
-    Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
+    Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
     client_builder, eventually, in_virtual_time, new_client, unique_resource,
 };
 use tokio::time::Instant;
 
 use crate::support::{
-    FOREVER, Nodes, STRANGER, builder, connected, count, endless, ends, impatient, is_run,
-    load_scripts, ms, runs, settled, take,
+    FOREVER, Nodes, STRANGER, answered, builder, connected, contended, count, endless, ends,
+    impatient, is_run, load_scripts, ms, no_quorum, runs, settled, start, struck, take, turn_of,
+    wait,
 };
 
 /// Acquires, extends and releases a lock. Each step must succeed.
@@ -50,13 +51,11 @@ fn assert_names_all<'a>(error: &Error, addresses: impl Iterator<Item = &'a Redis
 #[tokio::test]
 async fn a_dead_minority_changes_nothing() {
     for (nodes, dead) in [(3, 1), (5, 2)] {
-        let servers = Cluster::start(nodes);
-        let redlatch = new_client(servers.urls());
+        let (servers, redlatch) = start(nodes);
         servers.iter().take(dead).for_each(RedisServer::kill);
-        let resource = unique_resource("minority");
-        live(&redlatch, &resource, endless()).await;
+        live(&redlatch, "job", endless()).await;
         settled(&redlatch).await;
-        let owners = servers.owner_of(&resource);
+        let owners = servers.owner_of("job");
         assert!(!owners.iter().any(|owner| matches!(owner, Owner::Token(_))), "{owners:?}");
     }
 }
@@ -68,9 +67,7 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
     let redlatch = nodes.bystander();
     nodes.servers[0].kill();
     nodes.servers[2].kill();
-    let resource = unique_resource("majority");
-    let error = ends(redlatch.try_acquire(&resource, endless())).await.expect_err("no majority");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+    let error = no_quorum(ends(redlatch.try_acquire("job", endless())).await);
     assert_names_all(&error, nodes.servers.iter());
     let votes: Vec<_> = error.votes().expect("votes").iter().map(|(_, vote)| vote).collect();
     for dead in [0, 2] {
@@ -81,7 +78,7 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
     assert!(text.contains(" 1 of 3 nodes is reachable (2 needed): "), "{text}");
     assert!(!text.contains(&nodes.servers[1].addr().to_string()), "a healthy node: {text}");
     settled(&redlatch).await;
-    assert!(nodes.is_free(&resource));
+    assert!(nodes.is_free("job"));
 }
 
 /// R13. node-redlock gives a lone client nothing in eleven tries, because the keys of its first try
@@ -92,24 +89,19 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     nodes.servers[1].kill();
     nodes.servers[2].kill();
     let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
-    let resource = unique_resource("alone");
     let options = endless().wait(FOREVER);
-    let acquired = tokio::spawn({
-        let (redlatch, resource) = (redlatch.clone(), resource.clone());
-        async move { redlatch.acquire(&resource, options).await }
-    });
+    let acquired = wait(&redlatch, "job", options);
     eventually("it tries again", async || count(&nodes.proxies[0], ACQUIRE) >= 3).await;
     nodes.servers[1].restart();
-    let guard = ends(acquired).await.expect("no panic").expect("two of three nodes");
+    let guard = turn_of(acquired).await;
     ends(guard.release()).await.expect("two of three nodes");
     settled(&redlatch).await;
-    assert!(nodes.is_free(&resource));
+    assert!(nodes.is_free("job"));
 }
 
 #[tokio::test]
 async fn a_node_that_comes_back_votes_again() {
-    let servers = Cluster::start(3);
-    let redlatch = new_client(servers.urls());
+    let (servers, redlatch) = start(3);
     let options = endless();
     // Each node in turn is down and comes back, and then a majority needs it.
     for down in 0..3 {
@@ -162,15 +154,14 @@ async fn a_node_that_forgot_does_not_vote() {
     let client = || builder(&nodes.servers).restart_guard(FOREVER).build().expect("a client");
     let (holder, rival) = (client(), client());
     assert_eq!(ends(holder.declare_fresh()).await.len(), 3);
-    let resource = unique_resource("forgot");
     nodes.servers[2].pause();
-    let guard = ends(holder.try_acquire(&resource, endless())).await.expect("two nodes");
+    let guard = ends(holder.try_acquire("job", endless())).await.expect("two nodes");
     nodes.servers[1].restart();
     nodes.servers[2].resume();
     // The third node may have got the holder's acquire late. Deleting that key makes two nodes
     // free.
-    nodes.servers[2].command(&["DEL", &resource]);
-    let error = ends(rival.try_acquire(&resource, endless())).await.expect_err("held");
+    nodes.servers[2].command(&["DEL", "job"]);
+    let error = ends(rival.try_acquire("job", endless())).await.expect_err("held");
     let forgetful = error.votes().expect("votes").iter().nth(1).expect("the second node");
     assert!(matches!(forgetful.1, Vote::Quarantined { .. }), "{error}");
     assert!(guard.is_valid());
@@ -189,13 +180,12 @@ async fn a_hung_minority_is_not_waited_for() {
             if is_connected {
                 connected(&redlatch).await;
             }
-            let resource = unique_resource("hung");
             nodes.servers.iter().take(hung).for_each(RedisServer::pause);
-            live(&redlatch, &resource, endless()).await;
+            live(&redlatch, "job", endless()).await;
             nodes.servers.iter().take(hung).for_each(RedisServer::resume);
-            nodes.freed(&resource).await;
+            nodes.freed("job").await;
             settled(&redlatch).await;
-            assert!(nodes.is_free(&resource));
+            assert!(nodes.is_free("job"));
         }
     }
 }
@@ -203,16 +193,14 @@ async fn a_hung_minority_is_not_waited_for() {
 /// R9, for an extension and a release. redsync has no timeout for these.
 #[tokio::test]
 async fn a_node_that_hangs_while_it_holds_a_key_is_not_waited_for() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("hangs");
-    let guard = nodes.granted(redlatch.try_acquire(&resource, endless())).await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
+    let guard = nodes.granted(redlatch.try_acquire("job", endless())).await;
     nodes.servers[0].pause();
     ends(guard.extend()).await.expect("two nodes");
     ends(guard.release()).await.expect("two nodes");
     nodes.servers[0].resume();
     settled(&redlatch).await;
-    assert!(nodes.is_free(&resource));
+    assert!(nodes.is_free("job"));
 }
 
 /// R4, R5, R8.
@@ -227,21 +215,19 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
             }
             nodes.servers[0].pause();
             nodes.servers[1].pause();
-            let resource = unique_resource("silence");
             let options = impatient();
-            let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
-            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            let error = no_quorum(ends(redlatch.try_acquire("job", options)).await);
             assert_names_all(&error, nodes.servers.iter());
             for (_, vote) in error.votes().expect("votes").iter().take(2) {
                 assert!(matches!(vote, Vote::NoAnswer), "{error}");
             }
-            nodes.freed(&resource).await;
+            nodes.freed("job").await;
             nodes.servers[0].resume();
             nodes.servers[1].resume();
-            nodes.freed(&resource).await;
+            nodes.freed("job").await;
             recovers(&redlatch, endless()).await;
             settled(&redlatch).await;
-            assert!(nodes.is_free(&resource));
+            assert!(nodes.is_free("job"));
         }
     });
 }
@@ -250,8 +236,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
 #[test]
 fn when_all_nodes_are_black_holes_everything_ends() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let (held, wanted) = (unique_resource("held"), unique_resource("wanted"));
         let options = impatient();
         let guard = ends(redlatch.acquire(&held, &options)).await.expect("three nodes");
@@ -261,8 +246,7 @@ fn when_all_nodes_are_black_holes_everything_ends() {
 
         let unheard = unique_resource("unheard");
         for client in [&redlatch, &fresh] {
-            let error = ends(client.try_acquire(&unheard, &options)).await.expect_err("nobody");
-            assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+            no_quorum(ends(client.try_acquire(&unheard, &options)).await);
             let options = options.clone().wait(ms(500));
             let error = ends(client.acquire(&unheard, options)).await.expect_err("nobody");
             let ended = matches!(error, Error::NoQuorum { .. } | Error::DeadlineExceeded { .. });
@@ -289,13 +273,10 @@ fn when_all_nodes_are_black_holes_everything_ends() {
 #[test]
 fn a_connection_that_went_silent_is_replaced() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let silent = nodes.inject(|| Match::any().nth(1), Fault::DropRequest(Then::Hang));
         let options = impatient();
-        let resource = unique_resource("silent");
-        let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("silence");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+        no_quorum(ends(redlatch.try_acquire("job", &options)).await);
         assert!(silent.iter().all(|rule| rule.struck() == 1));
         recovers(&redlatch, options).await;
     });
@@ -305,17 +286,11 @@ fn a_connection_that_went_silent_is_replaced() {
 #[test]
 fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("silent");
-        take(&nodes.servers[0], &resource);
-        take(&nodes.servers[1], &resource);
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        nodes.take([0, 1], "job");
         nodes.proxies[2].inject(Match::any().nth(1), Fault::DropRequest(Then::Hang));
         let options = Options::new(FOREVER).node_timeout(ms(1_000)).retry_delay(ms(10), ms(20));
-        let waiting = tokio::spawn({
-            let (redlatch, resource) = (redlatch.clone(), resource.clone());
-            async move { redlatch.acquire(&resource, options.wait(FOREVER)).await }
-        });
+        let waiting = wait(&redlatch, "job", options.wait(FOREVER));
         eventually("it asks on another connection", async || {
             let log = nodes.proxies[2].log();
             log.iter().any(|command| is_run(command, ACQUIRE) && command.connection() > 1)
@@ -327,20 +302,17 @@ fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
 
 #[tokio::test]
 async fn paused_clients_and_sleeping_servers_are_only_slow() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     // A paused minority delays nothing.
     nodes.servers[0].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
-    let resource = unique_resource("pause");
-    live(&redlatch, &resource, endless()).await;
+    live(&redlatch, "job", endless()).await;
     // A paused majority means no quorum, and no key is left.
     nodes.servers[1].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
     let options = impatient();
-    let error = ends(redlatch.try_acquire(&resource, options)).await.expect_err("one node");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+    no_quorum(ends(redlatch.try_acquire("job", options)).await);
     nodes.servers[0].command(&["CLIENT", "UNPAUSE"]);
     nodes.servers[1].command(&["CLIENT", "UNPAUSE"]);
-    nodes.freed(&resource).await;
+    nodes.freed("job").await;
     // If all nodes sleep, the lock is granted when they wake up.
     let sleeping: Vec<_> = (nodes.servers.iter())
         .map(|server| {
@@ -351,7 +323,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
             })
         })
         .collect();
-    live(&redlatch, &resource, endless()).await;
+    live(&redlatch, "job", endless()).await;
     for sleep in sleeping {
         ends(sleep).await.expect("no panic").expect("DEBUG SLEEP");
     }
@@ -366,12 +338,10 @@ async fn an_even_split_is_lost_and_ends() {
         .into_iter()
         .flat_map(|count| [(count, endless()), (count, endless().without_fence())])
     {
-        let nodes = Nodes::start(count);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(count).await;
         let resource = unique_resource("tie");
-        nodes.servers.iter().take(count / 2).for_each(|server| take(server, &resource));
-        let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("a tie");
-        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        nodes.take(0..count / 2, &resource);
+        contended(ends(redlatch.try_acquire(&resource, &options)).await);
         settled(&redlatch).await;
         assert_eq!(nodes.servers.holds(&resource, STRANGER), count / 2);
         let free = nodes.servers.owner_of(&resource).split_off(count / 2);
@@ -380,8 +350,7 @@ async fn an_even_split_is_lost_and_ends() {
         let redlatch = nodes.bystander();
         let resource = unique_resource("tie");
         nodes.servers.iter().take(count / 2).for_each(RedisServer::kill);
-        let error = ends(redlatch.try_acquire(&resource, &options)).await.expect_err("a tie");
-        assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+        no_quorum(ends(redlatch.try_acquire(&resource, &options)).await);
         settled(&redlatch).await;
         assert!(nodes.is_free(&resource));
     }
@@ -390,13 +359,10 @@ async fn an_even_split_is_lost_and_ends() {
 /// R8: the attempt fails as soon as a majority has rejected it. pottery waits for the hung node.
 #[tokio::test]
 async fn refusals_of_a_majority_decide_without_the_hung_node() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("refused");
-    take(&nodes.servers[1], &resource);
-    take(&nodes.servers[2], &resource);
+    let (nodes, redlatch) = Nodes::with_client(3).await;
+    nodes.take([1, 2], "job");
     nodes.servers[0].pause();
-    let error = ends(redlatch.try_acquire(&resource, endless())).await.expect_err("taken");
+    let error = ends(redlatch.try_acquire("job", endless())).await.expect_err("taken");
     let Error::Contended { retry_after, .. } = error else { panic!("{error}") };
     assert!(retry_after.is_some_and(|after| after <= FOREVER));
 }
@@ -425,9 +391,7 @@ async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
         })
     };
     let contenders = [contend(&one), contend(&two)];
-    for rule in &held {
-        rule.wait_struck(1).await;
-    }
+    struck(&held).await;
     eventually("each has a node", async || {
         let owners = nodes.servers.owner_of(&resource);
         let (first, second) = (&owners[0], &owners[1]);
@@ -444,23 +408,19 @@ async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
 #[test]
 fn a_retry_delay_of_zero_is_legal() {
     in_virtual_time(async {
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("at-once");
-        nodes.servers.iter().for_each(|server| take(server, &resource));
+        let (nodes, redlatch) = Nodes::with_client(3).await;
+        nodes.take(0..3, "job");
         let options = endless().retry_delay(Duration::ZERO, Duration::ZERO);
-        let error = ends(redlatch.acquire(&resource, options.clone().wait(ms(100)))).await;
+        let error = ends(redlatch.acquire("job", options.clone().wait(ms(100)))).await;
         let error = error.expect_err("taken");
         let is_taken = matches!(error, Error::Contended { .. } | Error::DeadlineExceeded { .. });
         assert!(is_taken, "{error}");
 
         nodes.proxies.iter().for_each(FaultProxy::clear_log);
-        let waiting = redlatch.acquire(&resource, options.wait(FOREVER));
+        let waiting = redlatch.acquire("job", options.wait(FOREVER));
         let freeing = async {
             eventually("it waits", async || count(&nodes.proxies[0], ACQUIRE) > 2).await;
-            for server in &nodes.servers {
-                server.command(&["DEL", &resource]);
-            }
+            nodes.command(&["DEL", "job"]);
         };
         let (guard, ()) = ends(async { tokio::join!(waiting, freeing) }).await;
         drop(guard.expect("a free lock"));
@@ -470,13 +430,10 @@ fn a_retry_delay_of_zero_is_legal() {
 /// One attempt is made, however short the wait. pottery makes none.
 #[tokio::test]
 async fn no_wait_is_one_attempt() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("no-wait");
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     let options = endless().wait(Duration::ZERO);
-    let guard = ends(redlatch.acquire(&resource, &options)).await.expect("a free lock");
-    let error = ends(redlatch.acquire(&resource, &options)).await.expect_err("held");
-    assert!(matches!(error, Error::Contended { .. }), "{error}");
+    let guard = ends(redlatch.acquire("job", &options)).await.expect("a free lock");
+    contended(ends(redlatch.acquire("job", &options)).await);
     drop(guard);
     settled(&redlatch).await;
     assert_eq!(count(&nodes.proxies[0], ACQUIRE), 2);
@@ -486,16 +443,14 @@ async fn no_wait_is_one_attempt() {
 #[test]
 fn the_last_cause_is_reported() {
     in_virtual_time(async {
-        let nodes = Nodes::start(1);
-        let redlatch = nodes.connect().await;
-        let resource = unique_resource("cause");
-        take(&nodes.servers[0], &resource);
+        let (nodes, redlatch) = Nodes::with_client(1).await;
+        take(&nodes.servers[0], "job");
         // The first attempt breaks its connection, and the one that replaces it.
         let broken = [1, 2].map(|_| {
             nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::DropRequest(Then::Reset))
         });
         let options = endless().wait(FOREVER).max_attempts(NonZeroU32::new(2).expect("two"));
-        let error = ends(redlatch.acquire(&resource, options)).await.expect_err("taken");
+        let error = ends(redlatch.acquire("job", options)).await.expect_err("taken");
         assert!(broken.iter().all(|rule| rule.struck() == 1), "{broken:?}");
         assert!(matches!(error, Error::Contended { .. }), "{error}");
     });
@@ -514,12 +469,10 @@ fn replies_after_the_ttl_are_no_success() {
             (ms(300), Fault::HoldRequest, ms(400)),
             (ms(50), Fault::HoldReply, ms(50)),
         ] {
-            let nodes = Nodes::start(3);
-            let redlatch = nodes.connect().await;
+            let (nodes, redlatch) = Nodes::with_client(3).await;
             let rules = nodes.inject(|| runs(ACQUIRE), fault);
-            let resource = unique_resource("late");
 
-            let acquire = redlatch.try_acquire(&resource, endless().ttl(ttl));
+            let acquire = redlatch.try_acquire("job", endless().ttl(ttl));
             let (result, ()) = tokio::join!(ends(acquire), async {
                 tokio::time::sleep(delay).await;
                 rules.iter().for_each(redlatch_tests::Rule::release);
@@ -532,7 +485,7 @@ fn replies_after_the_ttl_are_no_success() {
             let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
             assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
             settled(&redlatch).await;
-            assert!(nodes.is_free(&resource));
+            assert!(nodes.is_free("job"));
         }
     });
 }
@@ -543,18 +496,17 @@ fn validity_counts_from_before_the_first_byte() {
     in_virtual_time(async {
         let ttl = Duration::from_secs(20);
         let margin = Drift::DEFAULT.margin(Ttl::new(ttl).expect("a ttl"));
-        let nodes = Nodes::start(3);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(3).await;
         let resource = unique_resource("validity");
         let late = || {
             let left = nodes.servers.pttl_ms(&resource);
             left.iter().all(|left| left.is_some_and(|left| (0..19_000).contains(&left)))
         };
-        let assert_honest = |guard: &redlatch::Guard, answered: Instant| {
+        let assert_honest = |guard: &redlatch::Guard, since: Instant| {
             let mut keys: Vec<_> = nodes.servers.pttl_ms(&resource).into_iter().flatten().collect();
             keys.sort_unstable();
             let majority = ms(keys[1].try_into().expect("the key lives"));
-            let elapsed = answered.elapsed();
+            let elapsed = since.elapsed();
             let remaining = guard.remaining();
             assert!(remaining + elapsed <= ttl - margin, "{remaining:?} left after {elapsed:?}");
             assert!(remaining <= majority, "{remaining:?} left of {majority:?}");
@@ -566,28 +518,24 @@ fn validity_counts_from_before_the_first_byte() {
             let options = Options::new(ttl).node_timeout(FOREVER);
             async move { redlatch.try_acquire(&resource, options).await }
         });
-        for reply in &replies {
-            reply.wait_answered(1).await;
-        }
+        answered(&replies).await;
         // Nothing was sent after this.
-        let answered = Instant::now();
+        let since = Instant::now();
         eventually("a second of the ttl is gone", async || late()).await;
         replies.iter().for_each(redlatch_tests::Rule::release);
         let guard = ends(acquired).await.expect("no panic").expect("in time");
-        assert_honest(&guard, answered);
+        assert_honest(&guard, since);
 
         let replies = nodes.inject(|| runs(EXTEND), Fault::HoldReply);
-        let (extended, answered) = tokio::join!(guard.extend(), async {
-            for reply in &replies {
-                reply.wait_answered(1).await;
-            }
-            let answered = Instant::now();
+        let (extended, since) = tokio::join!(guard.extend(), async {
+            answered(&replies).await;
+            let since = Instant::now();
             eventually("a second of the ttl is gone", async || late()).await;
             replies.iter().for_each(redlatch_tests::Rule::release);
-            answered
+            since
         });
         extended.expect("in time");
-        assert_honest(&guard, answered);
+        assert_honest(&guard, since);
         ends(guard.release()).await.expect("three nodes");
     });
 }
@@ -595,8 +543,7 @@ fn validity_counts_from_before_the_first_byte() {
 /// R2: no arithmetic wraps around, and no node is asked in vain.
 #[tokio::test]
 async fn a_ttl_that_leaves_nothing_is_refused() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
     nodes.proxies.iter().for_each(FaultProxy::clear_log);
     let acquire = async |options: Options| match ends(redlatch.acquire("too-short", options)).await
     {
@@ -619,8 +566,7 @@ async fn a_ttl_that_leaves_nothing_is_refused() {
     assert!(nodes.proxies.iter().all(|proxy| proxy.log().is_empty()));
 
     // A very short ttl leaves almost no validity.
-    let resource = unique_resource("short");
-    if let Ok(guard) = ends(redlatch.acquire(&resource, ms(4))).await {
+    if let Ok(guard) = ends(redlatch.acquire("job", ms(4))).await {
         assert!(guard.remaining() < ms(2));
     }
 }
@@ -633,15 +579,13 @@ async fn a_ttl_that_leaves_nothing_is_refused() {
 async fn a_command_whose_connection_breaks_is_repeated() {
     for fault in [Fault::DropRequest(Then::Reset), Fault::DropReply(Then::Reset), Fault::Duplicate]
     {
-        let nodes = Nodes::start(1);
-        let redlatch = nodes.connect().await;
+        let (nodes, redlatch) = Nodes::with_client(1).await;
         let rules: Vec<_> = [ACQUIRE, EXTEND, RELEASE]
             .map(|script| nodes.proxies[0].inject(runs(script).nth(1), fault))
             .into();
-        let resource = unique_resource("breaks");
-        live(&redlatch, &resource, endless()).await;
+        live(&redlatch, "job", endless()).await;
         assert!(rules.iter().all(|rule| rule.struck() == 1), "{fault:?}: {rules:?}");
-        assert!(nodes.is_free(&resource), "{fault:?}");
+        assert!(nodes.is_free("job"), "{fault:?}");
     }
 }
 
@@ -681,36 +625,30 @@ async fn a_killed_connection_costs_no_vote() {
 /// Callers do not notice `SCRIPT FLUSH`, even with a single node.
 #[tokio::test]
 async fn flushed_scripts_are_sent_again() {
-    let nodes = Nodes::start(1);
-    let redlatch = nodes.connect().await;
+    let (nodes, redlatch) = Nodes::with_client(1).await;
     let flush = || nodes.servers[0].command(&["SCRIPT", "FLUSH"]);
-    let resource = unique_resource("scripts");
     for _ in 0..3 {
         flush();
-        let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("the node");
+        let guard = ends(redlatch.try_acquire("job", endless())).await.expect("the node");
         flush();
         ends(guard.extend()).await.expect("the node");
         flush();
         ends(guard.release()).await.expect("the node");
-        assert!(nodes.is_free(&resource));
+        assert!(nodes.is_free("job"));
     }
 }
 
 /// R10: once a majority of nodes says that it does not have the lock, it is lost.
 #[tokio::test]
 async fn a_flushed_lock_is_lost_with_the_next_extension() {
-    let nodes = Nodes::start(3);
-    let redlatch = nodes.connect().await;
-    let resource = unique_resource("flushed");
-    let guard = nodes.granted(redlatch.acquire(&resource, endless())).await;
+    let (nodes, redlatch) = Nodes::with_client(3).await;
+    let guard = nodes.granted(redlatch.acquire("job", endless())).await;
     let lost = guard.lost();
-    for server in &nodes.servers {
-        server.command(&["FLUSHALL"]);
-    }
+    nodes.command(&["FLUSHALL"]);
     assert_eq!(ends(guard.extend()).await.unwrap_err().loss(), Some(Loss::Rejected));
     assert_eq!(ends(lost).await, Loss::Rejected);
     assert!(!guard.is_valid());
-    assert!(nodes.is_free(&resource), "an extension created a key");
+    assert!(nodes.is_free("job"), "an extension created a key");
 }
 
 /// R15: the largest counter of a majority would not be enough when counters differ and majorities
@@ -720,17 +658,16 @@ async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.bystander();
     connected(&redlatch).await;
-    let resource = unique_resource("fence");
     // Clients whose clocks are ahead have left numbers that no proposal reaches.
     for (server, number) in nodes.servers.iter().zip([7_u64, 7_000, 42]) {
         let number = ((1 << 52) + number).to_string();
-        server.command(&["SET", &format!("redlatch:fence:{{{resource}}}"), &number]);
+        server.command(&["SET", "redlatch:fence:{job}", &number]);
     }
     let mut last = 0;
     for round in 0..30 {
         let hung = &nodes.servers[round % 3];
         hung.pause();
-        let guard = ends(redlatch.acquire(&resource, endless().wait(FOREVER))).await;
+        let guard = ends(redlatch.acquire("job", endless().wait(FOREVER))).await;
         let fence = guard.as_ref().expect("two nodes").fence().expect("a fence");
         assert!(fence > last, "round {round}: {fence} after {last}");
         last = fence;
@@ -961,20 +898,17 @@ async fn a_server_that_is_loading_is_unknown() {
 
 #[tokio::test]
 async fn a_key_of_another_type_is_unknown() {
-    let servers = Cluster::start(3);
-    let redlatch = new_client(servers.urls());
-    let resource = unique_resource("list");
+    let (servers, redlatch) = start(3);
     for server in servers.iter().take(2) {
-        server.command(&["LPUSH", &resource, "data"]);
+        server.command(&["LPUSH", "job", "data"]);
     }
-    let error = ends(redlatch.try_acquire(&resource, endless())).await.expect_err("two lists");
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+    let error = no_quorum(ends(redlatch.try_acquire("job", endless())).await);
     assert!(error.to_string().contains("WRONGTYPE"), "{error}");
     settled(&redlatch).await;
     for server in servers.iter().take(2) {
-        assert_eq!(server.query::<usize>(&["LLEN", &resource]), 1, "the data is untouched");
+        assert_eq!(server.query::<usize>(&["LLEN", "job"]), 1, "the data is untouched");
     }
-    assert_eq!(servers[2].owner_of(&resource), Owner::Nobody);
+    assert_eq!(servers[2].owner_of("job"), Owner::Nobody);
 }
 
 /// A server at its limit of connections answers an error and closes.
@@ -988,8 +922,7 @@ async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     let _taken = client.get_connection().expect("a connection");
     nodes.servers[0].command(&["CONFIG", "SET", "maxclients", "1"]);
     nodes.proxies[0].connections(Connections::Pass);
-    let resource = unique_resource("crowd");
-    live(&redlatch, &resource, endless()).await;
+    live(&redlatch, "job", endless()).await;
     settled(&redlatch).await;
     assert!(count_scripts(&nodes.proxies[0], &SCRIPTS) == 0);
 }

@@ -7,7 +7,7 @@ use redlatch::{Error, Guard, Redlatch, Vote};
 use redlatch_core::wire::{MARKER, QUARANTINE};
 use redlatch_tests::{Cluster, Owner, RedisServer, in_virtual_time};
 
-use crate::support::{FOREVER, builder, client, options};
+use crate::support::{FOREVER, assert_granted, builder, options, start};
 
 /// The longest ttl in use, where a test waits for it in virtual time.
 const MAX_TTL: Duration = Duration::from_secs(2);
@@ -63,11 +63,8 @@ async fn a_brand_new_cluster_waits_once() {
     assert_eq!(cluster.owner_of("job"), vec![Owner::Nobody; 3]);
 
     // As if the time had passed.
-    for node in &cluster {
-        node.command(&["DEL", text(QUARANTINE)]);
-    }
-    let guard = redlatch.try_acquire("job", options()).await.expect("the nodes vote");
-    guard.release().await.expect("a release");
+    cluster.command(&["DEL", text(QUARANTINE)]);
+    assert_granted(redlatch.try_acquire("job", options())).await;
 }
 
 /// R16.
@@ -82,8 +79,7 @@ async fn a_cluster_that_is_declared_fresh_votes_at_once() {
     expected.sort();
     assert_eq!(names, expected);
     assert!(redlatch.declare_fresh().await.is_empty(), "they were seen before");
-    let guard = redlatch.try_acquire("job", options()).await.expect("the nodes vote");
-    guard.release().await.expect("a release");
+    assert_granted(redlatch.try_acquire("job", options())).await;
 }
 
 #[tokio::test]
@@ -98,11 +94,9 @@ async fn a_node_that_waits_already_does_not_believe_that_it_is_fresh() {
 /// The canary: shows the hazard that the restart guard prevents.
 #[tokio::test]
 async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let first = cluster.granted(redlatch.acquire("job", options())).await;
     for node in cluster.iter().take(2) {
-        node.kill();
         node.restart();
     }
     let second = redlatch.acquire("job", options()).await.expect("a majority forgot");
@@ -119,7 +113,6 @@ fn with_the_guard_a_restarted_majority_lets_nobody_in_until_the_longest_ttl_has_
         let redlatch = fresh(&cluster, MAX_TTL).await;
         let first = cluster.granted(redlatch.acquire("job", options().ttl(MAX_TTL))).await;
         for node in cluster.iter().take(2) {
-            node.kill();
             node.restart();
         }
         let restarted: Vec<_> = cluster.iter().take(2).map(clock_of).collect();
@@ -154,9 +147,7 @@ fn an_acquire_waits_for_the_end_of_the_quarantine() {
             cluster.iter().filter(|node| node.owner_of(text(QUARANTINE)) != Owner::Nobody);
         assert!(waiting.count() <= 1);
         guard.release().await.expect("a release");
-        let guard =
-            redlatch.try_acquire("job", options().ttl(MAX_TTL)).await.expect("once is enough");
-        guard.release().await.expect("a release");
+        assert_granted(redlatch.try_acquire("job", options().ttl(MAX_TTL))).await;
     });
 }
 
@@ -179,7 +170,6 @@ async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
     let redlatch = fresh(&cluster, FOREVER).await;
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     for node in cluster.iter().take(2) {
-        node.kill();
         node.restart();
     }
     assert!(!cluster.owner_of("job").contains(&Owner::Nobody));
@@ -241,8 +231,7 @@ fn a_ttl_above_the_longest_is_refused() {
         assert!(message.contains("the ttl is longer than the restart guard"), "{message}");
         assert_eq!(cluster.owner_of("job"), vec![Owner::Nobody; 3]);
         let longest = options().ttl(MAX_TTL);
-        let guard = redlatch.try_acquire("job", longest).await.expect("as long as the longest");
-        guard.release().await.expect("a release");
+        assert_granted(redlatch.try_acquire("job", longest)).await;
     });
 }
 
@@ -253,7 +242,6 @@ fn a_minority_in_quarantine_hurts_nobody_and_votes_again_after() {
         let cluster = Cluster::start(3);
         let redlatch = fresh(&cluster, MAX_TTL).await;
         redlatch.using("job", options().ttl(MAX_TTL), async |_| {}).await.expect("a free lock");
-        cluster[0].kill();
         cluster[0].restart();
         let guard =
             redlatch.try_acquire("job", options().ttl(MAX_TTL)).await.expect("two are enough");
@@ -275,8 +263,7 @@ async fn nodes_in_quarantine_and_nodes_that_are_down_add_up() {
     let redlatch = fresh(&cluster, FOREVER).await;
     cluster[0].kill();
     cluster[1].restart();
-    let guard = redlatch.acquire("job", options()).await.expect("three are enough");
-    guard.release().await.expect("a release");
+    assert_granted(redlatch.acquire("job", options())).await;
     cluster[2].restart();
     assert_quarantined(redlatch.try_acquire("job", options()).await, FOREVER);
     cluster[3].kill();

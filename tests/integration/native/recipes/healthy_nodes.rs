@@ -7,7 +7,7 @@ use futures_util::future::pending;
 use redlatch::{Error, Inspection, LockState, Loss, Problem, Redlatch};
 use redlatch_tests::{Cluster, client_builder, eventually, in_virtual_time, unique_resource};
 
-use crate::support::{FOREVER, builder, endless, ends};
+use crate::support::{FOREVER, builder, contended, endless, ends, turn_of, wait};
 
 fn named_client(cluster: &Cluster, name: &str) -> Redlatch {
     builder(cluster).client_name(name).build().expect("a client")
@@ -90,15 +90,12 @@ fn whoever_waited_in_vain_learns_who_holds_the_lock() {
         let text = refusal(&holder, &resource).await.to_string();
         assert!(text.contains("is held by this client, and expires in"), "{text}");
 
-        let patient = tokio::spawn({
-            let (other, resource) = (other.clone(), resource.clone());
-            async move { other.acquire(resource, endless().wait(FOREVER)).await }
-        });
+        let patient = wait(&other, &resource, endless().wait(FOREVER));
         let inspection = waiting(&holder, &resource, 1).await;
         assert_eq!(inspection.waiters, [Arc::<str>::from("other")]);
         assert_eq!(&*inspection.holder.expect("a name").name, "exporter on worker-7");
         guard.release().await.expect("a release");
-        drop(ends(patient).await.expect("no panic").expect("the lock"));
+        drop(turn_of(patient).await);
     });
 }
 
@@ -120,15 +117,13 @@ async fn an_anonymous_client_tells_nobody_its_name() {
 async fn a_revoked_lock_is_lost_and_nobody_gets_it_before_its_lease_ends() {
     let cluster = Cluster::start(3);
     let (holder, operator) = (named_client(&cluster, "holder"), named_client(&cluster, "operator"));
-    let resource = unique_resource("report");
-    assert!(!operator.revoke(&*resource).await.expect("a majority"), "there is nothing to revoke");
+    assert!(!operator.revoke("job").await.expect("a majority"), "there is nothing to revoke");
 
-    let guard = cluster.granted(holder.acquire(&*resource, endless())).await;
-    assert!(operator.revoke(&*resource).await.expect("a majority"));
-    let state = inspect(&operator, &resource).await.state;
+    let guard = cluster.granted(holder.acquire("job", endless())).await;
+    assert!(operator.revoke("job").await.expect("a majority"));
+    let state = inspect(&operator, "job").await.state;
     assert!(matches!(state, LockState::Revoked { remaining: Some(_) }), "{state:?}");
-    let error = operator.try_acquire(&*resource, endless()).await.expect_err("it is kept");
-    assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+    contended(operator.try_acquire("job", endless()).await);
     assert!(guard.is_valid(), "nothing has told it");
     let error = guard.extend().await.expect_err("the nodes reject it");
     assert_eq!(error.loss(), Some(Loss::Rejected), "{error:?}");
@@ -140,13 +135,12 @@ async fn a_lock_that_is_revoked_now_goes_to_the_next_waiter_with_a_higher_fence(
     let cluster = Cluster::start(3);
     let (holder, waiter) = (named_client(&cluster, "holder"), named_client(&cluster, "waiter"));
     let operator = named_client(&cluster, "operator");
-    let resource = unique_resource("report");
-    let old = cluster.granted(holder.acquire(&*resource, endless())).await;
+    let old = cluster.granted(holder.acquire("job", endless())).await;
     let revoke = async {
-        waiting(&operator, &resource, 1).await;
-        assert!(operator.revoke_now(&*resource).await.expect("a majority"));
+        waiting(&operator, "job", 1).await;
+        assert!(operator.revoke_now("job").await.expect("a majority"));
     };
-    let acquire = waiter.acquire(&*resource, endless().wait(FOREVER));
+    let acquire = waiter.acquire("job", endless().wait(FOREVER));
     let (new, ()) = ends(futures_util::future::join(acquire, revoke)).await;
     assert!(new.expect("the lock").fence() > old.fence());
 }

@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use redlatch::{Credentials, Error, Guard, Options, Redlatch};
+use redlatch::{Credentials, Guard, Options, Redlatch};
 use redlatch_tests::{
-    ClientAuth, Cluster, Connections, Fault, FaultProxy, Match, PATIENCE, RedisServer, Then,
-    client_builder, connect, eventually, in_virtual_time, new_client,
+    ClientAuth, Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Then, client_builder,
+    connect, eventually, in_virtual_time, new_client,
 };
-use tokio::task::JoinHandle;
 
-use crate::support::{FOREVER, HOUR, PASSWORD, calls_of, channels, client, connections, patient};
+use crate::support::{
+    FOREVER, HOUR, PASSWORD, Waiting, calls_of, channels, client, connections, contended, patient,
+    start, turn_of, wait,
+};
 
 /// The nonce of a waiter that a test makes up.
 const NONCE: &str = "00112233445566778899aabbccddeeff";
@@ -27,18 +29,6 @@ fn hourly() -> Options {
 /// Retries within 20 ms.
 fn often() -> Options {
     hourly().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
-}
-
-type Waiting = JoinHandle<Result<Guard, Error>>;
-
-fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
-    let (redlatch, resource) = (redlatch.clone(), resource.to_owned());
-    tokio::spawn(async move { redlatch.acquire(resource, options).await })
-}
-
-async fn granted(waiting: Waiting) -> Guard {
-    let ended = tokio::time::timeout(PATIENCE, waiting).await;
-    ended.expect("it ends").expect("no panic").expect("the lock")
 }
 
 /// Cancels a waiter, and waits until its future is dropped.
@@ -93,6 +83,25 @@ async fn queued_by_majority(cluster: &Cluster, resource: &str) {
     eventually("a majority has somebody in the queue", async || queues() > cluster.len() / 2).await;
 }
 
+/// Lets `holder` take the lock on all nodes, and `waiter` join all queues.
+async fn contend(
+    cluster: &Cluster,
+    holder: &Redlatch,
+    waiter: &Redlatch,
+    options: Options,
+) -> (Guard, Waiting) {
+    let guard = cluster.granted(holder.acquire("job", patient())).await;
+    let waiting = wait(waiter, "job", options);
+    queued(cluster, "job", 1).await;
+    (guard, waiting)
+}
+
+/// Releases a lock, and returns it when the waiter has it.
+async fn pass_on(guard: Guard, waiting: Waiting) -> Guard {
+    guard.release().await.expect("a release");
+    turn_of(waiting).await
+}
+
 // Notifications.
 
 /// R18.
@@ -100,11 +109,8 @@ async fn queued_by_majority(cluster: &Cluster, resource: &str) {
 async fn who_waits_is_called_when_the_lock_is_released() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
-    let guard = cluster.granted(ours.acquire("job", patient())).await;
-    let waiting = wait(&theirs, "job", hourly());
-    queued(&cluster, "job", 1).await;
-    guard.release().await.expect("a release");
-    let next = granted(waiting).await;
+    let (guard, waiting) = contend(&cluster, &ours, &theirs, hourly()).await;
+    let next = pass_on(guard, waiting).await;
     assert!(next.is_valid());
     drop(next);
     queued(&cluster, "job", 0).await;
@@ -118,19 +124,16 @@ async fn who_waits_at_the_first_time_is_called_as_well() {
     let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued_by_majority(&cluster, "job").await;
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
 }
 
 #[tokio::test]
 async fn a_waiter_of_the_holders_own_client_is_called() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
-    let waiting = wait(&redlatch, "job", hourly());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &redlatch, &redlatch, hourly()).await;
     drop(guard);
-    drop(granted(waiting).await);
+    drop(turn_of(waiting).await);
 }
 
 /// R18: a majority is enough.
@@ -142,8 +145,7 @@ async fn a_node_that_is_down_calls_nobody_and_delays_nobody() {
     let guard = cluster.granted(ours.acquire("job", patient())).await;
     let waiting = wait(&theirs, "job", hourly());
     queued(cluster.iter().take(2), "job", 1).await;
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
 }
 
 /// Clients estimate the nodes' clocks, so those that come within a round trip have any order.
@@ -165,7 +167,7 @@ fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
             expected.insert(place.expect("a new waiter"), turn);
             let order = order.clone();
             turns.push(tokio::spawn(async move {
-                let guard = granted(waiting).await;
+                let guard = turn_of(waiting).await;
                 order.lock().expect("no panic").push(turn);
                 guard.release().await.expect("a release");
             }));
@@ -184,13 +186,10 @@ async fn a_waiter_whose_client_is_gone_is_passed_over() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
     let guard = cluster.granted(ours.acquire("job", patient())).await;
-    for node in &cluster {
-        node.command(&["ZADD", &queue_of("job"), "1", NONCE]);
-    }
+    cluster.command(&["ZADD", &queue_of("job"), "1", NONCE]);
     let waiting = wait(&theirs, "job", hourly());
     queued(&cluster, "job", 2).await;
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
     queued(&cluster, "job", 0).await;
 }
 
@@ -209,7 +208,7 @@ fn a_key_is_not_kept_for_long_for_a_waiter_that_does_not_come() {
         guard.release().await.expect("a release");
         let called = subscriber.on_message().next().await.expect("a call");
         assert_eq!(called.get_payload::<String>().expect("text"), NONCE);
-        let guard = granted(wait(&redlatch, "job", often())).await;
+        let guard = turn_of(wait(&redlatch, "job", often())).await;
         assert!(guard.is_valid());
     });
 }
@@ -219,9 +218,7 @@ fn messages_that_are_no_calls_are_ignored() {
     in_virtual_time(async {
         let cluster = Cluster::start(1);
         let redlatch = listener(&cluster).await;
-        let guard = cluster.granted(redlatch.acquire("job", patient())).await;
-        let waiting = wait(&redlatch, "job", hourly());
-        queued(&cluster, "job", 1).await;
+        let (guard, waiting) = contend(&cluster, &redlatch, &redlatch, hourly()).await;
         let [channel] = &*channels(&cluster[0]) else { panic!("one client listens") };
         let client = channel.strip_prefix("redlatch:notify:").expect("the prefix");
         let asked = calls_of(&cluster[0], "evalsha");
@@ -231,8 +228,7 @@ fn messages_that_are_no_calls_are_ignored() {
             let heard: u32 = cluster[0].query(&["PUBLISH", channel, message]);
             assert_eq!(heard, 1);
         }
-        guard.release().await.expect("a release");
-        let _guard = granted(waiting).await;
+        let _guard = pass_on(guard, waiting).await;
         // The real notification came last, and the others triggered no attempt: the node ran one
         // release and one acquire.
         assert_eq!(calls_of(&cluster[0], "evalsha"), asked + 2);
@@ -245,15 +241,12 @@ fn messages_that_are_no_calls_are_ignored() {
 async fn a_client_that_was_cut_off_listens_again() {
     let cluster = Cluster::start(3);
     let (ours, theirs) = (client(&cluster), listener(&cluster).await);
-    let guard = cluster.granted(ours.acquire("job", patient())).await;
-    let waiting = wait(&theirs, "job", hourly());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &ours, &theirs, hourly()).await;
     for node in &cluster {
         assert_eq!(node.query::<u32>(&["CLIENT", "KILL", "TYPE", "pubsub"]), 1);
         eventually("it listens again", async || channels(node).len() == 1).await;
     }
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
 }
 
 /// The subscription may reconnect before the connection for commands, which reconnects on demand.
@@ -267,8 +260,7 @@ async fn a_node_that_was_away_queues_waiters_again() {
     let guard = ours.acquire("job", patient()).await.expect("a free lock");
     let early = wait(&theirs, "job", hourly());
     queued([&server], "job", 1).await;
-    proxy.connections(Connections::Refuse);
-    proxy.reset_all();
+    proxy.cut();
     let inspection = theirs.inspect("job").await.expect("a good name");
     assert!(inspection.nodes[0].state.is_err(), "it is known to be away");
     eventually("nothing listens", async || channels(&server).is_empty()).await;
@@ -276,9 +268,8 @@ async fn a_node_that_was_away_queues_waiters_again() {
     eventually("it listens again", async || channels(&server).len() == 1).await;
     let late = wait(&theirs, "job", often());
     queued([&server], "job", 2).await;
-    guard.release().await.expect("a release");
-    granted(early).await.release().await.expect("a release");
-    drop(granted(late).await);
+    pass_on(guard, early).await.release().await.expect("a release");
+    drop(turn_of(late).await);
 }
 
 /// The failure of one subscription must not be attributed to the next.
@@ -306,15 +297,12 @@ async fn who_misses_its_call_polls() {
     let ours = client(&cluster);
     let theirs = new_client(cluster.iter().map(|node| node.url_as("locker")));
     listening(&theirs, &cluster).await;
-    let guard = cluster.granted(ours.acquire("job", patient())).await;
-    let waiting = wait(&theirs, "job", often());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &ours, &theirs, often()).await;
     for node in &cluster {
         node.command(&["ACL", "SETUSER", "locker", "resetchannels"]);
         eventually("its connection is closed", async || channels(node).is_empty()).await;
     }
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
 }
 
 #[tokio::test]
@@ -323,19 +311,15 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
         builder.user("locker", PASSWORD, &["~*", "resetchannels", "+@all"])
     });
     let locker = new_client(cluster.iter().map(|node| node.url_as("locker")));
-    let guard = cluster.granted(locker.acquire("job", patient())).await;
     // The holder has a waiter, but no right to notify it.
     let other = listener(&cluster).await;
-    let waiting = wait(&other, "job", often());
-    queued(&cluster, "job", 1).await;
-    guard.release().await.expect("a release that is confirmed");
-    let guard = granted(waiting).await;
+    let (guard, waiting) = contend(&cluster, &locker, &other, often()).await;
+    let guard = pass_on(guard, waiting).await;
     let waiting = wait(&locker, "job", often());
     let asked: Vec<_> = cluster.iter().map(|node| calls_of(node, "evalsha")).collect();
     let polled = || cluster.iter().zip(&asked).all(|(it, asked)| calls_of(it, "evalsha") > *asked);
     eventually("it asks", async || polled()).await;
-    guard.release().await.expect("a release");
-    granted(waiting).await.release().await.expect("a release");
+    pass_on(guard, waiting).await.release().await.expect("a release");
     assert!(cluster.iter().all(|node| queue(node, "job").is_empty()));
 }
 
@@ -347,8 +331,7 @@ async fn assert_called(redlatch: &Redlatch, server: &RedisServer) {
     let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
     let waiting = wait(redlatch, "job", hourly());
     queued([server], "job", 1).await;
-    guard.release().await.expect("a release");
-    granted(waiting).await.release().await.expect("a release");
+    pass_on(guard, waiting).await.release().await.expect("a release");
     redlatch.shutdown().await;
     eventually("nothing listens after a shutdown", async || channels(server).is_empty()).await;
 }
@@ -404,8 +387,7 @@ async fn connections_of_the_application_are_polled() {
     eventually("it polls", async || calls_of(&server, "evalsha") > asked + 20).await;
     assert_eq!(channels(&server).len(), 0);
     assert_eq!(redlatch.inspect("job").await.expect("a name").waiters.len(), 1);
-    guard.release().await.expect("a release");
-    drop(granted(waiting).await);
+    drop(pass_on(guard, waiting).await);
 }
 
 #[tokio::test]
@@ -422,8 +404,7 @@ async fn who_waits_for_several_resources_polls() {
     eventually("it polls", async || calls_of(&cluster[0], "evalsha") > asked + 20).await;
     let after: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
     assert_eq!(before, after);
-    guard.release().await.expect("a release");
-    drop(granted(both).await);
+    drop(pass_on(guard, both).await);
 }
 
 /// A lock on several resources does not queue, but its release still notifies waiters.
@@ -439,7 +420,7 @@ async fn whoever_released_several_resources_calls_those_who_wait_for_one() {
     }
     guard.release().await.expect("a release");
     for waiting in waiting {
-        drop(granted(waiting).await);
+        drop(turn_of(waiting).await);
     }
 }
 
@@ -456,15 +437,14 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
     let waiting = wait(&redlatch, "job", often());
     queued_by_majority(&cluster, "job").await;
     theirs.unlock(&lock).await;
-    let guard = granted(waiting).await;
+    let guard = turn_of(waiting).await;
     let them = tokio::spawn(async move {
         let lock = theirs.lock("job", FOREVER).await;
         theirs.unlock(&lock.expect("the lock")).await;
     });
     let another = wait(&redlatch, "job", often());
     queued_by_majority(&cluster, "job").await;
-    guard.release().await.expect("a release");
-    granted(another).await.release().await.expect("a release");
+    pass_on(guard, another).await.release().await.expect("a release");
     let ended = tokio::time::timeout(PATIENCE, them).await;
     ended.expect("it ends").expect("theirs got it as well");
 }
@@ -475,9 +455,7 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
 async fn who_gives_up_leaves_the_queues() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
-    let waiting = wait(&redlatch, "job", hourly());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &redlatch, &redlatch, hourly()).await;
     give_up(waiting).await;
     queued(&cluster, "job", 0).await;
     assert!(guard.is_valid());
@@ -491,8 +469,7 @@ fn whose_wait_has_passed_leaves_the_queues() {
         let before: Vec<_> = cluster.iter().map(|node| calls_of(node, "zadd")).collect();
         let _guard = cluster.granted(redlatch.acquire("job", patient())).await;
         let few = often().max_attempts(3.try_into().expect("not zero"));
-        let error = redlatch.acquire("job", few).await.expect_err("it is taken");
-        assert!(matches!(error, Error::Contended { .. }), "{error:?}");
+        contended(redlatch.acquire("job", few).await);
         queued(&cluster, "job", 0).await;
         let after =
             || cluster.iter().zip(&before).all(|(node, before)| calls_of(node, "zadd") > *before);
@@ -504,9 +481,7 @@ fn whose_wait_has_passed_leaves_the_queues() {
 async fn a_shutdown_leaves_neither_places_nor_connections() {
     let cluster = Cluster::start(3);
     let redlatch = listener(&cluster).await;
-    let guard = cluster.granted(redlatch.acquire("job", patient())).await;
-    let waiting = wait(&redlatch, "job", hourly());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &redlatch, &redlatch, hourly()).await;
     give_up(waiting).await;
     drop(guard);
     redlatch.shutdown().await;
@@ -521,10 +496,8 @@ async fn a_shutdown_leaves_neither_places_nor_connections() {
 async fn a_client_that_is_dropped_while_it_waits_leaves_nothing() {
     let cluster = Cluster::start(3);
     let ours = client(&cluster);
-    let guard = cluster.granted(ours.acquire("job", patient())).await;
     let theirs = listener(&cluster).await;
-    let waiting = wait(&theirs, "job", hourly());
-    queued(&cluster, "job", 1).await;
+    let (guard, waiting) = contend(&cluster, &ours, &theirs, hourly()).await;
     drop(theirs);
     give_up(waiting).await;
     queued(&cluster, "job", 0).await;
@@ -535,8 +508,7 @@ async fn a_client_that_is_dropped_while_it_waits_leaves_nothing() {
 /// A client that never waits has only one connection to each node.
 #[tokio::test]
 async fn who_does_not_wait_is_not_listened_for() {
-    let cluster = Cluster::start(3);
-    let redlatch = client(&cluster);
+    let (cluster, redlatch) = start(3);
     let guard = cluster.granted(redlatch.acquire("job", patient())).await;
     for _ in 0..20 {
         redlatch.try_acquire("job", often()).await.expect_err("it is taken");
