@@ -96,6 +96,7 @@ export const table = {
         "a record is not blamed on a client": { given: [key("record")], call: lock, outcome: "contended", message: /by a key that never expires.*key prefix/, leaves: all("record") },
         "nor is a text that expires": { given: [key("foreign")], call: lock, outcome: "contended", message: "by another library, or by the application's data" },
         "nor a hash": { given: [key("hash")], call: lock, outcome: "outage", message: /other data.*key prefix/, leaves: all("hash") },
+        "a hash on a majority stays, and the other node is freed": { given: [key("hash", MAJORITY)], call: lock, outcome: "outage", message: "WRONGTYPE", leaves: ["hash", "hash", "free"] },
         "the plain dialect finds a record after a wait": {
             given: [key("hash")],
             call: { ...lock, plain: true, wait: 1000 },

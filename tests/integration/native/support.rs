@@ -186,6 +186,12 @@ pub(crate) fn load_scripts(server: &RedisServer) {
     }
 }
 
+pub(crate) fn server_with_scripts() -> RedisServer {
+    let server = RedisServer::start();
+    load_scripts(&server);
+    server
+}
+
 /// Locks `resource` on one node, as another client would.
 pub(crate) fn take(server: &RedisServer, resource: &str) {
     server.command(&["SET", resource, STRANGER, "PX", "600000"]);

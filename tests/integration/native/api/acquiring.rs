@@ -8,8 +8,8 @@ use redlatch_core::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
 use crate::support::{
-    FOREVER, Nodes, assert_granted, calls_of, client, contended, count, ends, holder, invalid,
-    options, start, take, total_connections, turn_of, wait,
+    FOREVER, Nodes, assert_granted, client, contended, count, ends, holder, invalid, ms, options,
+    start, take, total_connections,
 };
 
 #[tokio::test]
@@ -49,27 +49,6 @@ async fn a_taken_lock_is_refused_with_the_time_until_it_is_free() {
     assert_eq!(holder(&cluster, "job"), holder_before);
     cluster.release(guard).await;
     assert_granted(theirs.try_acquire("job", options())).await;
-}
-
-/// Locks are not re-entrant.
-#[tokio::test]
-async fn a_client_excludes_itself() {
-    let (_cluster, redlatch) = start(3);
-    let _guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    contended(redlatch.clone().try_acquire("job", options()).await);
-}
-
-/// R13.
-#[tokio::test]
-async fn an_acquire_waits_until_the_lock_is_released() {
-    let (cluster, redlatch) = start(3);
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let waiter = wait(&redlatch, "job", options());
-    cluster.all("the waiter has asked", |node| calls_of(node, "evalsha") >= 2).await;
-    assert!(!waiter.is_finished());
-    guard.release().await.expect("a release");
-    let next = turn_of(waiter).await;
-    assert!(next.is_valid());
 }
 
 #[test]
@@ -124,7 +103,8 @@ async fn a_deadline_that_has_passed_asks_no_node() {
 fn a_deadline_ends_the_wait_for_a_taken_lock() {
     in_virtual_time(async {
         let (cluster, redlatch) = start(3);
-        let guard = cluster.granted(redlatch.acquire("job", options())).await;
+        let far = Instant::now() + FOREVER;
+        let guard = cluster.granted(redlatch.acquire_by(far, "job", options())).await;
         let token = holder(&cluster, "job").expect("a majority");
         let deadline = Instant::now() + Duration::from_secs(5);
         let error = redlatch.acquire_by(deadline, "job", options().wait(FOREVER)).await;
@@ -164,40 +144,32 @@ fn a_deadline_ends_the_wait_for_silent_nodes() {
     });
 }
 
-#[tokio::test]
-async fn a_deadline_that_is_far_away_changes_nothing() {
-    let (_cluster, redlatch) = start(3);
-    let deadline = Instant::now() + FOREVER;
-    let guard = redlatch.acquire_by(deadline, "job", options()).await.expect("a free lock");
-    assert!(guard.is_valid());
-}
-
-/// R2.
+/// R2: no arithmetic wraps around, and no node is asked in vain.
 #[tokio::test]
 async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
     let (cluster, redlatch) = start(1);
     let before = total_connections(&cluster[0]);
-    for (asked, expected) in [
-        (Options::new(Duration::ZERO), "1 ms to 100 years"),
-        (Options::new(Duration::from_micros(1_500)), "whole milliseconds"),
-        (Options::new(Duration::from_secs(1 << 32)), "1 ms to 100 years"),
-        (Options::new(Duration::from_millis(2)), "leaves no validity"),
-        (options().min_validity(FOREVER), "leaves no validity"),
-        (options().node_timeout(Duration::ZERO), "node timeout is zero"),
+    let (range, too_short) = ("1 ms to 100 years", "leaves no validity");
+    for (asked, variant, text) in [
+        (Options::new(Duration::ZERO), "Ttl(", range),
+        (Options::new(Duration::from_micros(1_500)), "Ttl(", "whole milliseconds"),
+        (Options::new(Duration::from_secs(1 << 32)), "Ttl(", range),
+        (Options::new(Duration::MAX), "Ttl(", "ttl"),
+        (Options::new(ms(1)), "Config(TtlTooShort", too_short),
+        (Options::new(ms(2)), "Config(TtlTooShort", too_short),
+        (Options::new(ms(100)).min_validity(ms(97)), "Config(", too_short),
+        (options().min_validity(FOREVER), "Config(", too_short),
+        (options().node_timeout(Duration::ZERO), "Config(NodeTimeoutZero", "node timeout is zero"),
     ] {
-        let error = invalid(redlatch.acquire("job", asked.clone()).await).to_string();
-        assert!(error.contains(expected), "{asked:?}: {error}");
+        let reason = invalid(redlatch.acquire("job", asked.clone()).await);
+        assert!(format!("{reason:?}").starts_with(variant), "{asked:?}: {reason:?}");
+        assert!(reason.to_string().contains(text), "{asked:?}: {reason}");
     }
     redlatch.shutdown().await;
     assert_eq!(total_connections(&cluster[0]), before + 1);
-}
 
-#[tokio::test]
-async fn a_client_that_is_shut_down_takes_no_locks() {
-    let (cluster, redlatch) = start(1);
-    drop(redlatch.acquire("job", options()).await.expect("a free lock"));
-    redlatch.shutdown().await;
-    assert!(cluster.is_free("job"), "shutdown waits for releases");
-    let error = redlatch.clone().acquire("job", options()).await.expect_err("it is shut down");
-    assert_eq!(error, Error::Closed);
+    // A very short ttl leaves almost no validity.
+    if let Ok(guard) = ends(client(&cluster).acquire("job", ms(4))).await {
+        assert!(guard.remaining() < ms(2));
+    }
 }

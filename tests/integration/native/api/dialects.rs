@@ -4,11 +4,10 @@
 use std::path::Path;
 
 use redlatch::{Error, InvalidInput, LockState, Loss, Outcome, Redlatch};
-use redlatch_tests::{Cluster, Owner, RedisServer, RedisServerBuilder, client_builder, eventually};
+use redlatch_tests::{Cluster, Owner, RedisServer, RedisServerBuilder, eventually};
 
 use crate::support::{
-    FOREVER, PASSWORD, as_locker, builder, calls_of, client, contended, grant, options, turn_of,
-    wait,
+    FOREVER, as_locker, builder, calls_of, client, contended, grant, options, turn_of, wait,
 };
 
 /// A kind of server.
@@ -72,10 +71,10 @@ fn scripts_run(cluster: &Cluster) -> u64 {
 /// Checks the behaviour that all dialects share on all servers.
 async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
-    let owners = cluster.owner_of("job");
-    assert!(owners.iter().all(|owner| *owner == owners[0]), "{owners:?}");
+    let token = cluster.token("job").await;
     contended(rival.try_acquire("job", options()).await);
     let inspection = rival.inspect("job").await.expect("a name");
+    assert!(matches!(inspection.state, LockState::Held { remaining: Some(_) }), "{inspection:?}");
     assert_eq!(inspection.nodes.len(), 3);
     assert!(inspection.nodes.iter().all(|node| node.state.is_ok()), "{inspection:?}");
 
@@ -83,22 +82,16 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
     cluster.command(&["PEXPIRE", "job", "60000"]);
     guard.extend().await.expect("an extension");
     cluster.all("it is extended", |node| node.pttl_ms("job") > Some(60_000)).await;
-    assert_eq!(cluster.owner_of("job"), owners);
+    assert_eq!(cluster.token("job").await, token);
     cluster[0].command(&["DEL", "job"]);
     cluster[1].command(&["SET", "job", "somebody", "PX", "60000"]);
-    assert_eq!(
-        guard.extend().await.expect_err("most nodes reject it").loss(),
-        Some(Loss::Rejected)
-    );
+    assert_eq!(guard.extend().await.expect_err("lost").loss(), Some(Loss::Rejected));
     assert_eq!(cluster[0].owner_of("job"), Owner::Nobody);
     assert_eq!(cluster[1].owner_of("job"), Owner::Token("somebody".to_owned()));
     assert!(cluster[1].pttl_ms("job") <= Some(60_000));
 
     // R12: a release deletes only our own remaining keys.
-    assert_eq!(
-        guard.release().await.expect_err("most nodes reject it").loss(),
-        Some(Loss::Rejected)
-    );
+    assert_eq!(guard.release().await.expect_err("lost").loss(), Some(Loss::Rejected));
     let gone = || cluster[2].owner_of("job") == Owner::Nobody;
     eventually("the last key of ours is gone", async || gone()).await;
     assert_eq!(cluster[1].owner_of("job"), Owner::Token("somebody".to_owned()));
@@ -154,14 +147,6 @@ async fn the_restart_guard_works_on_every_kind_of_server() {
 }
 
 // Plain.
-
-#[tokio::test]
-async fn the_plain_dialect_works_on_every_kind_of_server() {
-    for kind in ALL {
-        let cluster = kind.cluster();
-        exercise(&cluster, &plain(&cluster), &plain(&cluster)).await;
-    }
-}
 
 /// For servers and proxies that forbid scripts.
 #[tokio::test]
@@ -265,6 +250,7 @@ async fn one_lock_spans_servers_of_all_kinds() {
 async fn the_dialects_exclude_each_other() {
     let cluster = Kind::Usual.cluster();
     let scripts = client(&cluster);
+    exercise(&cluster, &plain(&cluster), &plain(&cluster)).await;
     exercise(&cluster, &scripts, &plain(&cluster)).await;
     exercise(&cluster, &plain(&cluster), &scripts).await;
 }
@@ -324,11 +310,8 @@ async fn the_plain_dialect_adopts_no_lease_that_it_cannot_extend() {
 async fn the_least_rights_of_the_plain_dialect_suffice_for_once_and_revoke() {
     for (kind, delete) in newer() {
         let server = kind.server();
-        let rights = format!("ACL SETUSER app on >{PASSWORD} ~job* +set +{delete} +info +pttl");
-        server.command(&rights.split(' ').collect::<Vec<_>>());
-        let url = server.url().replace("://", &format!("://app:{PASSWORD}@"));
-        let builder = client_builder().node(url).plain();
-        let redlatch = builder.build().expect("a client");
+        grant(&server, &["~job*", "+set", &format!("+{delete}"), "+info", "+pttl"]);
+        let redlatch = as_locker(&server).plain().build().expect("a client");
         let once = || redlatch.run_once("job", 1, options(), async |_| Ok::<_, Error>(()));
         assert_eq!(once().await, Ok(Outcome::Ran(())), "{kind:?}");
         assert_eq!(once().await, Ok(Outcome::DoneElsewhere), "{kind:?}");

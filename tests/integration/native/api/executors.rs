@@ -1,11 +1,12 @@
 //! The client works on any executor, and with many concurrent workers.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use redlatch::{Error, Guard, LeaseParts, LeaseView, Redlatch};
-use redlatch_tests::{Cluster, new_client};
+use redlatch_tests::new_client;
 
 use crate::support::{block_on, client, eager, new_runtime, options, start};
 
@@ -71,23 +72,19 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn sixty_four_workers_have_a_resource_each() {
     let (cluster, redlatch) = start(3);
-    let workers: Vec<_> = (0..64)
-        .map(|worker| {
-            let redlatch = redlatch.clone();
-            tokio::spawn(async move {
-                let resource = format!("job:{worker}");
-                for _ in 0..5 {
-                    // Nobody else wants it, so one attempt must do.
-                    let guard = redlatch.try_acquire(&resource, options()).await.expect("it");
-                    guard.extend().await.expect("an extension");
-                    guard.release().await.expect("a release");
-                }
-            })
+    let workers = (0..64).map(|worker| {
+        let redlatch = redlatch.clone();
+        tokio::spawn(async move {
+            let resource = format!("job:{worker}");
+            for _ in 0..5 {
+                // Nobody else wants it, so one attempt must do.
+                let guard = redlatch.try_acquire(&resource, options()).await.expect("it");
+                guard.extend().await.expect("an extension");
+                guard.release().await.expect("a release");
+            }
         })
-        .collect();
-    for worker in workers {
-        worker.await.expect("no panic");
-    }
+    });
+    try_join_all(workers).await.expect("no panic");
     redlatch.shutdown().await;
     for node in &cluster {
         let locks: Vec<String> = node.query(&["KEYS", "job:*"]);
@@ -99,32 +96,30 @@ async fn sixty_four_workers_have_a_resource_each() {
     }
 }
 
+/// R15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn eight_workers_on_one_resource_never_meet() {
-    let cluster = Cluster::start(3);
-    let inside = Arc::new(AtomicUsize::new(0));
-    let eager = eager();
+async fn eight_workers_on_one_resource_never_meet_and_their_fences_rise() {
+    let (cluster, shared) = start(3);
+    let (inside, fences) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     // Half of them share a client, the others have one each.
-    let shared = client(&cluster);
-    let workers: Vec<_> = (0..8)
-        .map(|worker| {
-            let redlatch = if worker < 4 { shared.clone() } else { client(&cluster) };
-            let (inside, eager) = (Arc::clone(&inside), eager.clone());
-            tokio::spawn(async move {
-                for _ in 0..10 {
-                    let guard = redlatch.acquire("job", &eager).await.expect("a turn");
-                    assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody is inside");
-                    tokio::task::yield_now().await;
-                    assert!(guard.is_valid());
-                    assert_eq!(inside.fetch_sub(1, Ordering::SeqCst), 1);
-                    guard.release().await.expect("a release");
-                }
-            })
+    let workers = (0..8).map(|worker| {
+        let redlatch = if worker < 4 { shared.clone() } else { client(&cluster) };
+        let (inside, fences) = (inside.clone(), fences.clone());
+        tokio::spawn(async move {
+            for _ in 0..25 {
+                let guard = redlatch.acquire("job", eager()).await.expect("a turn");
+                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody is inside");
+                fences.lock().expect("no panic").push(guard.fence().expect("a fence"));
+                tokio::task::yield_now().await;
+                assert!(guard.is_valid());
+                assert_eq!(inside.fetch_sub(1, Ordering::SeqCst), 1);
+                guard.release().await.expect("a release");
+            }
         })
-        .collect();
-    for worker in workers {
-        worker.await.expect("no panic");
-    }
+    });
+    try_join_all(workers).await.expect("no panic");
+    let fences = fences.lock().expect("no panic");
+    assert!(fences.len() == 200 && fences.is_sorted_by(|a, b| a < b), "{fences:?}");
 }
 
 #[test]
@@ -138,8 +133,7 @@ fn clients_and_guards_are_shared_between_threads() {
     assert_send_sync::<LeaseView>();
     assert_send_sync::<LeaseParts>();
     assert_send_sync::<Error>();
-    assert_send_sync::<redlatch::Error>();
-    assert_send_sync::<redlatch::Error>();
+
     let redlatch = new_client(["redis://nobody.invalid"]);
     assert_send(redlatch.acquire("job", options()));
     assert_send(redlatch.try_acquire("job", options()));

@@ -1,40 +1,11 @@
 //! Fencing tokens (R15).
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redlatch::{LockState, NodeState};
 use redlatch_tests::Cluster;
 
-use crate::support::{builder, client, contended, holder, invalid, options, start};
-
-/// How many grants a run has, and how many contenders share them.
-const GRANTS: usize = 200;
-const CONTENDERS: usize = 4;
-
-/// R15.
-#[tokio::test]
-async fn fences_rise_from_grant_to_grant_and_are_never_given_twice() {
-    let cluster = Cluster::start(3);
-    let fences = Arc::new(Mutex::new(Vec::new()));
-    let eager = options().retry_delay(Duration::from_millis(1), Duration::from_millis(10));
-    let contenders = (0..CONTENDERS).map(|_| {
-        let (redlatch, fences, eager) = (client(&cluster), Arc::clone(&fences), eager.clone());
-        tokio::spawn(async move {
-            for _ in 0..GRANTS / CONTENDERS {
-                let guard = redlatch.acquire("job", &eager).await.expect("a turn");
-                fences.lock().expect("no panic").push(guard.fence().expect("a fence"));
-                guard.release().await.expect("a release");
-            }
-        })
-    });
-    for contender in futures_util::future::join_all(contenders).await {
-        contender.expect("no panic");
-    }
-    let fences = fences.lock().expect("no panic");
-    assert_eq!(fences.len(), GRANTS);
-    assert!(fences.windows(2).all(|pair| pair[0] < pair[1]), "{fences:?}");
-}
+use crate::support::{builder, contended, holder, invalid, options, start};
 
 /// R15: a lease is granted only when a majority has registered its exact fence.
 #[tokio::test]

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use redlatch::{Error, LeaseParts, Loss, Redlatch};
+use redlatch::{LeaseParts, Loss, Redlatch};
 use redlatch_core::Token;
 use redlatch_tests::{Cluster, eventually, in_virtual_time};
 
-use crate::support::{FOREVER, client, contended, ends, hex, holder, options, start};
+use crate::support::{FOREVER, client, contended, ends, hex, holder, invalid, options, start};
 
 /// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {
@@ -99,7 +99,7 @@ fn an_adopted_lease_renews_itself_if_asked() {
 
 /// R11: somebody else may have held the lock since.
 #[tokio::test]
-async fn a_lease_that_has_ended_cannot_be_adopted() {
+async fn a_lease_that_has_ended_cannot_be_adopted_but_its_keys_are_released() {
     let (cluster, redlatch) = start(3);
     let parts = parts_of(&cluster, &redlatch, "job").await;
     let token = holder(&cluster, "job");
@@ -111,7 +111,9 @@ async fn a_lease_that_has_ended_cannot_be_adopted() {
         assert!(error.to_string().contains("lock job was lost"), "{error}");
     }
     assert_eq!(holder(&cluster, "job"), token, "a look changes nothing");
-    redlatch.release(&parts).await.expect("a release");
+    // R12.
+    assert_eq!(redlatch.release(&ended).await.unwrap_err().loss(), Some(Loss::Expired));
+    cluster.freed("job").await;
 }
 
 /// Even if the giver's wall clock is ahead, the taker gets at most one ttl.
@@ -140,17 +142,6 @@ async fn parts_are_released_without_adopting_them() {
     assert!(other.is_valid());
 }
 
-/// R12.
-#[tokio::test]
-async fn parts_of_a_lease_that_has_ended_are_released_as_well() {
-    let (cluster, redlatch) = start(3);
-    let parts = parts_of(&cluster, &redlatch, "job").await;
-    let ended = LeaseParts { valid_until: SystemTime::now(), ..parts };
-    let error = redlatch.release(&ended).await.expect_err("it has ended");
-    assert_eq!(error.loss(), Some(Loss::Expired));
-    cluster.freed("job").await;
-}
-
 #[tokio::test]
 async fn parts_that_no_lock_can_have_are_refused() {
     let (cluster, redlatch) = start(1);
@@ -160,10 +151,8 @@ async fn parts_that_no_lock_can_have_are_refused() {
         LeaseParts { resources: "".into(), ..parts.clone() },
         LeaseParts { resources: ["one", "two"].into(), ..parts.clone() },
     ] {
-        let error = redlatch.adopt(&wrong, &options()).expect_err("no lock");
-        assert!(matches!(error, Error::Invalid(_)), "{error:?}");
-        let error = redlatch.release(&wrong).await.expect_err("no lock");
-        assert!(matches!(error, Error::Invalid(_)), "{error:?}");
+        invalid(redlatch.adopt(&wrong, &options()));
+        invalid(redlatch.release(&wrong).await);
     }
     redlatch.release(&parts).await.expect("a release");
 }

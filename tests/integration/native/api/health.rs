@@ -341,29 +341,15 @@ fn a_clock_that_differs_by_more_than_the_allowance_for_drift_is_found() {
 #[tokio::test]
 async fn a_server_is_too_old_only_if_it_cannot_lock() {
     let cluster = safe_cluster(3);
-    fn old(name: &str, value: Value) -> Value {
-        let is_info = name == "INFO";
-        if is_info {
-            replaced(value, "redis_version:", "redis_version:6.0.16\r\nwas:")
-        } else {
-            value
-        }
+    fn claiming(version: &str, name: &str, value: Value) -> Value {
+        let claim = format!("redis_version:{version}\r\nwas:");
+        if name == "INFO" { replaced(value, "redis_version:", &claim) } else { value }
     }
-    fn new(name: &str, value: Value) -> Value {
-        let is_info = name == "INFO";
-        if is_info {
-            replaced(value, "redis_version:", "redis_version:10.1\r\nwas:")
-        } else {
-            value
-        }
-    }
+    let old = |name: &str, value| claiming("6.0.16", name, value);
+    let new = |name: &str, value| claiming("10.1", name, value);
     let redlatch = client_of(&cluster, &[old, new, undisguised]).await;
     assert_eq!(check(&redlatch).await.diagnostics, []);
-    for server in &cluster {
-        let mut connection = connect(server.url()).await.expect("a connection");
-        let forbid = ["SETUSER", "default", "-set"];
-        redis::cmd("ACL").arg(&forbid).exec_async(&mut connection).await.expect("a rule");
-    }
+    cluster.command(&["ACL", "SETUSER", "default", "-set"]);
     let mut report = check(&redlatch).await;
     report.diagnostics.retain(|it| matches!(it.problem, Problem::OldServer { .. }));
     let expected = Problem::OldServer { version: "6.0.16".to_owned() };

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use redlatch::{LockState, NodeState};
-use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
+use redlatch_tests::{PATIENCE, in_virtual_time};
 
-use crate::support::{FOREVER, builder, options, start};
+use crate::support::{FOREVER, options, start};
 
 #[tokio::test]
 async fn a_look_tells_a_free_lock_from_a_held_one() {
@@ -141,16 +141,4 @@ async fn a_lock_without_a_fence_can_be_looked_at_whatever_its_name() {
     let _guard = cluster.granted(redlatch.acquire("open}brace", unfenced)).await;
     let inspection = redlatch.inspect("open}brace").await.expect("a name that was locked");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
-}
-
-#[tokio::test]
-async fn the_plain_dialect_can_look_as_well() {
-    let cluster = Cluster::start(3);
-    let redlatch = builder(&cluster).plain().build().expect("a client");
-    let inspection = redlatch.inspect("job").await.expect("a name");
-    assert_eq!(inspection.state, LockState::Free);
-    let guard = redlatch.acquire("job", options()).await.expect("a free lock");
-    let inspection = redlatch.inspect("job").await.expect("a name");
-    assert!(matches!(inspection.state, LockState::Held { remaining: Some(_) }), "{inspection:?}");
-    drop(guard);
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use redlatch::{Error, LockState, Loss, Redlatch};
 use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
 
-use crate::support::{FOREVER, assert_granted, block_on, builder, contended, eager, options};
+use crate::support::{FOREVER, assert_granted, block_on, builder, eager, options};
 
 /// Creates a Redlatch client for each dialect.
 fn ours(cluster: &Cluster) -> [Redlatch; 2] {
@@ -165,32 +165,21 @@ impl Drop for Python {
 #[tokio::test]
 async fn a_lock_of_theirs_keeps_us_out_until_they_release_it() {
     let cluster = Cluster::start(3);
-    for redlatch in ours(&cluster) {
+    for (redlatch, has_scripts) in ours(&cluster).into_iter().zip([true, false]) {
         for mut peer in theirs(&cluster) {
             let resource = unique_resource("theirs");
             let lock = peer.lock(&resource).await;
-            contended(redlatch.try_acquire(&resource, options()).await);
+            let error = redlatch.try_acquire(&resource, options()).await.expect_err("theirs");
+            let Error::Contended { retry_after, .. } = error else { panic!("{error:?}") };
+            // R13: it comes from the ttl of the peer's key.
+            let is_known = retry_after.is_some_and(|it| it > Duration::ZERO && it <= FOREVER);
+            assert!(is_known || !has_scripts, "{retry_after:?}");
             let inspection = redlatch.inspect(&resource).await.expect("a name");
             assert!(matches!(inspection.state, LockState::Held { .. } | LockState::Undecided));
             assert!(cluster.holds(&resource, &lock.token()) >= 2, "it is still theirs");
             peer.unlock(&cluster, &lock).await;
             assert_granted(redlatch.try_acquire(&resource, options())).await;
         }
-    }
-}
-
-/// R13: `retry_after` comes from the ttl of the peer's key.
-#[tokio::test]
-async fn a_refusal_by_their_lock_tells_when_it_ends() {
-    let cluster = Cluster::start(3);
-    let [scripts, _] = ours(&cluster);
-    for mut peer in theirs(&cluster) {
-        let resource = unique_resource("theirs");
-        let lock = peer.lock(&resource).await;
-        let error = scripts.try_acquire(&resource, options()).await.expect_err("theirs");
-        let Error::Contended { retry_after: Some(after), .. } = error else { panic!("{error:?}") };
-        assert!(after > Duration::ZERO && after <= FOREVER, "{after:?}");
-        peer.unlock(&cluster, &lock).await;
     }
 }
 

@@ -110,29 +110,24 @@ async fn what_a_server_repeats_is_not_passed_on() {
     paper.assert_has_no_token();
 }
 
-/// Logs in with `login`, and checks that the error contains `expected` and no password.
-async fn assert_no_entry(login: &str, expected: &str) {
+#[tokio::test]
+async fn a_password_that_is_wrong_or_missing_is_named_as_such_and_not_shown() {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
-    let urls = cluster.iter().map(|node| format!("redis://{login}{}", node.addr()));
-    let redlatch = new_client(urls);
-    let error = no_quorum(redlatch.try_acquire("job", options()).await);
-    assert!(error.to_string().contains(expected), "{error}");
-    let mut paper = Paper::default();
-    paper.error(&error);
-    paper.debug(&redlatch);
-    paper.debug(&redlatch.inspect("job").await.expect("a name"));
-    paper.assert_hides(&[PASSWORD, WRONG]);
-}
-
-#[tokio::test]
-async fn a_password_that_is_wrong_is_named_as_such_and_not_shown() {
-    assert_no_entry(&format!(":{WRONG}@"), "WRONGPASS").await;
-    assert_no_entry(&format!("somebody:{WRONG}@"), "WRONGPASS").await;
-}
-
-#[tokio::test]
-async fn a_password_that_is_missing_is_named_as_such() {
-    assert_no_entry("", "uthentication required").await;
+    for (login, expected) in [
+        (format!(":{WRONG}@"), "WRONGPASS"),
+        (format!("somebody:{WRONG}@"), "WRONGPASS"),
+        (String::new(), "uthentication required"),
+    ] {
+        let urls = cluster.iter().map(|node| format!("redis://{login}{}", node.addr()));
+        let redlatch = new_client(urls);
+        let error = no_quorum(redlatch.try_acquire("job", options()).await);
+        assert!(error.to_string().contains(expected), "{error}");
+        let mut paper = Paper::default();
+        paper.error(&error);
+        paper.debug(&redlatch);
+        paper.debug(&redlatch.inspect("job").await.expect("a name"));
+        paper.assert_hides(&[PASSWORD, WRONG]);
+    }
 }
 
 /// The canary for `assert_has_no_token`.

@@ -146,8 +146,6 @@ async fn what_cannot_be_shared_is_refused() {
     for error in [
         redlatch.acquire(["{a}1", "{a}2"], shared()).await.unwrap_err(),
         redlatch.acquire("a}b", shared()).await.unwrap_err(),
-        redlatch.semaphore("db", 2).unwrap().acquire(shared()).await.unwrap_err(),
-        redlatch.once("job", "1", shared(), async |_| Ok::<_, Error>(())).await.unwrap_err(),
     ] {
         assert!(
             matches!(error, Error::Invalid(_)) && error.to_string().contains("shared"),

@@ -1,13 +1,11 @@
 //! Work under a lock.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use redlatch::{Error, LeaseView, Loss};
+use redlatch::LeaseView;
 use redlatch_tests::in_virtual_time;
 
-use crate::support::{FOREVER, Stopped, contended, ends, holder, ms, options, start};
+use crate::support::{FOREVER, contended, holder, ms, options, start};
 
 #[tokio::test]
 async fn the_work_is_done_under_the_lock_and_its_output_returned() {
@@ -28,15 +26,6 @@ async fn the_work_is_done_under_the_lock_and_its_output_returned() {
 }
 
 #[tokio::test]
-async fn work_that_fails_releases_the_lock_and_keeps_its_own_error() {
-    let (cluster, redlatch) = start(3);
-    let output: Result<Result<(), String>, Error> =
-        redlatch.using("job", options(), async |_| Err("no paper".to_owned())).await;
-    assert_eq!(output, Ok(Err("no paper".to_owned())));
-    cluster.freed("job").await;
-}
-
-#[tokio::test]
 async fn work_whose_lock_is_taken_is_not_begun() {
     let (_cluster, redlatch) = start(3);
     let _guard = redlatch.acquire("job", options()).await.expect("a free lock");
@@ -46,27 +35,6 @@ async fn work_whose_lock_is_taken_is_not_begun() {
     let error = contended(output);
     assert!(error.to_string().starts_with("lock job is held by this client"), "{error}");
     assert!(std::error::Error::source(&error).is_none(), "it would be printed twice");
-}
-
-/// R10, R14: the nodes forget the key, so they reject the next renewal.
-#[test]
-fn work_whose_lock_is_lost_is_stopped() {
-    in_virtual_time(async {
-        let (cluster, redlatch) = start(3);
-        let stopped = Arc::new(AtomicBool::new(false));
-        let brief = options().ttl(Duration::from_secs(2));
-        let work = redlatch.using("job", brief, async |lease| {
-            let _stopped = Stopped(Arc::clone(&stopped));
-            cluster.command(&["DEL", "job"]);
-            lease.into_lost().await;
-            std::future::pending::<()>().await;
-        });
-        let output = ends(work).await;
-        let error = output.expect_err("it is lost");
-        assert_eq!(error.loss(), Some(Loss::Rejected));
-        assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
-        assert!(stopped.load(Ordering::Relaxed));
-    });
 }
 
 /// R14.

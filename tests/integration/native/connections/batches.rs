@@ -10,7 +10,9 @@ use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
 use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
 use tokio::runtime::Handle;
 
-use crate::support::{FOREVER, endless, ends, is_run, load_scripts, ready, runs, take};
+use crate::support::{
+    FOREVER, endless, ends, is_run, load_scripts, ready, runs, server_with_scripts, take,
+};
 
 const LOCKS: usize = 200;
 
@@ -64,8 +66,7 @@ fn scripts_run(server: &RedisServer) -> usize {
 #[tokio::test]
 async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
     for builder in [client_builder(), client_builder().restart_guard(FOREVER)] {
-        let server = RedisServer::start();
-        load_scripts(&server);
+        let server = server_with_scripts();
         let redlatch = client(builder, server.url()).await;
         redlatch.declare_fresh().await;
         until_batches(&redlatch, &server).await;
@@ -83,8 +84,7 @@ async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
 
 #[tokio::test]
 async fn an_unusual_key_does_not_fail_its_neighbours() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     take(&server, "job:10");
     server.command(&["HSET", "job:11", "a", "b"]);
     server.command(&["SET", "redlatch:fence:{job:12}", "no number"]);
@@ -98,8 +98,7 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
 
 #[tokio::test]
 async fn a_batch_rejects_taken_locks_without_a_second_round_trip() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let redlatch = batching_client(client_builder(), &server).await;
     let _held = acquire_all(&redlatch).await;
     server.command(&["CONFIG", "RESETSTAT"]);
@@ -111,8 +110,7 @@ async fn a_batch_rejects_taken_locks_without_a_second_round_trip() {
 
 #[tokio::test]
 async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let redlatch = client(client_builder().restart_guard(FOREVER), server.url()).await;
     redlatch.declare_fresh().await;
     until_batches(&redlatch, &server).await;
@@ -122,8 +120,7 @@ async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
 
 #[tokio::test]
 async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let redlatch = batching_client(client_builder(), &server).await;
     let guards = acquire_all(&redlatch).await;
     let release = async {
@@ -139,20 +136,9 @@ async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
 
 #[tokio::test]
 async fn a_batch_with_one_forbidden_key_is_sent_again_lock_by_lock() {
-    let server = RedisServer::start();
-    load_scripts(&server);
-    server.command(&[
-        "ACL",
-        "SETUSER",
-        "default",
-        "resetkeys",
-        "~redlatch:*",
-        "~nobody*",
-        "~job:?",
-        "~job:[^1]?",
-        "~job:???*",
-        "~job:1[^5]",
-    ]);
+    let server = server_with_scripts();
+    let keys = ["~redlatch:*", "~nobody*", "~job:?", "~job:[^1]?", "~job:???*", "~job:1[^5]"];
+    server.command(&[&["ACL", "SETUSER", "default", "resetkeys"], &keys[..]].concat());
     let results = acquire_all(&batching_client(client_builder(), &server).await).await;
     assert_eq!((0..LOCKS).filter(|number| results[*number].is_err()).collect::<Vec<_>>(), [15]);
 }
@@ -178,8 +164,7 @@ async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_work
 
 #[tokio::test]
 async fn a_user_who_may_not_send_scripts_gets_batches_whenever_the_script_is_loaded_again() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     server.command(&["ACL", "SETUSER", "default", "-eval"]);
     let redlatch = client(client_builder(), server.url()).await;
     for _ in 0..2 {
@@ -195,8 +180,7 @@ async fn a_user_who_may_not_send_scripts_gets_batches_whenever_the_script_is_loa
 
 #[tokio::test]
 async fn a_batch_whose_answer_is_lost_is_repeated() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let proxy = FaultProxy::start(&server);
     let redlatch = client(client_builder(), proxy.url()).await;
     until_batches(&redlatch, &server).await;
@@ -207,8 +191,7 @@ async fn a_batch_whose_answer_is_lost_is_repeated() {
 
 #[tokio::test]
 async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let proxy = FaultProxy::start(&server);
     let rule = proxy.inject(Match::any().when(|it| is_run(it, BATCH)), Fault::Duplicate);
     let redlatch = client(client_builder(), proxy.url()).await;
@@ -280,8 +263,7 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
 
 #[tokio::test]
 async fn a_waiter_that_gives_up_before_its_place_is_confirmed_leaves_the_queue() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     take(&server, "job");
     let proxy = FaultProxy::start(&server);
     let redlatch = client(client_builder(), proxy.url()).await;

@@ -293,26 +293,33 @@ async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     assert!(!error.to_string().contains(PASSWORD), "{error}");
 }
 
+fn id(server: &RedisServer) -> String {
+    server.query(&["CLUSTER", "MYID"])
+}
+
+/// Begins to move the slot of `job`. Returns the old server, the new one, and the slot.
+fn begin_to_move(servers: &Cluster) -> (&RedisServer, &RedisServer, String) {
+    let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
+    let home = usize::from(slot / 5461).min(2);
+    let (from, to, slot) = (&servers[home], &servers[(home + 1) % 3], slot.to_string());
+    to.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)]);
+    from.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)]);
+    (from, to, slot)
+}
+
 /// The old server answers `ASK` while the slot moves, and `MOVED` afterwards.
 #[tokio::test]
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
     let redlatch = new_client([cluster_url(&servers)]);
     let guard = acquire_and_check(&redlatch, "job").await;
-    let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
-    let home = usize::from(slot / 5461).min(2);
-    let (from, to) = (&servers[home], &servers[(home + 1) % 3]);
-    let slot = slot.to_string();
-    let id = |server: &RedisServer| server.query::<String>(&["CLUSTER", "MYID"]);
-    let (from_id, to_id) = (id(from), id(to));
-    to.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id]);
-    from.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id]);
+    let (from, to, slot) = begin_to_move(&servers);
     for key in from.query::<Vec<String>>(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]) {
         from.command(&["MIGRATE", "127.0.0.1", &to.port().to_string(), &key, "0", "5000"]);
     }
     guard.extend().await.expect("an extension on the way");
     for server in [to, from] {
-        server.command(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);
+        server.command(&["CLUSTER", "SETSLOT", &slot, "NODE", &id(to)]);
     }
     contended(redlatch.try_acquire("job", options()).await);
     let first = guard.fence();
@@ -328,12 +335,7 @@ async fn a_lock_is_released_while_its_slot_is_being_moved() {
     let servers = three_masters().await;
     let redlatch = new_client([cluster_url(&servers)]);
     let guard = acquire_and_check(&redlatch, "job").await;
-    let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
-    let home = usize::from(slot / 5461).min(2);
-    let (from, to, slot) = (&servers[home], &servers[(home + 1) % 3], slot.to_string());
-    let id = |server: &RedisServer| server.query::<String>(&["CLUSTER", "MYID"]);
-    to.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)]);
-    from.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)]);
+    let (from, _, slot) = begin_to_move(&servers);
     guard.release().await.expect("a release");
     let keys = from.query::<Vec<String>>(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]);
     assert_eq!(keys, ["redlatch:fence:{job}"]);

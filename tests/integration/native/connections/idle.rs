@@ -25,20 +25,14 @@ async fn forgotten(cluster: &Cluster) -> (Redlatch, Vec<FaultProxy>) {
 }
 
 #[test]
-fn a_nightly_job_runs() {
+fn a_nightly_job_runs_and_a_lock_is_inspected() {
     in_virtual_time(async {
         let cluster = Cluster::start(3);
         let (redlatch, _proxies) = forgotten(&cluster).await;
         let ran =
             redlatch.once("report", 1, two_second_timeout(), async |_| Ok::<_, Error>(7)).await;
         assert_eq!(ran.expect("healthy nodes"), Some(7));
-    });
-}
 
-#[test]
-fn a_lock_is_inspected() {
-    in_virtual_time(async {
-        let cluster = Cluster::start(3);
         let (redlatch, _proxies) = forgotten(&cluster).await;
         let inspection = redlatch.inspect("report").await.expect("a name");
         assert!(matches!(inspection.state, LockState::Free), "{inspection:?}");

@@ -289,24 +289,17 @@ fn assert_no_quorum(error: &Error, cluster: &Cluster) {
     assert!(!text.contains(PASSWORD), "{text}");
 }
 
-#[tokio::test]
-async fn a_certificate_of_somebody_elses_authority_is_not_trusted() {
-    let cluster = tls_cluster(ClientAuth::Optional);
-    let other = RedisServer::builder().tls(ClientAuth::Optional).start();
-    let redlatch = tls_client(&cluster, |_| tls(other.certificates(), None));
-    let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
-    assert_no_quorum(&error, &cluster);
-    assert!(error.to_string().contains("certificate"), "{error}");
-}
-
 /// Redlatch chooses the crypto provider, so rustls does not panic if other crates enable several.
 #[tokio::test]
-async fn a_url_with_tls_does_not_trust_just_anybody() {
+async fn a_certificate_of_another_authority_is_trusted_by_neither_a_client_nor_a_url() {
     let cluster = tls_cluster(ClientAuth::Optional);
-    let redlatch = new_client(cluster.iter().map(RedisServer::tls_url));
-    let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
-    assert_no_quorum(&error, &cluster);
-    assert!(error.to_string().contains("certificate"), "{error}");
+    let other = RedisServer::builder().tls(ClientAuth::Optional).start();
+    let of_urls = new_client(cluster.iter().map(RedisServer::tls_url));
+    for redlatch in [of_urls, tls_client(&cluster, |_| tls(other.certificates(), None))] {
+        let error = redlatch.try_acquire("job", options()).await.expect_err("an unknown issuer");
+        assert_no_quorum(&error, &cluster);
+        assert!(error.to_string().contains("certificate"), "{error}");
+    }
 }
 
 /// An environment variable selects the system's certificates, so the test needs a child process.

@@ -797,29 +797,25 @@ async fn no_connection_outlives_its_client() {
 async fn two_thousand_locks_use_one_connection_per_node() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
     let resource = unique_resource("cycle");
-    let workers: Vec<_> = (0..20)
-        .map(|worker| {
-            let (redlatch, resource) = (redlatch.clone(), resource.clone());
-            tokio::spawn(async move {
-                for cycle in 0..100 {
-                    let resource = format!("{resource}:{worker}:{cycle}");
-                    let mut acquire = Box::pin(redlatch.try_acquire(&resource, endless()));
-                    if cycle % 2 == 1 {
-                        // The client's thread may have got the lock within this one poll.
-                        drop(begin(acquire.as_mut()).await);
-                        continue;
-                    }
-                    let guard = acquire.await.expect("a free lock");
-                    if cycle % 4 == 0 {
-                        guard.release().await.expect("a majority");
-                    }
+    let workers = (0..20).map(|worker| {
+        let (redlatch, resource) = (redlatch.clone(), resource.clone());
+        tokio::spawn(async move {
+            for cycle in 0..100 {
+                let resource = format!("{resource}:{worker}:{cycle}");
+                let mut acquire = Box::pin(redlatch.try_acquire(&resource, endless()));
+                if cycle % 2 == 1 {
+                    // The client's thread may have got the lock within this one poll.
+                    drop(begin(acquire.as_mut()).await);
+                    continue;
                 }
-            })
+                let guard = acquire.await.expect("a free lock");
+                if cycle % 4 == 0 {
+                    guard.release().await.expect("a majority");
+                }
+            }
         })
-        .collect();
-    for worker in workers {
-        ends(worker).await.expect("no panic");
-    }
+    });
+    ends(futures_util::future::try_join_all(workers)).await.expect("no panic");
     settled(&redlatch).await;
     for (server, proxy) in nodes.servers.iter().zip(&nodes.proxies) {
         assert_eq!(keys(server, &resource), Vec::<String>::new());

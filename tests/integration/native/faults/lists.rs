@@ -36,6 +36,12 @@ async fn registered(cluster: &Cluster, nodes: &[usize]) {
     eventually("the list is registered", async || nodes.iter().all(has_it)).await;
 }
 
+/// Whether a health check of a client of these nodes reports another list.
+async fn sees_other_nodes(cluster: &Cluster, nodes: &[usize]) -> bool {
+    let report = ready(builder_of(cluster, nodes)).await.check_health(endless()).await;
+    report.expect("a report").diagnostics.iter().any(|it| it.problem.kind() == "other_nodes")
+}
+
 #[tokio::test]
 async fn a_holder_on_one_common_node_keeps_a_client_with_other_nodes_out() {
     let cluster = Cluster::start(5);
@@ -171,14 +177,7 @@ fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
             _ = standby.acquire("role", endless().wait(6 * PATIENCE)) => panic!("two leaders"),
             () = registered(&cluster, &[0, 1, 2]) => {}
         }
-        let report = ready(builder_of(&cluster, &[1, 2, 3])).await.check_health(endless()).await;
-        assert!(
-            report
-                .expect("a report")
-                .diagnostics
-                .iter()
-                .any(|it| it.problem.kind() == "other_nodes")
-        );
+        assert!(sees_other_nodes(&cluster, &[1, 2, 3]).await);
     });
 }
 
@@ -186,15 +185,10 @@ fn the_doctor_sees_a_standby_that_has_never_had_the_lock() {
 async fn settings_of_the_first_release_count_for_an_hour() {
     const MONTH: u64 = 30 * 24 * 3_600;
     let cluster = Cluster::start(3);
-    let redlatch = ready(builder_of(&cluster, &[0, 1, 2])).await;
     for (age, is_reported) in [(600, true), (7_200, false)] {
         let old = "id=abc nodes=1 ids=abc restart_guard_ms=0";
         cluster[0].command(&["SET", KEY, old, "EX", &(MONTH - age).to_string()]);
-        let report = redlatch.check_health(endless()).await.expect("a report");
-        assert_eq!(
-            report.diagnostics.iter().any(|it| it.problem.kind() == "other_nodes"),
-            is_reported
-        );
+        assert_eq!(sees_other_nodes(&cluster, &[0, 1, 2]).await, is_reported);
     }
 }
 
@@ -204,14 +198,7 @@ fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
         let cluster = Cluster::start(5);
         let steps: [&[usize]; 5] =
             [&[0, 1, 2], &[0, 1, 2, 3], &[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]];
-        let is_safe = async |nodes| {
-            let report = ready(builder_of(&cluster, nodes)).await.check_health(endless()).await;
-            report
-                .expect("a report")
-                .diagnostics
-                .iter()
-                .all(|it| it.problem.kind() != "other_nodes")
-        };
+        let is_safe = async |nodes| !sees_other_nodes(&cluster, nodes).await;
         let holders = AtomicUsize::new(0);
         let work = async |nodes| {
             let redlatch = ready(builder_of(&cluster, nodes)).await;

@@ -392,7 +392,9 @@ fn work_is_stopped_when_a_majority_is_lost() {
                     Loss::Expired
                 }
             };
-            assert_eq!(result.await.unwrap_err().loss(), Some(loss), "{trouble:?}");
+            let error = result.await.unwrap_err();
+            assert_eq!(error.loss(), Some(loss), "{trouble:?}");
+            assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
             assert!(stopped.load(Ordering::SeqCst), "{trouble:?}");
             let lease = seen.into_inner().expect("no panic").expect("the work began");
             assert!(!lease.is_valid(), "{trouble:?}");

@@ -6,9 +6,9 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch::{Drift, Error, InvalidInput, Loss, Options, Redlatch, Vote};
-use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, SCRIPTS, Script};
-use redlatch_core::{ConfigError, Ttl};
+use redlatch::{Drift, Error, Loss, Options, Redlatch, Vote};
+use redlatch_core::Ttl;
+use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, SCRIPTS};
 use redlatch_tests::{
     Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
     client_builder, eventually, in_virtual_time, new_client, unique_resource,
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::support::{
     FOREVER, Nodes, STRANGER, answered, builder, connected, contended, count, endless, ends,
-    impatient, is_run, load_scripts, ms, no_quorum, runs, settled, start, struck, take, turn_of,
-    wait,
+    impatient, is_run, ms, no_quorum, runs, server_with_scripts, settled, start, struck, take,
+    turn_of, wait,
 };
 
 /// Acquires, extends and releases a lock. Each step must succeed.
@@ -540,37 +540,6 @@ fn validity_counts_from_before_the_first_byte() {
     });
 }
 
-/// R2: no arithmetic wraps around, and no node is asked in vain.
-#[tokio::test]
-async fn a_ttl_that_leaves_nothing_is_refused() {
-    let (nodes, redlatch) = Nodes::with_client(3).await;
-    nodes.proxies.iter().for_each(FaultProxy::clear_log);
-    let acquire = async |options: Options| match ends(redlatch.acquire("too-short", options)).await
-    {
-        Err(Error::Invalid(reason)) => reason,
-        other => panic!("{other:?}"),
-    };
-    for millis in [1, 2] {
-        let reason = acquire(Options::new(ms(millis))).await;
-        let is_too_short = matches!(reason, InvalidInput::Config(ConfigError::TtlTooShort { .. }));
-        assert!(is_too_short, "{reason}");
-    }
-    let reason = acquire(Options::new(ms(100)).min_validity(ms(97))).await;
-    assert!(matches!(reason, InvalidInput::Config(_)), "{reason}");
-    for ttl in [Duration::ZERO, Duration::from_micros(1_500), Duration::MAX] {
-        let reason = acquire(Options::new(ttl)).await;
-        assert!(matches!(reason, InvalidInput::Ttl(_)), "{reason}");
-    }
-    let reason = acquire(endless().node_timeout(Duration::ZERO)).await;
-    assert!(matches!(reason, InvalidInput::Config(ConfigError::NodeTimeoutZero)), "{reason}");
-    assert!(nodes.proxies.iter().all(|proxy| proxy.log().is_empty()));
-
-    // A very short ttl leaves almost no validity.
-    if let Ok(guard) = ends(redlatch.acquire("job", ms(4))).await {
-        assert!(guard.remaining() < ms(2));
-    }
-}
-
 // Connections that break.
 
 /// R7: the client repeats a command that may have run, and a node accepts the token that it already
@@ -684,38 +653,28 @@ struct Ailing {
     url: String,
     /// A text that its error must contain.
     says: &'static str,
-    secrets: Vec<&'static str>,
 }
 
 impl Ailing {
-    fn new(server: RedisServer, says: &'static str) -> Self {
-        let url = server.url();
-        Self { server: Arc::new(server), url, says, secrets: Vec::new() }
-    }
-
     fn start(
         says: &'static str,
         build: impl FnOnce(RedisServerBuilder) -> RedisServerBuilder,
     ) -> Self {
-        Self::new(build(RedisServer::builder()).start(), says)
+        let server = Arc::new(build(RedisServer::builder()).start());
+        Self { url: server.url(), server, says }
+    }
+
+    /// Like `assert_unknown`, and then checks that the node votes again after the command `cure`.
+    async fn assert_unknown_until(&self, cure: &[&str]) {
+        let (redlatch, _proxy, _well) = self.assert_unknown().await;
+        self.server.command(cure);
+        recovers(&redlatch, endless()).await;
     }
 
     /// R4, R5: checks that this node and a healthy one form no quorum. The error must name this
     /// node and quote its answer without token or password, and the healthy node must keep no key.
-    async fn assert_unknown(&self) {
-        self.beside_a_well_one().await;
-    }
-
-    /// Like `assert_unknown`, and then checks that the node votes again after `cure`.
-    async fn assert_unknown_until(&self, cure: impl FnOnce(&RedisServer)) {
-        let (redlatch, _proxy, _well) = self.beside_a_well_one().await;
-        cure(&self.server);
-        recovers(&redlatch, endless()).await;
-    }
-
-    async fn beside_a_well_one(&self) -> (Redlatch, FaultProxy, RedisServer) {
-        let well = RedisServer::start();
-        load_scripts(&well);
+    async fn assert_unknown(&self) -> (Redlatch, FaultProxy, RedisServer) {
+        let well = server_with_scripts();
         let proxy = FaultProxy::start(&well);
         // A server may reject the name of the client with another error.
         let builder = client_builder().anonymous().node(proxy.url()).node(&self.url);
@@ -746,9 +705,7 @@ impl Ailing {
             let nonce = &token[..32];
             assert!(!text.contains(nonce), "{}: the token is in {text}", self.says);
         }
-        for secret in &self.secrets {
-            assert!(!text.contains(secret), "{}: a secret is in {text}", self.says);
-        }
+        assert!(!text.contains("s3cret"), "{}: a password is in {text}", self.says);
         // An inspection still succeeds. redlock-rb raises such errors instead.
         let inspection = ends(redlatch.inspect(&resource)).await.expect("a good name");
         assert_eq!(inspection.nodes.len(), 2);
@@ -773,29 +730,18 @@ fn tokens(proxy: &FaultProxy) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_told_and_not_shown() {
-    let says = "WRONGPASS";
-    let mut ailing = Ailing::start(says, |builder| builder.password("right-s3cret"));
-    ailing.url = format!("redis://:wrong-s3cret@{}", ailing.server.addr());
-    ailing.secrets = vec!["right-s3cret", "wrong-s3cret"];
-    ailing.assert_unknown().await;
-}
-
-#[tokio::test]
-async fn a_missing_password_is_told() {
-    let mut ailing = Ailing::start("NOAUTH", |builder| builder.password("right-s3cret"));
-    ailing.url = format!("redis://{}", ailing.server.addr());
-    ailing.secrets = vec!["right-s3cret"];
-    ailing.assert_unknown().await;
-}
-
-#[tokio::test]
-async fn who_may_not_run_scripts_or_use_the_keys_is_told_so() {
-    for rules in [&["+ping", "+info", "~*"][..], &["+@all", "~other:*"][..]] {
-        let mut ailing =
-            Ailing::start("NOPERM", |builder| builder.user("locker", "locker-s3cret", rules));
-        ailing.url = ailing.server.url_as("locker");
-        ailing.secrets = vec!["locker-s3cret"];
+async fn a_wrong_or_missing_password_or_right_is_named_and_no_password_is_shown() {
+    for (login, says) in [
+        (":wrong-s3cret@", "WRONGPASS"),
+        ("", "NOAUTH"),
+        ("no-scripts:s3cret@", "NOPERM"),
+        ("no-keys:s3cret@", "NOPERM"),
+    ] {
+        let mut ailing = Ailing::start(says, |builder| {
+            let builder = builder.user("no-scripts", "s3cret", &["+ping", "+info", "~*"]);
+            builder.user("no-keys", "s3cret", &["+@all", "~other:*"]).password("right-s3cret")
+        });
+        ailing.url = format!("redis://{login}{}", ailing.server.addr());
         ailing.assert_unknown().await;
     }
 }
@@ -813,20 +759,16 @@ async fn a_server_without_scripts_does_not_make_the_error_show_the_token() {
 async fn a_server_that_may_not_write_is_unknown() {
     let ailing = Ailing::start("READONLY", |builder| builder);
     ailing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
-    let cure = |server: &RedisServer| drop(server.command(&["REPLICAOF", "NO", "ONE"]));
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
 
     let stale = ["--replica-serve-stale-data", "no"];
     let ailing = Ailing::start("MASTERDOWN", |builder| builder.args(&stale));
     ailing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
 
     let ailing = Ailing::start("NOREPLICAS", |builder| builder);
     ailing.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
-    let cure = |server: &RedisServer| {
-        server.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
-    };
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
 
     // A directory in the place of the dump makes every save fail, and then every write.
     let ailing = Ailing::start("MISCONF", |builder| builder);
@@ -839,10 +781,7 @@ async fn a_server_that_may_not_write_is_unknown() {
         info.contains("rdb_last_bgsave_status:err")
     })
     .await;
-    let cure = |server: &RedisServer| {
-        server.command(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]);
-    };
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]).await;
 }
 
 #[tokio::test]
@@ -854,8 +793,7 @@ async fn a_server_without_memory_is_unknown_and_can_still_release() {
     ailing.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     ends(guard.release()).await.expect("nothing is written for it");
     assert_eq!(ailing.server.owner_of(&resource), Owner::Nobody);
-    let cure = |server: &RedisServer| drop(server.command(&["CONFIG", "SET", "maxmemory", "0"]));
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["CONFIG", "SET", "maxmemory", "0"]).await;
 }
 
 #[tokio::test]
@@ -866,8 +804,7 @@ async fn a_server_that_is_busy_with_a_script_is_unknown() {
         move || server.try_query::<()>(&["EVAL", "while true do end", "0"])
     });
     eventually("it is busy", async || ailing.server.try_query::<()>(&["PING"]).is_err()).await;
-    let cure = |server: &RedisServer| drop(server.command(&["SCRIPT", "KILL"]));
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["SCRIPT", "KILL"]).await;
     ends(busy).await.expect("no panic").expect_err("it was killed");
 }
 
@@ -889,26 +826,8 @@ async fn a_server_that_is_loading_is_unknown() {
         ping.is_err_and(|error| error.code() == Some("LOADING"))
     })
     .await;
-    let cure = |server: &RedisServer| {
-        server.command(&["CONFIG", "SET", "key-load-delay", "0"]);
-    };
-    ailing.assert_unknown_until(cure).await;
+    ailing.assert_unknown_until(&["CONFIG", "SET", "key-load-delay", "0"]).await;
     ends(reload).await.expect("no panic");
-}
-
-#[tokio::test]
-async fn a_key_of_another_type_is_unknown() {
-    let (servers, redlatch) = start(3);
-    for server in servers.iter().take(2) {
-        server.command(&["LPUSH", "job", "data"]);
-    }
-    let error = no_quorum(ends(redlatch.try_acquire("job", endless())).await);
-    assert!(error.to_string().contains("WRONGTYPE"), "{error}");
-    settled(&redlatch).await;
-    for server in servers.iter().take(2) {
-        assert_eq!(server.query::<usize>(&["LLEN", "job"]), 1, "the data is untouched");
-    }
-    assert_eq!(servers[2].owner_of("job"), Owner::Nobody);
 }
 
 /// A server at its limit of connections answers an error and closes.
@@ -924,9 +843,5 @@ async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     nodes.proxies[0].connections(Connections::Pass);
     live(&redlatch, "job", endless()).await;
     settled(&redlatch).await;
-    assert!(count_scripts(&nodes.proxies[0], &SCRIPTS) == 0);
-}
-
-fn count_scripts(proxy: &FaultProxy, scripts: &[Script]) -> usize {
-    scripts.iter().map(|&script| count(proxy, script)).sum()
+    assert!(SCRIPTS.iter().all(|&script| count(&nodes.proxies[0], script) == 0));
 }

@@ -9,7 +9,7 @@ use redlatch_core::wire::{RELEASE, Script, VERSIONS, all_scripts};
 use redlatch_tests::{Cluster, RedisServer, client_builder, connect, eventually, in_virtual_time};
 use tokio::task::JoinHandle;
 
-use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready};
+use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready, server_with_scripts};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
@@ -236,8 +236,7 @@ async fn a_release_succeeds_with_the_least_rights_whoever_waits() {
 
 #[test]
 fn a_hand_over_runs_as_many_commands_with_a_thousand_waiters_as_with_a_hundred() {
-    let server = RedisServer::start();
-    load_scripts(&server);
+    let server = server_with_scripts();
     let release = |token: &str, wait: &str| {
         server.command(&["EVALSHA", RELEASE.sha1, "2", "db", QUEUE, token, wait]);
     };
