@@ -1,18 +1,9 @@
 //! `run` when its lock is lost, and when redlatch itself is killed.
 
-use redlatch_tests::{Cluster, unique_resource};
+use redlatch_tests::Cluster;
 use rustix::process::Signal;
 
-use crate::support::{Running, SHORT_TTL, is_free, redlatch, start};
-
-/// Starts a script under a short lock, and waits until it says that it runs.
-fn start_script(cluster: &Cluster, resource: &str, flags: &[&str], script: &str) -> Running {
-    let args = ["run", "--ttl", SHORT_TTL].iter().chain(flags).copied();
-    let args = args.chain([resource, "--", "sh", "-c", script]);
-    let mut running = start(redlatch(&cluster.urls(), args));
-    running.wait_for("started");
-    running
-}
+use crate::support::{SHORT_TTL, is_free, started};
 
 /// Ends when it is told to, after some cleaning up.
 const OBEDIENT: &str = "trap 'echo TERM; exit 0' TERM; echo started; while :; do sleep 0.01; done";
@@ -27,8 +18,7 @@ fn break_majority(cluster: &Cluster, how: impl Fn(&redlatch_tests::RedisServer))
 #[test]
 fn a_command_whose_lock_is_lost_is_told_to_end() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("told");
-    let running = start_script(&cluster, &resource, &["--grace", "9s"], OBEDIENT);
+    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], OBEDIENT);
     break_majority(&cluster, |node| node.kill());
     // Whatever its own code is.
     let ended = running.end().with_code(76);
@@ -40,8 +30,7 @@ fn a_command_whose_lock_is_lost_is_told_to_end() {
 #[test]
 fn a_command_that_does_not_end_is_killed() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("killed");
-    let running = start_script(&cluster, &resource, &["--grace", "5s"], DEAF);
+    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "5s", "job"], DEAF);
     break_majority(&cluster, |node| node.pause());
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
@@ -51,43 +40,43 @@ fn a_command_that_does_not_end_is_killed() {
 #[test]
 fn a_lock_whose_keys_are_somebody_elses_is_lost_and_left_to_them() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("stolen");
-    let running = start_script(&cluster, &resource, &["--grace", "9s"], OBEDIENT);
-    break_majority(&cluster, |node| drop(node.command(&["SET", &resource, "other"])));
+    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], OBEDIENT);
+    break_majority(&cluster, |node| drop(node.command(&["SET", "job", "other"])));
     assert_eq!(running.end().with_code(76).stdout, "TERM\n");
-    assert_eq!(cluster.holds(&resource, "other"), 3);
+    assert_eq!(cluster.holds("job", "other"), 3);
 }
 
 #[test]
 fn a_command_is_ended_when_the_lock_was_held_for_as_long_as_is_allowed() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("hold");
-    let running =
-        start_script(&cluster, &resource, &["--max-hold", "12s", "--grace", "9s"], OBEDIENT);
+    let running = started(
+        &cluster,
+        &["run", "--ttl", SHORT_TTL, "--max-hold", "12s", "--grace", "9s", "job"],
+        OBEDIENT,
+    );
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
     assert!(ended.stderr.contains("it reached the limit of 12s (--max-hold)"), "{ended:?}");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn a_lock_is_renewed_for_as_long_as_the_command_runs() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("renewed");
     // Longer than the ttl.
     let script = "echo started; sleep 16; echo done";
-    let running = start_script(&cluster, &resource, &["--grace", "1ms"], script);
+    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "1ms", "job"], script);
     assert_eq!(running.end().with_code(0).stdout, "done\n");
 }
 
 #[test]
 fn what_the_command_has_started_is_ended_with_it() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("group");
     // The shell ends at once; what it has started is deaf, and has the pipe that `end` waits for.
     let inner = "trap '' TERM; echo started; while :; do sleep 0.01; done";
     let script = format!("sh -c \"{inner}\" & wait");
-    let running = start_script(&cluster, &resource, &["--grace", "200ms"], &script);
+    let running =
+        started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "200ms", "job"], &script);
     break_majority(&cluster, |node| node.pause());
     running.end().with_code(76);
 }
@@ -96,8 +85,8 @@ fn what_the_command_has_started_is_ended_with_it() {
 #[test]
 fn the_command_does_not_outlive_redlatch() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("orphan");
-    let mut running = start_script(&cluster, &resource, &[], "echo started; exec sleep 600");
+    let mut running =
+        started(&cluster, &["run", "--ttl", SHORT_TTL, "job"], "echo started; exec sleep 600");
     running.signal(Signal::KILL);
     assert_eq!(running.ended_by(), Some(Signal::KILL.as_raw()));
     // Its standard output, which the command has as well, is at its end.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use redlatch_tests::{Cluster, unique_resource};
+use redlatch_tests::Cluster;
 
 use crate::support::{read, redlatch, start};
 
@@ -11,7 +11,6 @@ fn commands_exclude_each_other_and_their_fences_grow() {
     const COMMANDS: usize = 6;
     const LINES: usize = 20;
     let cluster = Cluster::start(5);
-    let resource = unique_resource("exclusion");
     let folder = cluster[0].directory();
     let (log, room) = (folder.join("log"), folder.join("room"));
     // Only one can be in the room: `mkdir` is atomic.
@@ -23,7 +22,7 @@ fn commands_exclude_each_other_and_their_fences_grow() {
         log = log.display(),
     );
     // Quiet, or it says that it waits.
-    let args = ["run", "-q", "--wait", "1m", &resource, "--", "sh", "-c", &script];
+    let args = ["run", "-q", "--wait", "1m", "job", "--", "sh", "-c", &script];
     let all: Vec<_> = (0..COMMANDS).map(|_| start(redlatch(&cluster.urls(), args))).collect();
     for running in all {
         assert_eq!(running.end().with_code(0).stderr, "");

@@ -1,37 +1,30 @@
 //! `run` when the command has started processes that outlive it.
 
-use std::process::Stdio;
-
-use redlatch_tests::{Cluster, unique_resource};
+use redlatch_tests::Cluster;
 use rustix::process::{Pid, Signal, test_kill_process};
 
-use crate::support::{Running, SHORT_TTL, eventually, is_free, redlatch, start};
+use crate::support::{Running, SHORT_TTL, eventually, is_free, start_script, started};
 
-/// Starts a script whose standard input ends when the test says so.
-fn start_script(cluster: &Cluster, flags: &[&str], resource: &str, script: &str) -> Running {
-    let args = ["run"].iter().chain(flags).copied().chain([resource, "--", "sh", "-c", script]);
-    let mut command = redlatch(&cluster.urls(), args);
-    command.stdin(Stdio::piped());
-    start(command)
+fn next_pid(running: &mut Running) -> Pid {
+    Pid::from_raw(running.line().parse().expect("a pid")).expect("a pid")
 }
 
 #[test]
 fn the_lock_is_held_until_a_child_of_the_command_has_cleaned_up() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("cleaning");
     let child =
         "trap \"echo cleaning; read line; exit\" TERM; echo started; while :; do sleep 0.01; done";
     let mut running =
-        start_script(&cluster, &[], &resource, &format!("echo $$; sh -c '{child}'; :"));
-    let shell = Pid::from_raw(running.line().parse().expect("a pid")).expect("a pid");
+        start_script(&cluster, &["run", "job"], &format!("echo $$; sh -c '{child}'; :"));
+    let shell = next_pid(&mut running);
     running.wait_for("started");
     running.signal(Signal::TERM);
     running.wait_for("cleaning");
     eventually("the shell has ended", || test_kill_process(shell).is_err());
-    assert!(!is_free(&cluster, &resource));
+    assert!(!is_free(&cluster, "job"));
     drop(running.stdin());
     running.end().with_code(143);
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 /// A script that leaves a background process running, and prints its own process id.
@@ -40,24 +33,22 @@ const LEAVE: &str = "exec 3<&0; (read line <&3) >/dev/null 2>&1 & echo $$";
 #[test]
 fn the_lock_is_held_while_anything_goes_on_that_the_command_has_started() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("left");
-    let mut running = start_script(&cluster, &[], &resource, LEAVE);
-    let shell = Pid::from_raw(running.line().parse().expect("a pid")).expect("a pid");
+    let mut running = start_script(&cluster, &["run", "job"], LEAVE);
+    let shell = next_pid(&mut running);
     eventually("the shell has ended", || test_kill_process(shell).is_err());
-    assert!(!is_free(&cluster, &resource));
+    assert!(!is_free(&cluster, "job"));
     drop(running.stdin());
     running.end().with_code(0);
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn a_daemon_can_be_started_on_purpose() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("daemon");
-    let mut running = start_script(&cluster, &["--close"], &resource, LEAVE);
+    let mut running = start_script(&cluster, &["run", "--close", "job"], LEAVE);
     let daemon = running.stdin();
     running.end().with_code(0);
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
     drop(daemon);
 }
 
@@ -65,12 +56,10 @@ fn a_daemon_can_be_started_on_purpose() {
 #[test]
 fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("session");
     let deaf = "trap \"\" TERM; echo started; while :; do sleep 0.01; done";
     let script = format!("setsid sh -c '{deaf}' & wait");
-    let flags = ["--ttl", SHORT_TTL, "--grace", "200ms"];
-    let mut running = start_script(&cluster, &flags, &resource, &script);
-    running.wait_for("started");
+    let args = ["run", "--ttl", SHORT_TTL, "--grace", "200ms", "job"];
+    let running = started(&cluster, &args, &script);
     cluster.iter().take(2).for_each(|node| node.pause());
     // It has the pipe that `end` waits for.
     running.end().with_code(76);
@@ -80,16 +69,13 @@ fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
 mod on_linux {
     use std::fs;
     use std::io::pipe;
+    use std::process::Stdio;
 
     use super::*;
-    use crate::support::{REDLATCH, ended, program, run};
+    use crate::support::{REDLATCH, ended, program, redlatch, run, start};
 
     /// A daemon that ends with the input of the script, and tells its number.
     const DAEMON: &str = "exec 3<&0; setsid sh -c 'echo $$; exec cat <&3 >/dev/null 2>&1' &";
-
-    fn next_pid(running: &mut Running) -> Pid {
-        Pid::from_raw(running.line().parse().expect("a pid")).expect("a pid")
-    }
 
     fn is_running(pid: Pid) -> bool {
         fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
@@ -98,7 +84,7 @@ mod on_linux {
     #[test]
     fn a_daemon_is_named_and_lives_on() {
         let cluster = Cluster::start(3);
-        let mut running = start_script(&cluster, &[], "job", DAEMON);
+        let mut running = start_script(&cluster, &["run", "job"], DAEMON);
         let (_input, daemon) = (running.stdin(), next_pid(&mut running));
         let said = running.end().with_code(0).stderr;
         assert!(
@@ -112,7 +98,7 @@ mod on_linux {
     fn a_flag_waits_for_daemons_and_a_signal_stops_them() {
         let cluster = Cluster::start(3);
         let script = format!("echo $$; {DAEMON}");
-        let mut running = start_script(&cluster, &["--wait-for-daemons"], "job", &script);
+        let mut running = start_script(&cluster, &["run", "--wait-for-daemons", "job"], &script);
         let (_input, shell, daemon) =
             (running.stdin(), next_pid(&mut running), next_pid(&mut running));
         eventually("the shell has ended", || test_kill_process(shell).is_err());
@@ -136,7 +122,8 @@ mod on_linux {
     #[test]
     fn orphans_leave_no_zombies() {
         let cluster = Cluster::start(1);
-        let mut running = start_script(&cluster, &[], "job", "sh -c 'sleep 0.1 & echo $!'; cat");
+        let mut running =
+            start_script(&cluster, &["run", "job"], "sh -c 'sleep 0.1 & echo $!'; cat");
         let orphan = next_pid(&mut running);
         eventually("it is reaped", || test_kill_process(orphan).is_err());
         drop(running.stdin());
@@ -146,7 +133,7 @@ mod on_linux {
     #[test]
     fn the_workers_die_with_redlatch() {
         let cluster = Cluster::start(1);
-        let mut running = start_script(&cluster, &[], "job", "sleep 600 & echo $!; wait");
+        let mut running = start_script(&cluster, &["run", "job"], "sleep 600 & echo $!; wait");
         let worker = next_pid(&mut running);
         let children = format!("/proc/{0}/task/{0}/children", running.pid());
         let count = |children: String| children.split_whitespace().count();
@@ -171,9 +158,7 @@ mod on_linux {
     fn a_leader_that_loses_its_lock_while_it_stops_is_not_started_again() {
         let cluster = Cluster::start(1);
         let script = "trap 'echo stopping' TERM; echo started; while :; do sleep 0.01; done";
-        let args = ["lead", "--ttl", SHORT_TTL, "job", "--", "sh", "-c", script];
-        let mut running = start(redlatch(&cluster.urls(), args));
-        running.wait_for("started");
+        let mut running = started(&cluster, &["lead", "--ttl", SHORT_TTL, "job"], script);
         running.signal(Signal::TERM);
         running.wait_for("stopping");
         run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
@@ -186,8 +171,7 @@ mod on_linux {
         let daemon = "trap \"echo asked; exit\" TERM; echo started; while :; do sleep 0.01; done";
         let script = format!("setsid sh -c '{daemon}' & trap '' TERM; cat");
         let mut running =
-            start_script(&cluster, &["--ttl", SHORT_TTL, "--grace", "10m"], "job", &script);
-        running.wait_for("started");
+            started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "10m", "job"], &script);
         run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
         running.wait_for("asked");
         drop(running.stdin());
@@ -198,8 +182,7 @@ mod on_linux {
     fn a_job_that_ignores_an_interrupt_is_terminated() {
         let cluster = Cluster::start(1);
         let script = "(echo started; exec sleep 600) & wait";
-        let mut running = start_script(&cluster, &[], "job", script);
-        running.wait_for("started");
+        let running = started(&cluster, &["run", "job"], script);
         running.signal(Signal::INT);
         assert_eq!(running.end().with_code(130).stderr, "");
     }

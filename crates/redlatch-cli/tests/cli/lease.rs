@@ -31,7 +31,6 @@ fn a_lease_goes_round_by_standard_input() {
 fn a_lease_goes_round_by_a_file_that_only_its_owner_reads() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("file");
     let file = cluster[0].directory().join("lease");
     let link = cluster[0].directory().join("link");
     fs::write(&file, "of another lock").expect("a file");
@@ -39,7 +38,7 @@ fn a_lease_goes_round_by_a_file_that_only_its_owner_reads() {
     symlink(&file, &link).expect("a link");
     let name = link.to_str().expect("a path in UTF-8");
 
-    let acquired = run(&nodes, ["acquire", "--lease-file", name, &resource]).with_code(0);
+    let acquired = run(&nodes, ["acquire", "--lease-file", name, "job"]).with_code(0);
     assert_eq!(acquired.stdout, "", "the token is in the file alone");
     let before = read(&file);
     assert_eq!(mode(&file), 0o600);
@@ -53,7 +52,7 @@ fn a_lease_goes_round_by_a_file_that_only_its_owner_reads() {
     assert_eq!(mode(&file), 0o600);
     assert!(link.is_symlink(), "the link was followed, not replaced");
     run(&nodes, ["release", "--lease-file", name]).with_code(0);
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
     let drafts = fs::read_dir(cluster[0].directory()).expect("the folder").filter(|entry| {
         let name = entry.as_ref().expect("an entry").file_name();
         name.to_string_lossy().starts_with(".redlatch-")
@@ -76,8 +75,7 @@ fn a_lease_file_is_a_regular_file() {
     for args in
         [&["acquire", "--lease-file", pipe, "report"][..], &["release", "--lease-file", pipe]]
     {
-        let ended = run(&cluster.urls(), args).with_code(74);
-        assert!(ended.stderr.contains("not a regular file of yours"), "{ended:?}");
+        run(&cluster.urls(), args).with_code(74).saying("not a regular file of yours");
     }
     #[cfg(target_os = "linux")]
     if rustix::process::geteuid().is_root() {
@@ -127,12 +125,11 @@ fn the_json_of_a_lease_has_the_documented_fields() {
 fn a_lease_that_is_over_is_neither_extended_nor_released() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("over");
-    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
     // As if its ttl had passed.
     let lease = lease.replace(word(&lease, "valid_until_ms"), "1700000000000");
-    cluster.iter().for_each(|node| drop(node.command(&["DEL", &resource])));
-    let next = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    cluster.command(&["DEL", "job"]);
+    let next = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
     for command in ["extend", "release"] {
         let ended = run_with_input(&nodes, &[command], &lease).with_code(76);
         assert_eq!(ended.stdout, "");
@@ -141,40 +138,38 @@ fn a_lease_that_is_over_is_neither_extended_nor_released() {
     let json = run_with_input(&nodes, &["release", "--json"], &lease).with_code(76).json();
     assert_eq!(json["released"], false);
     // Whoever came after is not disturbed.
-    let held = cluster.holds(&resource, word(&next, "token"));
-    assert!(held >= 2, "{:?}", cluster.owner_of(&resource));
+    let held = cluster.holds("job", word(&next, "token"));
+    assert!(held >= 2, "{:?}", cluster.owner_of("job"));
 }
 
 #[test]
 fn a_lease_that_nodes_have_forgotten_is_lost() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("forgotten");
-    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
     for node in cluster.iter().take(2) {
-        node.command(&["DEL", &resource]);
+        node.command(&["DEL", "job"]);
     }
-    let ended = run_with_input(&nodes, &["extend"], &lease).with_code(76);
-    assert!(ended.stderr.contains("most nodes do not have it any more"), "{ended:?}");
+    run_with_input(&nodes, &["extend"], &lease)
+        .with_code(76)
+        .saying("most nodes do not have it any more");
 }
 
 #[test]
 fn a_lease_is_not_harmed_when_too_few_nodes_extend_it() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("risk");
-    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
     cluster[0].pause();
     cluster[1].pause();
-    let ended =
-        run_with_input(&nodes, &["extend", "--node-timeout", "500ms"], &lease).with_code(69);
-    assert!(ended.stderr.contains("was not renewed, and expires in"), "{ended:?}");
+    let ended = run_with_input(&nodes, &["extend", "--node-timeout", "500ms"], &lease)
+        .with_code(69)
+        .saying("was not renewed, and expires in");
     assert_eq!(ended.stdout, "");
-    let unconfirmed = run_with_input(&nodes, &["status"], "").with_code(64);
-    assert!(unconfirmed.stderr.contains("RESOURCE"), "{unconfirmed:?}");
+    run_with_input(&nodes, &["status"], "").with_code(64).saying("RESOURCE");
     cluster[0].resume();
     cluster[1].resume();
-    assert!(cluster.holds(&resource, word(&lease, "token")) >= 2);
+    assert!(cluster.holds("job", word(&lease, "token")) >= 2);
     run_with_input(&nodes, &["extend"], &lease).with_code(0);
 }
 
@@ -182,10 +177,9 @@ fn a_lease_is_not_harmed_when_too_few_nodes_extend_it() {
 fn a_release_says_that_the_lock_was_lost_before() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("lost");
-    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
-    cluster.iter().for_each(|node| drop(node.command(&["FLUSHALL"])));
-    let next = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
+    let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
+    cluster.command(&["FLUSHALL"]);
+    let next = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
     let ended = run_with_input(&nodes, &["release", "--json"], &lease).with_code(76);
     assert_eq!(ended.json()["released"], false);
     assert!(ended.stderr.contains("was lost or released before"), "{ended:?}");
@@ -199,9 +193,9 @@ fn a_release_that_is_not_confirmed_tells_when_the_lock_is_free() {
     let lease = run(&nodes, ["acquire", &unique_resource("silent")]).with_code(0).stdout;
     cluster[0].kill();
     cluster[1].kill();
-    let ended =
-        run_with_input(&nodes, &["release", "--node-timeout", "500ms"], &lease).with_code(69);
-    assert!(ended.stderr.contains("it is free in"), "{ended:?}");
+    run_with_input(&nodes, &["release", "--node-timeout", "500ms"], &lease)
+        .with_code(69)
+        .saying("it is free in");
 }
 
 #[test]
@@ -220,23 +214,21 @@ fn what_is_no_lease_is_refused() {
 #[test]
 fn a_lease_that_cannot_be_written_is_given_back() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("unwritten");
     // Found out before the lock is taken,
     for path in ["/nonexistent/lease", "/"] {
-        let args = ["acquire", "--lease-file", path, &resource];
+        let args = ["acquire", "--lease-file", path, "job"];
         let ended = run(&cluster.urls(), args).with_code(74);
         assert!(ended.stderr.starts_with("redlatch: "), "{ended:?}");
         assert!(!ended.stderr.contains(".redlatch-"), "{ended:?}");
-        assert_eq!(holders(&cluster, &resource), 0);
+        assert_eq!(holders(&cluster, "job"), 0);
     }
     // or afterwards: this is a disk without space.
     #[cfg(target_os = "linux")]
     {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("a full disk");
-        let mut command = redlatch(&cluster.urls(), ["acquire", &resource]);
+        let mut command = redlatch(&cluster.urls(), ["acquire", "job"]);
         command.stdout(full);
-        let ended = crate::support::ended(command).with_code(74);
-        assert!(ended.stderr.contains("cannot write to standard output"), "{ended:?}");
-        assert!(is_free(&cluster, &resource));
+        crate::support::ended(command).with_code(74).saying("cannot write to standard output");
+        assert!(is_free(&cluster, "job"));
     }
 }

@@ -5,27 +5,24 @@ use std::time::Duration;
 use redlatch_tests::{Cluster, Fault, FaultProxy, Match, unique_resource};
 
 use crate::support::{
-    REDLATCH, ended, eventually, holders, is_free, program, redlatch, run, start, word,
+    REDLATCH, ended, eventually, holders, is_free, program, redlatch, run, start, start_script,
 };
 
 #[test]
 fn the_command_runs_under_the_lock_and_its_lock_is_released() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("run");
     let script = "echo \"$REDLATCH_RESOURCE $REDLATCH_FENCE\"; read go; exit 0";
-    let mut command = redlatch(&cluster.urls(), ["run", &resource, "--", "sh", "-c", script]);
-    command.stdin(std::process::Stdio::piped());
-    let mut running = start(command);
+    let mut running = start_script(&cluster, &["run", "job"], script);
     let line = running.line();
     let (name, fence) = line.split_once(' ').expect("two words");
-    assert_eq!(name, resource);
+    assert_eq!(name, "job");
     assert!(fence.parse::<u64>().expect("a number") > 0);
-    assert!(holders(&cluster, &resource) >= 3, "{:?}", cluster.owner_of(&resource));
+    assert!(holders(&cluster, "job") >= 3, "{:?}", cluster.owner_of("job"));
     // Its standard input is the command's: closing it ends the command. Nothing is said meanwhile.
     drop(running.stdin());
     let ended = running.end().with_code(0);
     assert_eq!(ended.stderr, "");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
@@ -58,43 +55,40 @@ fn the_commands_in_the_recipes_run() {
 #[test]
 fn the_commands_code_is_passed_back() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("code");
     for code in [0, 1, 2, 7, 64, 76, 255] {
         let script = format!("exit {code}");
-        let ended = run(&cluster.urls(), ["run", &resource, "--", "sh", "-c", &script]);
+        let ended = run(&cluster.urls(), ["run", "job", "--", "sh", "-c", &script]);
         assert_eq!(ended.with_code(code).stderr, "");
     }
     // Death by a signal, as shells tell it.
-    run(&cluster.urls(), ["run", &resource, "--", "sh", "-c", "kill -KILL $$"]).with_code(137);
-    run(&cluster.urls(), ["run", &resource, "--", "sh", "-c", "kill -SEGV $$"]).with_code(139);
-    assert!(is_free(&cluster, &resource));
+    run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -KILL $$"]).with_code(137);
+    run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -SEGV $$"]).with_code(139);
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn a_command_that_cannot_be_run_has_the_codes_of_shells_and_leaves_no_lock() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("command");
-    let missing = run(&cluster.urls(), ["run", &resource, "--", "no-such-command"]).with_code(127);
+    let missing = run(&cluster.urls(), ["run", "job", "--", "no-such-command"]).with_code(127);
     assert!(missing.stderr.starts_with("redlatch: cannot run no-such-command: "), "{missing:?}");
-    let directory = run(&cluster.urls(), ["run", &resource, "--", "/"]).with_code(126);
+    let directory = run(&cluster.urls(), ["run", "job", "--", "/"]).with_code(126);
     assert!(directory.stderr.starts_with("redlatch: cannot run /: "), "{directory:?}");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn fences_grow_and_are_absent_where_none_was_asked_for() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("fence");
     let print = ["sh", "-c", "echo ${REDLATCH_FENCE-none}"];
     let mut before = 0;
     for _ in 0..5 {
-        let ended = run(&cluster.urls(), ["run", &resource, "--"].into_iter().chain(print));
+        let ended = run(&cluster.urls(), ["run", "job", "--"].into_iter().chain(print));
         let fence: u64 = ended.with_code(0).stdout.trim().parse().expect("a number");
         assert!(fence > before, "{fence} after {before}");
         before = fence;
     }
     for flag in ["--no-fence", "--plain"] {
-        let args = ["run", flag, &resource, "--"].into_iter().chain(print);
+        let args = ["run", flag, "job", "--"].into_iter().chain(print);
         let mut command = redlatch(&cluster.urls(), args);
         // That of a lock around this one is none of this one's.
         command.env("REDLATCH_FENCE", "1");
@@ -106,10 +100,8 @@ fn fences_grow_and_are_absent_where_none_was_asked_for() {
 fn several_resources_are_locked_together() {
     let cluster = Cluster::start(3);
     let (one, two) = (unique_resource("{a}:1"), unique_resource("{a}:2"));
-    let args = ["run", &one, &two, "--", "sh", "-c", "echo \"$REDLATCH_RESOURCE\"; read go"];
-    let mut command = redlatch(&cluster.urls(), args);
-    command.stdin(std::process::Stdio::piped());
-    let mut running = start(command);
+    let mut running =
+        start_script(&cluster, &["run", &one, &two], "echo \"$REDLATCH_RESOURCE\"; read go");
     running.wait_for(&one);
     running.wait_for(&two);
     assert!(holders(&cluster, &one) >= 2);
@@ -122,10 +114,9 @@ fn several_resources_are_locked_together() {
 #[test]
 fn a_taken_lock_is_told_by_a_code_of_its_own() {
     let cluster = Cluster::start(5);
-    let resource = unique_resource("taken");
-    run(&cluster.urls(), ["acquire", &resource]).with_code(0);
+    run(&cluster.urls(), ["acquire", "job"]).with_code(0);
     let flags = ["--wait", "0"];
-    let command = [resource.as_str(), "--", "echo", "ran"];
+    let command = ["job", "--", "echo", "ran"];
     let ended = run(&cluster.urls(), ["run"].iter().chain(&flags).chain(&command)).with_code(75);
     assert_eq!(ended.stdout, "");
     assert!(ended.stderr.contains(" is held by ") && ended.stderr.contains("(pid "), "{ended:?}");
@@ -141,15 +132,14 @@ fn a_taken_lock_is_told_by_a_code_of_its_own() {
 #[test]
 fn a_wait_that_ends_while_nodes_are_slow_is_no_want_of_a_quorum() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("slow");
-    run(&cluster.urls(), ["acquire", &resource]).with_code(0);
+    run(&cluster.urls(), ["acquire", "job"]).with_code(0);
     let proxies: Vec<_> = cluster.iter().map(FaultProxy::start).collect();
     let urls: Vec<_> = proxies.iter().map(FaultProxy::url).collect();
     // The wait ends in the middle of an attempt, or not: the code must be the same.
     for proxy in &proxies {
         proxy.inject(Match::any(), Fault::DelayReply(Duration::from_millis(150)));
     }
-    let args = ["run", "--wait", "1s", &resource, "--", "echo", "ran"];
+    let args = ["run", "--wait", "1s", "job", "--", "echo", "ran"];
     run(&urls, args).with_code(75);
 }
 
@@ -159,9 +149,8 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
     for node in cluster.iter().take(3) {
         node.kill();
     }
-    let resource = unique_resource("quorum");
     for wait in ["0", "100ms"] {
-        let args = ["run", "--wait", wait, &resource, "--", "echo", "ran"];
+        let args = ["run", "--wait", wait, "job", "--", "echo", "ran"];
         let ended = run(&cluster.urls(), args).with_code(69);
         assert_eq!(ended.stdout, "");
         let down: Vec<_> = cluster.iter().take(3).map(|node| node.addr().to_string()).collect();
@@ -178,18 +167,17 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
             assert_eq!(is_named, index < 3, "{ended:?}");
         }
     }
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn a_lock_that_is_freed_while_somebody_waits_is_taken() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("freed");
-    let lease = run(&cluster.urls(), ["acquire", "--json", &resource]).with_code(0);
+    let lease = run(&cluster.urls(), ["acquire", "--json", "job"]).with_code(0);
     let proxy = FaultProxy::start(&cluster[0]);
     let mut nodes = cluster.urls();
     nodes[0] = proxy.url();
-    let running = start(redlatch(&nodes, ["run", &resource, "--", "echo", "ran"]));
+    let running = start(redlatch(&nodes, ["run", "job", "--", "echo", "ran"]));
     eventually("it was refused and has tried again", || proxy.count("EVALSHA") >= 2);
     crate::support::run_with_input(&cluster.urls(), &["release"], &lease.stdout).with_code(0);
     assert_eq!(running.end().with_code(0).stdout, "ran\n");
@@ -198,18 +186,17 @@ fn a_lock_that_is_freed_while_somebody_waits_is_taken() {
 #[test]
 fn a_command_that_waits_says_who_holds_the_lock() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("held");
-    let args = ["run", &resource, "--", "sleep", "600"];
+    let args = ["run", "job", "--", "sleep", "600"];
     let holder = start(redlatch(&cluster.urls(), args));
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = format!("{host} (pid {})", holder.pid());
     eventually("its name is known", || {
-        run(&cluster.urls(), ["status", &resource]).stdout.contains(&name)
+        run(&cluster.urls(), ["status", "job"]).stdout.contains(&name)
     });
-    let script = format!("exec {REDLATCH} run --wait 1h {resource} -- true 2>&1");
+    let script = format!("exec {REDLATCH} run --wait 1h job -- true 2>&1");
     let mut waiting = start(program("sh", &cluster.urls(), ["-c", &script]));
     let line = waiting.line();
-    let expected = format!("redlatch: waiting for lock {resource}, held by {name} for ");
+    let expected = format!("redlatch: waiting for lock job, held by {name} for ");
     assert!(line.starts_with(&expected), "{line}");
 }
 
@@ -227,36 +214,24 @@ fn a_hung_node_and_a_dead_one_are_not_waited_for() {
 #[test]
 fn what_happens_is_told_on_request() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("verbose");
-    let ended = run(&cluster.urls(), ["run", "-v", &resource, "--", "true"]).with_code(0);
+    let ended = run(&cluster.urls(), ["run", "-v", "job", "--", "true"]).with_code(0);
     let lines: Vec<_> = ended.stderr.lines().collect();
     assert_eq!(lines.len(), 2, "{ended:?}");
-    assert!(lines[0].starts_with(&format!("redlatch: acquired {resource} after ")), "{ended:?}");
-    assert_eq!(lines[1], format!("redlatch: released {resource}"));
+    assert!(lines[0].starts_with("redlatch: acquired job after "), "{ended:?}");
+    assert_eq!(lines[1], "redlatch: released job");
 }
 
 #[test]
 fn the_restart_guard_and_declare_fresh_go_together() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("guard");
     let flags = ["run", "--restart-guard", "10m", "--wait", "0"];
-    let guarded = || flags.iter().copied().chain([resource.as_str(), "--", "echo", "ran"]);
-    let refused = run(&cluster.urls(), guarded()).with_code(69);
-    assert!(refused.stderr.contains("try again in"), "{refused:?}");
-    for node in cluster.iter() {
-        node.command(&["FLUSHALL"]);
-    }
+    let guarded = || flags.iter().copied().chain(["job", "--", "echo", "ran"]);
+    run(&cluster.urls(), guarded()).with_code(69).saying("try again in");
+    cluster.command(&["FLUSHALL"]);
     let fresh = run(&cluster.urls(), ["declare-fresh"]).with_code(0);
     assert_eq!(fresh.stdout.lines().count(), 3, "{fresh:?}");
     assert_eq!(run(&cluster.urls(), guarded()).with_code(0).stdout, "ran\n");
     let again = run(&cluster.urls(), ["declare-fresh", "--json"]).with_code(69);
     assert_eq!(again.json()["fresh"].as_array().map(Vec::len), Some(0), "{again:?}");
     assert!(again.stderr.contains("0 of 3 nodes are fresh now"), "{again:?}");
-}
-
-#[test]
-fn a_lease_printed_as_a_line_has_the_fence_for_scripts() {
-    let cluster = Cluster::start(3);
-    let lease = run(&cluster.urls(), ["acquire", &unique_resource("line")]).with_code(0);
-    assert!(word(&lease.stdout, "fence").parse::<u64>().is_ok(), "{lease:?}");
 }

@@ -9,14 +9,13 @@ use crate::support::{ended, redlatch, run, run_with_input, start, token, word};
 #[test]
 fn a_wrong_password_is_told_without_it() {
     let cluster = Cluster::start_with(3, |_, builder| builder.password("opensesame"));
-    let resource = unique_resource("password");
     let right = cluster.urls();
-    run(&right, ["run", &resource, "--", "true"]).with_code(0);
+    run(&right, ["run", "job", "--", "true"]).with_code(0);
     let wrong: Vec<_> = right.iter().map(|url| url.replace("opensesame", "barley")).collect();
     for args in [
-        &["run", "-v", "--wait", "0", &resource, "--", "true"][..],
-        &["acquire", "-v", "--wait", "0", &resource],
-        &["status", "-v", &resource],
+        &["run", "-v", "--wait", "0", "job", "--", "true"][..],
+        &["acquire", "-v", "--wait", "0", "job"],
+        &["status", "-v", "job"],
         &["declare-fresh", "-v"],
     ] {
         let ended = run(&wrong, args);
@@ -82,15 +81,14 @@ fn no_form_of_address_shows_its_password() {
 #[test]
 fn the_command_gets_the_addresses_of_the_nodes_only_if_it_is_meant_to() {
     let cluster = Cluster::start(1);
-    let resource = unique_resource("environment");
     let shown = |flags: &[&str]| {
         let print = ["--", "sh", "-c", "echo \"[$REDLATCH_NODES]\""];
-        let args = [&["run"], flags, &[&resource], &print[..]].concat();
+        let args = [&["run"], flags, &["job"], &print[..]].concat();
         run(&cluster.urls(), args).with_code(0).stdout
     };
     assert_eq!(shown(&[]), "[]\n");
     assert_eq!(shown(&["--keep-nodes"]), format!("[{}]\n", cluster.urls().join(",")));
-    let nested = ["run", &resource, "--", env!("CARGO_BIN_EXE_redlatch"), "status", "other"];
+    let nested = ["run", "job", "--", env!("CARGO_BIN_EXE_redlatch"), "status", "other"];
     assert!(run(&cluster.urls(), nested).with_code(64).stderr.contains("--keep-nodes"));
 }
 

@@ -77,10 +77,9 @@ fn the_file_is_found_where_people_keep_such_files() {
 fn nodes_in_the_environment_stand_between_commas_and_spaces() {
     let cluster = Cluster::start(3);
     let urls = cluster.urls();
-    let resource = unique_resource("separators");
     let nodes = format!(" {},{}\n\t{} ,", urls[0], urls[1], urls[2]);
-    acquire(&[&resource], &[("REDLATCH_NODES", &nodes)]).with_code(0);
-    assert!(cluster.iter().filter(|node| has(node, &resource)).count() >= 2);
+    acquire(&["job"], &[("REDLATCH_NODES", &nodes)]).with_code(0);
+    assert!(cluster.iter().filter(|node| has(node, "job")).count() >= 2);
 }
 
 #[test]
@@ -101,11 +100,10 @@ fn a_node_in_the_environment_may_have_several_hosts() {
 #[test]
 fn a_key_prefix_stands_before_the_name_on_the_nodes() {
     let cluster = Cluster::start(1);
-    let resource = unique_resource("prefix");
     let url = cluster[0].url();
-    let lease = acquire(&["-n", &url, "--key-prefix", "lock:", &resource], &[]).with_code(0);
-    assert_eq!(lease.json()["resources"], serde_json::json!([resource]));
-    assert!(has(&cluster[0], &format!("lock:{resource}")) && !has(&cluster[0], &resource));
+    let lease = acquire(&["-n", &url, "--key-prefix", "lock:", "job"], &[]).with_code(0);
+    assert_eq!(lease.json()["resources"], serde_json::json!(["job"]));
+    assert!(has(&cluster[0], "lock:job") && !has(&cluster[0], "job"));
 }
 
 #[test]
@@ -135,8 +133,7 @@ fn all_documented_keys_are_known_and_others_are_refused_by_name() {
     for (text, expected) in cases {
         let path = file(server, "wrong.toml", text);
         let path = path.to_str().expect("a path in UTF-8");
-        let ended = acquire(&["--config", path, "report"], &[]).with_code(64);
-        assert!(ended.stderr.contains(expected), "{text}: {ended:?}");
+        let ended = acquire(&["--config", path, "report"], &[]).with_code(64).saying(expected);
         assert!(ended.stderr.starts_with("redlatch: "), "{ended:?}");
         assert!(!ended.stderr.contains("sesame"), "{ended:?}");
     }
@@ -148,7 +145,6 @@ fn a_file_that_was_named_must_exist() {
         (&["--config", "/nonexistent/file", "report"][..], &[][..]),
         (&["report"], &[("REDLATCH_CONFIG", "/nonexistent/file")]),
     ] {
-        let ended = acquire(args, environment).with_code(64);
-        assert!(ended.stderr.contains("/nonexistent/file: cannot be read"), "{ended:?}");
+        acquire(args, environment).with_code(64).saying("/nonexistent/file: cannot be read");
     }
 }

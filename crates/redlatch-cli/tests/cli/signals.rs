@@ -3,7 +3,7 @@
 use redlatch_tests::{Cluster, FaultProxy, unique_resource};
 use rustix::process::Signal;
 
-use crate::support::{Running, eventually, is_free, program, redlatch, run, start};
+use crate::support::{eventually, is_free, program, redlatch, run, start, start_script, started};
 
 /// Says what it gets, and ends at TERM with 3. The shell says more on standard error, of its
 /// `sleep`s that get the same; none of them is to leave a core file.
@@ -14,18 +14,10 @@ const TALKATIVE: &str = "
     echo started
     while :; do sleep 0.01; done";
 
-fn start_script(cluster: &Cluster, resource: &str, script: &str) -> Running {
-    let args = ["run", resource, "--", "sh", "-c", script];
-    let mut running = start(redlatch(&cluster.urls(), args));
-    running.wait_for("started");
-    running
-}
-
 #[test]
 fn every_signal_is_passed_on_once() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("signals");
-    let mut running = start_script(&cluster, &resource, TALKATIVE);
+    let mut running = started(&cluster, &["run", "job"], TALKATIVE);
     let signals = [
         (Signal::HUP, "HUP"),
         (Signal::INT, "INT"),
@@ -44,7 +36,7 @@ fn every_signal_is_passed_on_once() {
     let ended = running.end().with_code(3);
     assert_eq!(ended.stdout, "TERM\n");
     assert!(!ended.stderr.contains("redlatch:"), "{ended:?}");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
@@ -52,7 +44,7 @@ fn a_command_that_a_signal_ends_is_told_by_its_code_and_its_lock_is_released() {
     let cluster = Cluster::start(3);
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129)] {
         let resource = unique_resource("ended");
-        let running = start_script(&cluster, &resource, "echo started; exec sleep 600");
+        let running = started(&cluster, &["run", &resource], "echo started; exec sleep 600");
         running.signal(signal);
         running.end().with_code(code);
         assert!(is_free(&cluster, &resource), "{signal:?}");
@@ -62,24 +54,20 @@ fn a_command_that_a_signal_ends_is_told_by_its_code_and_its_lock_is_released() {
 #[test]
 fn an_interrupt_of_the_whole_process_group_comes_once_and_releases_the_lock() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("interrupt");
-    let mut running = start_script(&cluster, &resource, TALKATIVE);
+    let mut running = started(&cluster, &["run", "job"], TALKATIVE);
     let group = || rustix::process::kill_process_group(running.pid(), Signal::INT);
     group().expect("a process group");
     running.wait_for("INT");
     running.signal(Signal::TERM);
     assert_eq!(running.end().with_code(3).stdout, "TERM\n");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn a_command_is_stopped_and_goes_on() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("stopped");
     let script = "echo $$; echo started; while read line; do :; done";
-    let mut command = redlatch(&cluster.urls(), ["run", &resource, "--", "sh", "-c", script]);
-    command.stdin(std::process::Stdio::piped());
-    let mut running = start(command);
+    let mut running = start_script(&cluster, &["run", "job"], script);
     let pid = running.line();
     running.wait_for("started");
     running.signal(Signal::TSTP);
@@ -118,9 +106,8 @@ fn a_wait_for_a_lock_is_ended_by_a_signal_and_leaves_nothing() {
 #[test]
 fn a_signal_that_is_ignored_from_the_start_stays_so() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("nohup");
     let script = format!(
-        "trap '' HUP; exec {} run {resource} -- sh -c 'echo started; exec sleep 600'",
+        "trap '' HUP; exec {} run job -- sh -c 'echo started; exec sleep 600'",
         crate::support::REDLATCH
     );
     let mut running = start(program("sh", &cluster.urls(), ["-c", &script]));

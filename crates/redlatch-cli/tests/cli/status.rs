@@ -2,47 +2,44 @@
 
 use std::path::Path;
 
-use redlatch_tests::{Cluster, unique_resource};
+use redlatch_tests::Cluster;
 
 use crate::support::{
-    REDLATCH, ended, eventually, holders, program, redlatch, run, run_with_input, start, token,
-    word,
+    REDLATCH, ended, eventually, holders, program, run, run_with_input, start_script, token, word,
 };
 
 #[test]
 fn a_lock_is_free_held_and_free_again() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("status");
-    let free = run(&nodes, ["status", &resource]).with_code(1);
-    assert!(free.stdout.starts_with(&format!("{resource}: free\n")), "{free:?}");
-    let lease = run(&nodes, ["acquire", &resource]).with_code(0).stdout;
-    let held = run(&nodes, ["status", &resource]).with_code(0);
-    assert!(held.stdout.starts_with(&format!("{resource}: held ")), "{held:?}");
+    let free = run(&nodes, ["status", "job"]).with_code(1);
+    assert!(free.stdout.starts_with("job: free\n"), "{free:?}");
+    let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
+    let held = run(&nodes, ["status", "job"]).with_code(0);
+    assert!(held.stdout.starts_with("job: held "), "{held:?}");
     assert!(held.stdout.matches(": held for ").count() >= 2, "{held:?}");
     for node in cluster.iter() {
         assert!(held.stdout.contains(&format!("  {}: ", node.addr())), "{held:?}");
     }
     assert!(!held.stdout.contains(word(&lease, "token")), "{held:?}");
+    assert!(word(&lease, "fence").parse::<u64>().is_ok(), "{lease}");
     run_with_input(&nodes, &["release"], &lease).with_code(0);
-    run(&nodes, ["status", &resource]).with_code(1);
+    run(&nodes, ["status", "job"]).with_code(1);
 }
 
 #[test]
 fn its_json_has_the_documented_fields() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("json");
-    let args = ["run", &resource, "--", "sh", "-c"];
-    let script = ["echo $REDLATCH_FENCE; exec sleep 600"];
-    let mut running = start(redlatch(&nodes, args.iter().chain(&script)));
+    let mut running =
+        start_script(&cluster, &["run", "job"], "echo $REDLATCH_FENCE; exec sleep 600");
     let fence = running.line();
-    eventually("all have it", || holders(&cluster, &resource) == 3);
-    let token = token(&cluster, &resource).expect("a token");
+    eventually("all have it", || holders(&cluster, "job") == 3);
+    let token = token(&cluster, "job").expect("a token");
     cluster[2].kill();
-    let json = run(&nodes, ["status", "--json", &resource]).with_code(0).json();
+    let json = run(&nodes, ["status", "--json", "job"]).with_code(0).json();
     assert_eq!(json["version"], 1);
-    assert_eq!(json["resources"], serde_json::json!([resource]));
+    assert_eq!(json["resources"], serde_json::json!(["job"]));
     assert_eq!(json["state"], "held");
     assert!(json["remaining_ms"].as_u64().is_some_and(|left| (1..=600_000).contains(&left)));
     assert_eq!(json["nodes"].as_array().map(Vec::len), Some(3));
@@ -63,15 +60,14 @@ fn its_json_has_the_documented_fields() {
 fn what_cannot_be_told_has_codes_of_its_own() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("undecided");
     // One node has one token, another another: it is being taken.
-    cluster[0].command(&["SET", &resource, "one", "PX", "600000"]);
-    cluster[1].command(&["SET", &resource, "two", "PX", "600000"]);
-    let ended = run(&nodes, ["status", &resource]).with_code(75);
-    assert!(ended.stdout.starts_with(&format!("{resource}: undecided\n")), "{ended:?}");
+    cluster[0].command(&["SET", "job", "one", "PX", "600000"]);
+    cluster[1].command(&["SET", "job", "two", "PX", "600000"]);
+    let ended = run(&nodes, ["status", "job"]).with_code(75);
+    assert!(ended.stdout.starts_with("job: undecided\n"), "{ended:?}");
     cluster[0].kill();
     cluster[1].kill();
-    let ended = run(&nodes, ["status", "--json", &resource]).with_code(69);
+    let ended = run(&nodes, ["status", "--json", "job"]).with_code(69);
     assert_eq!(ended.json()["state"], "undecided");
     let summary = "redlatch: only 1 of 3 nodes is reachable (2 needed): ";
     assert!(ended.stderr.starts_with(summary), "{ended:?}");
@@ -99,10 +95,7 @@ fn the_example_in_the_help_tells_free_from_unknown() {
 #[test]
 fn a_lock_that_never_expires_is_told_so() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("forever");
-    for node in cluster.iter() {
-        node.command(&["SET", &resource, "foreign"]);
-    }
-    let ended = run(&cluster.urls(), ["status", &resource]).with_code(0);
-    assert!(ended.stdout.starts_with(&format!("{resource}: held without end\n")), "{ended:?}");
+    cluster.command(&["SET", "job", "foreign"]);
+    let ended = run(&cluster.urls(), ["status", "job"]).with_code(0);
+    assert!(ended.stdout.starts_with("job: held without end\n"), "{ended:?}");
 }

@@ -112,6 +112,13 @@ impl Ended {
         self
     }
 
+    /// Checks that the standard error contains `text`.
+    #[track_caller]
+    pub(crate) fn saying(self, text: &str) -> Self {
+        assert!(self.stderr.contains(text), "no {text:?}: {self:#?}");
+        self
+    }
+
     /// Parses the standard output as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
@@ -151,6 +158,20 @@ pub(crate) fn start(mut command: Command) -> Running {
     let mut child = command.spawn().expect("the command starts");
     let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
     Running { child, stdout }
+}
+
+/// Starts `redlatch ARGS -- sh -c SCRIPT`, whose standard input ends when the test says so.
+pub(crate) fn start_script(cluster: &Cluster, args: &[&str], script: &str) -> Running {
+    let mut command = redlatch(&cluster.urls(), [args, &["--", "sh", "-c", script]].concat());
+    command.stdin(Stdio::piped());
+    start(command)
+}
+
+/// The same, and waits until the script prints `started`.
+pub(crate) fn started(cluster: &Cluster, args: &[&str], script: &str) -> Running {
+    let mut running = start_script(cluster, args, script);
+    running.wait_for("started");
+    running
 }
 
 impl Running {

@@ -44,10 +44,9 @@ fn start_program(cluster: &Cluster, program: &str, args: &[&str]) -> (Running, F
 #[test]
 fn control_c_reaches_the_command_once() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("keys");
     let script = "ulimit -c 0; trap 'echo INT' INT; trap 'echo QUIT' QUIT; trap 'echo USR1' USR1
         trap 'echo TERM; exit 3' TERM; echo started; while :; do sleep 0.01; done";
-    let (mut running, mut keyboard) = start_at_terminal(&cluster, &resource, script);
+    let (mut running, mut keyboard) = start_at_terminal(&cluster, "job", script);
     for (key, name) in [(b"\x03", "INT"), (b"\x1c", "QUIT")] {
         keyboard.write_all(key).expect("a key press");
         running.wait_for(name);
@@ -58,39 +57,35 @@ fn control_c_reaches_the_command_once() {
     running.signal(Signal::TERM);
     let ended = running.end().with_code(3);
     assert_eq!(ended.stdout, "TERM\n");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn control_c_releases_the_lock_of_a_command_that_it_ends() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("keys");
     let script = "echo started; exec sleep 600";
-    let (running, mut keyboard) = start_at_terminal(&cluster, &resource, script);
+    let (running, mut keyboard) = start_at_terminal(&cluster, "job", script);
     keyboard.write_all(b"\x03").expect("a key press");
     running.end().with_code(130);
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 /// Bash continues if the program exits with a code, whichever that is.
 #[test]
 fn control_c_ends_the_script_around_the_command() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("script");
-    let script =
-        format!("{REDLATCH} run {resource} -- sh -c 'echo started; exec sleep 600'; echo next");
+    let script = format!("{REDLATCH} run job -- sh -c 'echo started; exec sleep 600'; echo next");
     let (running, mut keyboard) = start_program(&cluster, "bash", &["-c", &script]);
     keyboard.write_all(b"\x03").expect("a key press");
     assert_eq!(running.end().with_code(130).stdout, "");
-    assert!(is_free(&cluster, &resource));
+    assert!(is_free(&cluster, "job"));
 }
 
 #[test]
 fn the_command_can_read_the_terminal() {
     let cluster = Cluster::start(3);
-    let resource = unique_resource("typed");
     let script = "echo started; read line; echo \"got $line\"";
-    let (running, mut keyboard) = start_at_terminal(&cluster, &resource, script);
+    let (running, mut keyboard) = start_at_terminal(&cluster, "job", script);
     keyboard.write_all(b"hello\n").expect("key presses");
     assert_eq!(running.end().with_code(0).stdout, "got hello\n");
 }

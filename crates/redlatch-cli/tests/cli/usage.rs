@@ -71,8 +71,9 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         assert!(starts_well, "{args:?}: {ended:?}");
     }
     // Quiet is about what happens, not about what was typed.
-    let ended = run(&nodes, ["run", "-q", "--ttl", "101y", "report", "--", "true"]).with_code(64);
-    assert!(ended.stderr.contains("1 ms to 100 years"), "{ended:?}");
+    run(&nodes, ["run", "-q", "--ttl", "101y", "report", "--", "true"])
+        .with_code(64)
+        .saying("1 ms to 100 years");
 }
 
 #[test]

@@ -3,17 +3,7 @@
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
 
-use crate::support::{Running, SHORT_TTL, is_free, redlatch, run, start};
-
-/// Prints a line, and runs until its standard input is closed.
-const WORK: &str = "echo started; read go; exit 0";
-
-fn start_work(cluster: &Cluster, args: &[&str]) -> Running {
-    let args = args.iter().chain(&["--", "sh", "-c", WORK]);
-    let mut command = redlatch(&cluster.urls(), args);
-    command.stdin(std::process::Stdio::piped());
-    start(command)
-}
+use crate::support::{SHORT_TTL, is_free, run, started};
 
 #[test]
 fn a_failed_job_is_named_and_a_host_that_skips_it_is_silent_and_exits_with_0() {
@@ -46,12 +36,9 @@ fn a_job_that_a_signal_has_stopped_is_not_done_although_it_exits_with_0() {
         (leaves_it, &[Signal::TERM]),
     ] {
         let job = unique_resource("report");
-        let args = ["run", "--once", "10m", &job, "--", "sh", "-c", script];
-        let mut running = start(redlatch(&cluster.urls(), args));
-        running.wait_for("started");
+        let running = started(&cluster, &["run", "--once", "10m", &job], script);
         signals.iter().for_each(|signal| running.signal(*signal));
-        let ended = running.end().with_code(128 + signals[0].as_raw());
-        assert!(ended.stderr.contains("it is not done"), "{ended:?}");
+        running.end().with_code(128 + signals[0].as_raw()).saying("it is not done");
         assert!(is_free(&cluster, &job));
     }
 }
@@ -69,22 +56,17 @@ fn a_waiter_that_took_the_lock_over_does_not_wait_for_itself() {
 fn a_revoked_lock_stops_the_command_of_its_holder() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    let resource = unique_resource("report");
-    let free = run(&nodes, ["revoke", &resource]).with_code(1);
-    assert!(free.stdout.starts_with(&format!("{resource}: free\n")), "{free:?}");
-    let mut running = start_work(&cluster, &["run", "--ttl", SHORT_TTL, &resource]);
-    running.wait_for("started");
+    let free = run(&nodes, ["revoke", "job"]).with_code(1);
+    assert!(free.stdout.starts_with("job: free\n"), "{free:?}");
+    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "job"], "echo started; read go");
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let holder = format!("{resource}: held by {host} (pid {}) since 2", running.pid());
+    let holder = format!("job: held by {host} (pid {}) since 2", running.pid());
     crate::support::eventually("status names the holder", || {
-        run(&nodes, ["status", &resource]).with_code(0).stdout.starts_with(&holder)
+        run(&nodes, ["status", "job"]).with_code(0).stdout.starts_with(&holder)
     });
-    let revoked = run(&nodes, ["revoke", &resource]).with_code(0);
-    assert!(
-        revoked.stdout.starts_with(&format!("{resource}: revoked, and free in ")),
-        "{revoked:?}"
-    );
+    let revoked = run(&nodes, ["revoke", "job"]).with_code(0);
+    assert!(revoked.stdout.starts_with("job: revoked, and free in "), "{revoked:?}");
     running.end().with_code(76);
-    run(&nodes, ["revoke", "--now", &resource]);
-    assert_eq!(run(&nodes, ["run", &resource, "--", "echo", "next"]).with_code(0).stdout, "next\n");
+    run(&nodes, ["revoke", "--now", "job"]);
+    assert_eq!(run(&nodes, ["run", "job", "--", "echo", "next"]).with_code(0).stdout, "next\n");
 }
