@@ -3,9 +3,9 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readFileSync, readdirSync } from "node:fs";
 import { join } from "node:path";
-import { after, describe, test } from "node:test";
-import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
-import { port, run, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { describe, test } from "node:test";
+import { useServers } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
+import { run, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 import { useVirtualTime } from "../../crates/redlatch-wasm/npm/test/lib/time.js";
 import { clients } from "./clients.js";
 import { Scene } from "./scene.js";
@@ -14,8 +14,7 @@ import { table } from "./table.js";
 // The clients that are other programs wait in real time for keys to expire.
 useVirtualTime({ servers: false });
 
-const startNodes = async () => Promise.all([0, 1, 2].map(async () => startRedis(await port())));
-const fleets = { current: await startNodes(), released: await startNodes() };
+const fleets = { current: await useServers(3), released: await useServers(3) };
 
 // A program that has ended cannot send a script that the slowest node lacks.
 const nodes = fleets.current.map((server) => `--node=redis://127.0.0.1:${server.port}`);
@@ -26,13 +25,6 @@ const released = join(import.meta.dirname, "../../crates/redlatch-core/src/wire/
 for (const file of readdirSync(released, { recursive: true }).filter((name) => name.endsWith(".lua"))) {
     for (const { client } of fleets.released) await client.script("LOAD", readFileSync(join(released, file), "utf8"));
 }
-
-after(async () => {
-    for (const server of Object.values(fleets).flat()) {
-        server.client.disconnect();
-        await stop(server.process);
-    }
-});
 
 async function check({ given = [], call, work = [], outcome, message, leaves, lasts, scripts = "current" }, who) {
     const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, who);

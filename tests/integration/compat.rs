@@ -44,9 +44,7 @@ impl Servers {
     }
 
     fn client(&self, configure: impl Fn(Builder) -> Builder) -> Redlatch {
-        let builder = client_builder();
-        let urls = self.cluster.urls();
-        let builder = urls.iter().fold(builder, |builder, url| builder.node(url));
+        let builder = self.cluster.urls().iter().fold(client_builder(), Builder::node);
         configure(builder).build().expect("a client")
     }
 
@@ -74,9 +72,7 @@ impl Servers {
         if !matches!(refused, Err(Error::Contended { .. })) {
             return Err(format!("a second holder: {refused:?}"));
         }
-        for node in &self.cluster {
-            node.command(&["PEXPIRE", "job", "60000"]);
-        }
+        self.cluster.command(&["PEXPIRE", "job", "60000"]);
         guard.extend().await.map_err(|e| e.to_string())?;
         guard.release().await.map_err(|e| e.to_string())?;
         self.cluster.freed("job").await;
@@ -106,9 +102,7 @@ impl Servers {
 
     /// Locks in the plain dialect, and returns how it compared the token: a command, or "scripts".
     async fn compares_by(&self) -> Result<String, String> {
-        for node in &self.cluster {
-            node.command(&["CONFIG", "RESETSTAT"]);
-        }
+        self.cluster.command(&["CONFIG", "RESETSTAT"]);
         self.round_trip(&self.client(Builder::plain)).await?;
         let stats = self.info("commandstats");
         let ways = ["delex", "delifeq", "evalsha"];

@@ -3,22 +3,20 @@ import assert from "node:assert/strict";
 import net from "node:net";
 import { Duplex } from "node:stream";
 import { after, before, suite, test } from "node:test";
-import { Cluster, Redis } from "ioredis";
+import { Cluster } from "ioredis";
 import {
     AcquireError, ContendedError, InvalidRequestError, LostError, NodeError, NoQuorumError, Redlatch, ioredis, nodeRedis,
     resp, upstash, webdis,
 } from "redlatch";
 import { createClient } from "redis";
-import { startRedis, taken } from "./lib/fleet.js";
-import { port, run, stop, until } from "./lib/processes.js";
+import { startRedis, taken, useServers } from "./lib/fleet.js";
+import { port, rejection, run, until } from "./lib/processes.js";
 import { listen, close, send, startUpstash, text } from "./lib/stub.js";
 import { block, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
 const patience = { nodeTimeout: 20_000 };
-const servers = [];
-const clients = [];
 let names = 0;
 const resource = () => `api ${(names += 1)}`;
 
@@ -31,36 +29,13 @@ WebAssembly.Instance = class extends WebAssembly.Instance {
     }
 };
 
-function client(server, options = {}) {
-    const redis = new Redis({ host: "127.0.0.1", port: server.port, ...options });
-    redis.on("error", () => {});
-    clients.push(redis);
-    return redis;
-}
-
-function rejection(promise) {
-    return promise.then((value) => assert.fail(`it resolved to ${value}`), (error) => error);
-}
-
-before(async () => {
-    for (let index = 0; index < 3; index += 1) {
-        servers.push(await startRedis(await port(), ["--user", "locker", "on", ">secret-of-redis", "~*", "+@all"]));
-    }
-});
-
-after(async () => {
-    for (const redis of clients) redis.disconnect();
-    for (const server of servers) {
-        server.client.disconnect();
-        await stop(server.process);
-    }
-});
+const servers = await useServers(3, ["--user", "locker", "on", ">secret-of-redis", "~*", "+@all"]);
 
 /** Nodes of the caller's own making, and what they were sent. */
 function custom(answer = ([, ...args], redis) => redis.call(...args)) {
     const sent = [];
     const nodes = servers.map((server, index) => {
-        const redis = client(server);
+        const redis = server.connect();
         return {
             name: `n${index}`,
             send(args, { signal }) {
@@ -90,6 +65,9 @@ suite("the clock", () => {
             },
         };
     }
+
+    /** Each of their answers takes so long by this clock. */
+    const slowNodes = (clock, ms) => custom(([, ...args], redis) => redis.call(...args).then((reply) => (clock.pass(ms), reply))).nodes;
 
     test("one that stands still between I/O is brought up to date by a check", async () => {
         const clock = time();
@@ -139,11 +117,7 @@ suite("the clock", () => {
 
     test("the time before the answers counts", async () => {
         const clock = time();
-        const { nodes } = custom(async ([, ...args], redis) => {
-            const reply = await redis.call(...args);
-            clock.pass(400);
-            return reply;
-        });
+        const nodes = slowNodes(clock, 400);
         const lock = await new Redlatch(nodes, { clock }).acquire(resource(), 10_000, { nodeTimeout: 5000, fence: false });
         assert.ok(lock.remaining() <= 9898 - 800, `two answers came before it was granted: ${lock.remaining()}`);
         await lock.release();
@@ -170,11 +144,7 @@ suite("the clock", () => {
 
     test("what is granted when nothing of it is left is no lock", async () => {
         const clock = time();
-        const { nodes } = custom(async ([, ...args], redis) => {
-            const reply = await redis.call(...args);
-            clock.pass(2000);
-            return reply;
-        });
+        const nodes = slowNodes(clock, 2000);
         const error = await rejection(new Redlatch(nodes, { clock }).tryAcquire(resource(), 1000, { nodeTimeout: 60_000 }));
         assert.ok(error instanceof AcquireError, `${error}`);
     });
@@ -205,26 +175,22 @@ test("a number that is a text, or none, is refused in words that show the differ
 test("clients of ioredis for several primaries of one Sentinel have different names", () => {
     const nodes = ["a", "b", "c"].map((name) => {
         const sentinels = [{ host: "127.0.0.1", port: servers[0].port }];
-        return ioredis(client(servers[0], { host: undefined, port: undefined, sentinels, name, lazyConnect: true }));
+        return ioredis(servers[0].connect({ host: undefined, port: undefined, sentinels, name, lazyConnect: true }));
     });
     assert.deepEqual(nodes.map(({ name }) => name), ["a", "b", "c"].map((name) => `127.0.0.1:${servers[0].port}/${name}`));
     assert.ok(new Redlatch(nodes));
 });
 
 suite("transports", () => {
+    const ofNodeRedis = (options) => (t) => Promise.all(servers.map(async ({ port }, index) => {
+        const redis = createClient({ url: `redis://127.0.0.1:${port}`, ...options }).on("error", () => {});
+        t.after(() => redis.destroy());
+        return nodeRedis(await redis.connect(), `n${index}`);
+    }));
     const kinds = {
-        "clients of ioredis": () => servers.map((server) => ioredis(client(server))),
-        "clients of node-redis": async () => Promise.all(servers.map(async ({ port }, index) => {
-            const redis = createClient({ url: `redis://127.0.0.1:${port}` });
-            clients.push({ disconnect: () => redis.destroy() });
-            redis.on("error", () => {});
-            return nodeRedis(await redis.connect(), `n${index}`);
-        })),
-        "clients of node-redis with RESP3": async () => Promise.all(servers.map(async ({ port }, index) => {
-            const redis = createClient({ url: `redis://127.0.0.1:${port}`, RESP: 3 });
-            clients.push({ disconnect: () => redis.destroy() });
-            return nodeRedis(await redis.connect(), `n${index}`);
-        })),
+        "clients of ioredis": () => servers.map((server) => ioredis(server.connect())),
+        "clients of node-redis": ofNodeRedis({}),
+        "clients of node-redis with RESP3": ofNodeRedis({ RESP: 3 }),
         "streams with a user and a password": () => servers.map(({ port }, index) => resp({
             connect: () => connect(port), user: "locker", password: "secret-of-redis", name: `n${index}`,
         })),
@@ -234,13 +200,13 @@ suite("transports", () => {
         })),
         "anything that can send": () => custom().nodes,
         "anything that answers bytes": () => servers.map((server) => {
-            const redis = client(server);
+            const redis = server.connect();
             return { send: (args) => redis.callBuffer(...args) };
         }),
     };
     for (const [kind, make] of Object.entries(kinds)) {
-        test(`${kind} are nodes`, async () => {
-            const redlatch = new Redlatch(await make());
+        test(`${kind} are nodes`, async (t) => {
+            const redlatch = new Redlatch(await make(t));
             const name = resource();
             const lock = await redlatch.acquire(name, 10_000, patience);
             const error = await rejection(redlatch.tryAcquire(name, 10_000, patience));
@@ -310,7 +276,7 @@ suite("transports", () => {
 
     test("a client of ioredis that changes keys is refused", () => {
         const [options, refused] = [{ keyPrefix: "app:" }, { name: "InvalidRequestError", message: /keyPrefix/ }];
-        assert.throws(() => ioredis(client(servers[0], { ...options, lazyConnect: true })), refused);
+        assert.throws(() => ioredis(servers[0].connect({ ...options, lazyConnect: true })), refused);
         assert.throws(() => ioredis(new Cluster([servers[0]], { redisOptions: options, lazyConnect: true })), refused);
         assert.throws(() => ioredis(new Cluster([servers[0]], { keyPrefix: "app:", lazyConnect: true })), /keyPrefix/);
     });
@@ -520,29 +486,27 @@ suite("work under a lock", () => {
     });
 });
 
-suite("the restart guard", () => {
-    test("a node that is new does not vote before the longest ttl has passed, unless it is known", async () => {
-        const own = [await startRedis(await port())];
-        try {
-            const node = ioredis(client(own[0]));
-            const guarded = new Redlatch([node], { restartGuard: 300 });
-            const error = await rejection(guarded.tryAcquire(resource(), 300, patience));
-            assert.equal(error.name, "QuarantinedError");
-            assert.ok(error.remaining > 0 && error.remaining <= 300);
-            const lock = await guarded.acquire(resource(), 300, { ...patience, wait: 60_000 });
-            await lock.release().catch(() => {});
-            assert.match((await rejection(guarded.tryAcquire(resource(), 301, patience))).message, /the ttl is longer than the restart guard/);
-        } finally {
-            for (const { client, process } of own) {
-                client.disconnect();
-                await stop(process);
-            }
-        }
-    });
+test("with the restart guard, a node that is new does not vote before the longest ttl has passed", async (t) => {
+    const server = await startRedis(await port());
+    t.after(server.close);
+    const guarded = new Redlatch([ioredis(server.connect())], { restartGuard: 300 });
+    const error = await rejection(guarded.tryAcquire(resource(), 300, patience));
+    assert.equal(error.name, "QuarantinedError");
+    assert.ok(error.remaining > 0 && error.remaining <= 300);
+    const lock = await guarded.acquire(resource(), 300, { ...patience, wait: 60_000 });
+    await lock.release().catch(() => {});
+    assert.match((await rejection(guarded.tryAcquire(resource(), 301, patience))).message, /the ttl is longer than the restart guard/);
 });
 
+/** Runs a program, which must succeed. */
+async function logOf(source) {
+    const { code, log } = await run(process.execPath, ["--input-type=module", "-e", source]);
+    assert.equal(code, 0, log);
+    return log;
+}
+
 suite("the end of a process", () => {
-    const program = (rest) => run(process.execPath, ["--input-type=module", "-e", `
+    const program = (rest) => logOf(`
         import { Redlatch } from "redlatch";
         (await import("./lib/time.js")).useVirtualTime({ servers: false });
         // The last node never answers, and heeds no signal.
@@ -556,30 +520,25 @@ suite("the end of a process", () => {
         const nodes = [answer, answer, () => new Promise(() => {})];
         const redlatch = new Redlatch(nodes.map((send) => ({ send })), { plain: true });
         ${rest}
-    `]);
+    `);
 
     test("is not put off by what goes on in the background", async () => {
-        const { code, log } = await program('await (await redlatch.acquire("a", 86_400_000)).release(); console.log("done");');
-        assert.equal(code, 0, log);
-        assert.match(log, /done/);
+        assert.match(await program('await (await redlatch.acquire("a", 86_400_000)).release(); console.log("done");'), /done/);
     });
 
     test("is not put off by a node that does not answer a look", async () => {
-        const { code, log } = await program(`
+        await program(`
             const lock = await redlatch.acquire("a", 86_400_000, { nodeTimeout: 3_600_000 });
             if ((await lock.check()) > 0) await lock.release();
         `);
-        assert.equal(code, 0, log);
     });
 
     test("is not put off by a lock that is held and that nobody waits for", async () => {
-        const { code, log } = await program('console.log((await redlatch.acquire("a", 86_400_000)).isValid);');
-        assert.equal(code, 0, log);
-        assert.match(log, /true/);
+        assert.match(await program('console.log((await redlatch.acquire("a", 86_400_000)).isValid);'), /true/);
     });
 
     test("is put off by a lock that is extended, or whose loss is waited for", async () => {
-        const { code, log } = await program(`
+        const log = await program(`
             const [lost, extended] = [await redlatch.acquire("a", 300), await redlatch.acquire("b", 86_400_000)];
             lost.lost.then(({ loss }) => {
                 console.log("lost:", loss);
@@ -587,33 +546,30 @@ suite("the end of a process", () => {
                 extended.extend().catch(({ name }) => console.log("rejected:", name));
             });
         `);
-        assert.equal(code, 0, log);
         assert.deepEqual(log.trim().split("\n"), ["lost: expired", "rejected: AtRiskError"]);
     });
 
     test("is put off by a lock that is renewed", async () => {
-        const { code, log } = await program(`
+        const log = await program(`
             onExtension = () => (console.log("renewed"), process.exit(0));
             await redlatch.acquire("a", 10_000, { renewUpTo: 86_400_000 });
         `);
-        assert.equal(code, 0, log);
         assert.match(log, /renewed/);
     });
 
     test("comes when that is over, for who waits for it", async () => {
-        const { code, log } = await program(`
+        const log = await program(`
             const lock = await redlatch.acquire("a", 400);
             await lock.release();
             await lock.settled;
             console.log("settled");
         `);
-        assert.equal(code, 0, log);
         assert.match(log, /settled/);
     });
 });
 
 suite("what the application throws when it is told something", () => {
-    const program = (rest) => run(process.execPath, ["--input-type=module", "-e", `
+    const program = (rest) => logOf(`
         import { Redlatch } from "redlatch";
         import Redlock from "redlatch/redlock";
         (await import("./lib/time.js")).useVirtualTime({ servers: false });
@@ -622,10 +578,10 @@ suite("what the application throws when it is told something", () => {
         const silence = () => new Promise(() => {});
         const reason = ({ name }) => console.log("rejected:", name);
         ${rest}
-    `]);
+    `);
 
     test("of work in the background causes one warning, and puts nothing out of step", async () => {
-        const { code, log } = await program(`
+        const log = await program(`
             const redlatch = (...answers) => new Redlatch(answers.map((send) => ({ send })), { plain: true });
             const yes = async ([command]) => (command === "SET" ? "OK" : [1]);
             const options = { nodeTimeout: 20, waitUntil: raise };
@@ -635,7 +591,6 @@ suite("what the application throws when it is told something", () => {
             const lost = await redlatch(yes, yes, silence).acquire("c", 50, { waitUntil: raise });
             reason(await lost.lost);
         `);
-        assert.equal(code, 0, log);
         const lines = log.trim().split("\n");
         assert.deepEqual(lines.filter((line) => line.startsWith("uncaught")), []);
         assert.equal(lines.filter((line) => /`waitUntil` has no effect.*of the application/.test(line)).length, 1, log);
@@ -643,12 +598,11 @@ suite("what the application throws when it is told something", () => {
     });
 
     test("of an error of the drop-in face, too", async () => {
-        const { code, log } = await program(`
+        const log = await program(`
             const redlock = (call) => new Redlock([{ call }], { retryCount: 0 }).on("error", raise);
             await redlock(silence).acquire(["a"], 1000).catch(reason);
             await redlock(() => Promise.reject(new Error("down"))).acquire(["b"], 1000).catch(reason);
         `);
-        assert.equal(code, 0, log);
         const lines = log.trim().split("\n");
         assert.deepEqual(lines.filter((line) => line.startsWith("rejected")), Array(2).fill("rejected: ExecutionError"));
         assert.ok(lines.filter((line) => line === "uncaught: of the application").length >= 2, log);

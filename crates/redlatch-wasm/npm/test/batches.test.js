@@ -1,12 +1,11 @@
 // In Node, the commands of locks that are ready together share one script.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { after, before, beforeEach, test } from "node:test";
-import { Redis } from "ioredis";
+import { beforeEach, test } from "node:test";
 import { createClient } from "redis";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
-import { startRedis } from "./lib/fleet.js";
-import { port, run, stop, until } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
+import { run, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
@@ -14,23 +13,11 @@ useVirtualTime();
 const DAY = 86_400_000;
 const PATIENT = { nodeTimeout: 30_000, wait: 0 };
 const NAMES = Array.from({ length: 100 }, (_, index) => `job:${index}`);
-let server;
-let other;
-let redis;
 
-before(async () => {
-    [server, other] = [await startRedis(await port()), await startRedis(await port())];
-    redis = server.client;
-});
+const [server, other] = await useServers(2);
+const redis = server.client;
 
 beforeEach(() => Promise.all([redis.flushall(), other.client.flushall()]));
-
-after(async () => {
-    for (const { client, process } of [server, other]) {
-        client.disconnect();
-        await stop(process);
-    }
-});
 
 /** No single command has more than four keys. */
 const isBatch = ([command, , keys]) => command === "EVALSHA" && keys >= 8;
@@ -76,7 +63,7 @@ async function untilBatches(client) {
 const failures = (results) => results.flatMap((result, index) => (result instanceof Error ? [[index, result.constructor]] : []));
 
 function connect(t, options) {
-    const client = new Redis({ port: server.port, host: "127.0.0.1", ...options });
+    const client = server.connect(options);
     t.after(() => client.disconnect());
     return client;
 }

@@ -1,22 +1,14 @@
 // Many commands at one moment, and a process that is too busy to read the answers in time.
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { test } from "node:test";
 import { Redlatch, UnconfirmedError } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { startRedis } from "./lib/fleet.js";
-import { port, run, stop, until } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
+import { run, until } from "./lib/processes.js";
 
 const DAY = 86_400_000;
-let server;
 
-before(async () => {
-    server = await startRedis(await port());
-});
-
-after(async () => {
-    server.client.disconnect();
-    await stop(server.process);
-});
+const [server] = await useServers(1);
 
 const endings = {
     "`process.exit`": "releaseAll(); process.exit(0);",

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { suite, test } from "node:test";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, upstash, webdis } from "redlatch";
+import { rejection } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
@@ -23,10 +24,6 @@ function httpNodes(answer, count = 3) {
     };
     const nodes = Array.from({ length: count }, (_, index) => upstash({ url: `https://n${index}`, token: "t", fetch }));
     return { nodes, sent };
-}
-
-function rejection(promise) {
-    return promise.then((value) => assert.fail(`it resolved to ${value}`), (error) => error);
 }
 
 /** The lock is taken, as a script answers it. */

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { after, test } from "node:test";
 import { Redis as Upstash } from "@upstash/redis";
 // In this order: both register their messages in protobufjs, where the later one wins.
 import * as glide1 from "glide-1";
@@ -17,7 +17,7 @@ import * as redis4 from "redis-4";
 import * as redis6 from "redis-6";
 import { ContendedError, Redlatch, Semaphore, bunRedis, glide, ioredis, nodeRedis, once, revoke } from "redlatch";
 import Redlock, { ExecutionError } from "redlatch/redlock";
-import { startCluster, startRedis } from "./lib/fleet.js";
+import { startCluster, useServers } from "./lib/fleet.js";
 import { folder, port, run, start, stop, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 import { bun } from "./lib/tools.js";
@@ -27,26 +27,14 @@ useVirtualTime();
 const HOUR = 3_600_000;
 const patience = { nodeTimeout: 20_000 };
 const host = "127.0.0.1";
-let shards;
-let server;
-let sentinel;
+const [server] = await useServers(1);
+const [sentinel, file] = [{ port: await port() }, join(folder(), "sentinel.conf")];
+writeFileSync(file, `bind ${host}\nport ${sentinel.port}\nsentinel monitor main ${host} ${server.port} 1\n`);
+sentinel.process = start("redis-server", [file, "--sentinel"]);
+const shards = await startCluster(2);
+await until("the sentinel is up", () => sentinel.process.log.includes("+monitor"));
 
-before(async () => {
-    server = await startRedis(await port());
-    const file = join(folder(), "sentinel.conf");
-    sentinel = { port: await port() };
-    writeFileSync(file, `bind ${host}\nport ${sentinel.port}\nsentinel monitor main ${host} ${server.port} 1\n`);
-    sentinel.process = start("redis-server", [file, "--sentinel"]);
-    shards = await startCluster(2);
-    await until("the sentinel is up", () => sentinel.process.log.includes("+monitor"));
-});
-
-after(async () => {
-    for (const each of [sentinel, server, ...shards]) {
-        each.client?.disconnect();
-        await stop(each.process);
-    }
-});
+after(() => Promise.all([stop(sentinel.process), ...shards.map((shard) => shard.close())]));
 
 const single = (Kind, options) => () => new Kind({ host, port: server.port, ...options });
 const cluster = (Kind, options) => () => new Kind([{ host, port: shards[0].port }], options);

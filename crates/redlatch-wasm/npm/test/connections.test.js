@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { inspect } from "node:util";
 import net from "node:net";
-import { after, before, describe, test } from "node:test";
+import { describe, test } from "node:test";
 import { GlideClient } from "@valkey/valkey-glide";
 import { Redis } from "ioredis";
 import Redis4 from "ioredis-4";
@@ -11,8 +11,8 @@ import { Redis as Redis6 } from "ioredis-6";
 import { createClient } from "redis";
 import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { startRedis } from "./lib/fleet.js";
-import { port, start, stop, until } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
+import { start, stop, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 import { bun } from "./lib/tools.js";
 
@@ -24,19 +24,9 @@ const LATE_MS = 2200;
 const IDLE_MS = 30_001;
 const patience = { nodeTimeout: 30_000, wait: 60_000 };
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
-let [primary, replica] = [];
 
-before(async () => {
-    primary = await startRedis(await port());
-    replica = await startRedis(await port(), ["--replicaof", "127.0.0.1", `${primary.port}`]);
-});
-
-after(async () => {
-    for (const server of [primary, replica]) {
-        server.client.disconnect();
-        await stop(server.process);
-    }
-});
+const [primary] = await useServers(1);
+const [replica] = await useServers(1, ["--replicaof", "127.0.0.1", `${primary.port}`]);
 
 /** A load balancer. New connections lead to its `target`, and `forget` silences the others. */
 async function startBalancer(t, target = primary) {

@@ -5,7 +5,6 @@ import { appendFileSync, existsSync, mkdirSync, readFileSync, rmdirSync } from "
 import { setImmediate } from "node:timers/promises";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { Redis } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
 import NodeRedlock from "redlock";
 import { startFleet } from "./lib/fleet.js";
@@ -25,13 +24,10 @@ let clients;
 before(async () => {
     if (!existsSync(cli)) throw new Error(`the command redlatch is not there: cargo build -p redlatch-cli`);
     fleet = await startFleet(["webdis", "stub", "peer"]);
-    clients = fleet.config.redis.map((port) => new Redis({ host: "127.0.0.1", port }));
+    clients = fleet.servers.map((server) => server.connect());
 });
 
-after(async () => {
-    for (const client of clients ?? []) client.disconnect();
-    await fleet?.close();
-});
+after(() => fleet?.close());
 
 const native = (command, ...args) => run(cli, [command, "--node-timeout=20s", ...args], {
     env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },

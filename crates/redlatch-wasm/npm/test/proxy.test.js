@@ -1,30 +1,21 @@
 // The proxy for local development, and the Worker of the quick start, unchanged, behind it.
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
-import { after, before, test } from "node:test";
+import { after, test } from "node:test";
 import { parseEnv } from "node:util";
 import { Redlatch, once, upstashFromEnv } from "redlatch";
-import { startRedis } from "./lib/fleet.js";
-import { port, run, start, stop, until } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
+import { run, start, stop, until } from "./lib/processes.js";
 import { ask, startMiniflare } from "./lib/worker.js";
 
 const page = readFileSync("../../../docs/quick-start-edge.md", "utf8");
 const [, program] = /^node (\S+) 6379 >> \.dev\.vars$/m.exec(page);
-let server;
-let proxy;
-let env;
 
-before(async () => {
-    server = await startRedis(await port());
-    proxy = start(process.execPath, [program, `${server.port}`]);
-    await until("the proxy has printed its token", () => /_TOKEN=\w+\n/.test(proxy.log));
-    env = parseEnv(proxy.log.match(/^UPSTASH.*\n/gm).join(""));
-});
-
-after(async () => {
-    server?.client.disconnect();
-    for (const child of [proxy, server?.process]) if (child) await stop(child);
-});
+const [server] = await useServers(1);
+const proxy = start(process.execPath, [program, `${server.port}`]);
+after(() => stop(proxy));
+await until("the proxy has printed its token", () => /_TOKEN=\w+\n/.test(proxy.log));
+const env = parseEnv(proxy.log.match(/^UPSTASH.*\n/gm).join(""));
 
 const post = (path, body, token = env.UPSTASH_REDIS_REST_TOKEN) =>
     fetch(env.UPSTASH_REDIS_REST_URL + path, { method: "POST", body, headers: token ? { authorization: `Bearer ${token}` } : {} });

@@ -1,7 +1,7 @@
 // The drop-in face beside node-redlock itself, on real servers.
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import { after, before, suite, test } from "node:test";
+import { suite, test } from "node:test";
 import { Cluster, Redis } from "ioredis";
 import Redis4 from "ioredis-4";
 import { Cluster as Cluster5, Redis as Redis5 } from "ioredis-5-8";
@@ -10,14 +10,12 @@ import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis 
 import { createCluster } from "redis";
 import Redlock, { ExecutionError, Lock, ResourceLockedError } from "redlatch/redlock";
 import NodeRedlock, { ExecutionError as NodeExecutionError } from "redlock";
-import { freed, startCluster, startRedis, taken, untilAll } from "./lib/fleet.js";
-import { port, stop, until } from "./lib/processes.js";
+import { freed, startCluster, taken, untilAll, useServers } from "./lib/fleet.js";
+import { rejection, until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
-const servers = [];
-const clients = [];
 let names = 0;
 const resource = () => `redlock ${(names += 1)}`;
 const quick = { retryCount: 2, retryDelay: 20, retryJitter: 10 };
@@ -30,41 +28,20 @@ const versions = [
     { version: "5.11", Redis, Cluster },
 ];
 
-function client(server, { Redis: Kind = Redis, ...options } = {}) {
-    const redis = new Kind({ host: "127.0.0.1", port: server.port, ...options });
-    redis.on("error", () => {});
-    clients.push(redis);
-    return redis;
-}
-
 /** A client of each server, whose first command waits for no connection. */
 async function connected() {
-    const all = servers.map((server) => client(server));
+    const all = connect();
     await Promise.all(all.map((redis) => redis.ping()));
     return all;
 }
 
-function rejection(promise) {
-    return promise.then((value) => assert.fail(`it resolved to ${value}`), (error) => error);
-}
-
-before(async () => {
-    for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port()));
-});
-
-
-after(async () => {
-    for (const redis of clients) redis.disconnect();
-    for (const server of servers) {
-        server.client.disconnect();
-        await stop(server.process);
-    }
-});
+const servers = await useServers(3);
+const connect = (options) => servers.map((server) => server.connect(options));
 
 for (const count of [1, 3]) {
     suite(`with ${count} clients`, () => {
-        const redlock = (settings) => new Redlock(servers.slice(0, count).map((server) => client(server)), settings);
-        const original = (settings) => new NodeRedlock(servers.slice(0, count).map((server) => client(server)), settings);
+        const redlock = (settings) => new Redlock(servers.slice(0, count).map((server) => server.connect()), settings);
+        const original = (settings) => new NodeRedlock(servers.slice(0, count).map((server) => server.connect()), settings);
 
         test("the release of a lock that was deleted fails, as that of node-redlock", async () => {
             for (const library of [original(quick), redlock(quick)]) {
@@ -175,31 +152,25 @@ for (const count of [1, 3]) {
     });
 }
 
-test("retries without end can be asked for in every way", async () => {
-    const redlock = new Redlock(servers.map((server) => client(server)), { retryDelay: 10, retryJitter: 0 });
+test("settings can be given for each call", async () => {
+    const name = resource();
+    const redlock = new Redlock(connect());
+    const lock = await redlock.acquire([name], 60_000);
+    const error = await rejection(redlock.acquire([name], 1000, { retryCount: 0 }));
+    assert.equal(error.attempts.length, 1);
+    await lock.release();
+    // Retries without end can be asked for in every way.
     for (const retryCount of [-1, Infinity, Number.MAX_SAFE_INTEGER]) {
-        const name = resource();
-        const lock = await redlock.acquire([name], 60_000);
-        const waiting = redlock.acquire([name], 60_000, { retryCount });
-        await lock.release();
+        const held = await redlock.acquire([name], 60_000);
+        const waiting = redlock.acquire([name], 60_000, { retryCount, retryDelay: 10, retryJitter: 0 });
+        await held.release();
         await (await waiting).release();
     }
 });
 
-test("settings can be given for each call", async () => {
-    const name = resource();
-    const redlock = new Redlock(servers.map((server) => client(server)));
-    const lock = await redlock.acquire([name], 60_000);
-    const error = await rejection(redlock.acquire([name], 1000, { retryCount: 0 }));
-    assert.equal(error.attempts.length, 1);
-    const waiting = redlock.acquire([name], 1000, { retryCount: -1, retryDelay: 10, retryJitter: 0 });
-    await lock.release();
-    await (await waiting).release();
-});
-
 test("using extends the lock, and its signal aborts by the expiration if that fails", async () => {
     const name = resource();
-    const redlock = new Redlock(servers.map((server) => client(server)));
+    const redlock = new Redlock(connect());
     const settings = { automaticExtensionThreshold: 100 };
     const alive = await redlock.using([name], 400, settings, async (signal) => {
         const end = Date.now() + 900;
@@ -219,7 +190,7 @@ test("using extends the lock, and its signal aborts by the expiration if that fa
 });
 
 test("quit ends the clients", async () => {
-    const own = servers.map((server) => client(server));
+    const own = connect();
     const redlock = new Redlock(own);
     assert.deepEqual([...redlock.clients], own);
     await (await redlock.acquire([resource()], 1000)).release();
@@ -228,7 +199,7 @@ test("quit ends the clients", async () => {
 });
 
 test("it is an EventEmitter, whose errors end no process", () => {
-    const redlock = new Redlock([client(servers[0])]);
+    const redlock = new Redlock([servers[0].connect()]);
     assert.ok(redlock instanceof EventEmitter);
     redlock.emit("error", new Error("without a listener"));
 });
@@ -266,11 +237,11 @@ test("whoever waits for a name is not called for another", async () => {
 
 for (const { version, Redis } of versions) test(`a key prefix of ioredis ${version} is kept`, async () => {
     const name = resource();
-    const prefixed = () => servers.map((server) => client(server, { Redis, keyPrefix: "app:" }));
+    const prefixed = () => connect({ Redis, keyPrefix: "app:" });
     const lock = await new Redlock(prefixed()).acquire([name, `${name} too`], 5000);
     await untilAll(servers, ["GET", `app:${name} too`], lock.value);
     await rejection(new NodeRedlock(prefixed(), quick).acquire([name], 1000));
-    const redlatch = new Redlatch(servers.map((server) => ioredis(client(server))), { keyPrefix: "app:" });
+    const redlatch = new Redlatch(servers.map((server) => ioredis(server.connect())), { keyPrefix: "app:" });
     assert.ok((await rejection(redlatch.tryAcquire(name, 1000, { nodeTimeout: 20_000 }))) instanceof ContendedError);
     await lock.release();
     await freed(servers, `app:${name}`, `app:${name} too`);
@@ -294,28 +265,25 @@ suite("where node-redlock has defects", () => {
     test("an even number of clients ends in a decision", async () => {
         const name = resource();
         await servers[0].client.set(name, "somebody", "PX", 60_000);
-        const redlock = new Redlock(servers.slice(0, 2).map((server) => client(server)), quick);
+        const redlock = new Redlock(servers.slice(0, 2).map((server) => server.connect()), quick);
         assert.ok((await rejection(redlock.acquire([name], 300_000))) instanceof ExecutionError);
         await freed([servers[1]], name);
     });
 
-    test("clients that never answer end in a decision, and in statistics", async () => {
-        const hung = new Set();
-        try {
-            const redlock = new Redlock(servers.map((server) => client(server)), quick);
-            await (await redlock.acquire([resource()], 60_000)).release();
-            for (const server of servers.slice(0, 2)) hung.add(server);
-            for (const { process } of hung) process.kill("SIGSTOP");
-            const error = await rejection(redlock.acquire([resource()], 1000));
-            assert.ok(error.cause instanceof NoQuorumError);
-            for (const attempt of error.attempts) assert.ok((await attempt).votesAgainst.size >= 2);
-        } finally {
-            for (const { process } of hung) process.kill("SIGCONT");
+    test("clients that never answer end in a decision, and in statistics", async (t) => {
+        const redlock = new Redlock(connect(), quick);
+        await (await redlock.acquire([resource()], 60_000)).release();
+        for (const { process } of servers.slice(0, 2)) {
+            process.kill("SIGSTOP");
+            t.after(() => process.kill("SIGCONT"));
         }
+        const error = await rejection(redlock.acquire([resource()], 1000));
+        assert.ok(error.cause instanceof NoQuorumError);
+        for (const attempt of error.attempts) assert.ok((await attempt).votesAgainst.size >= 2);
     });
 
     test("a lock that expired is released at once, with an error that says why", async () => {
-        const redlock = new Redlock(servers.map((server) => client(server)));
+        const redlock = new Redlock(connect());
         const lock = await redlock.acquire([resource()], 50);
         await until("it has expired", () => Date.now() > lock.expiration);
         await until("it is lost", async () => (await rejection(lock.extend(50))).message.includes("already-expired"));
@@ -325,7 +293,7 @@ suite("where node-redlock has defects", () => {
 
     test("an extension to a shorter duration shortens nothing", async () => {
         const name = resource();
-        const redlock = new Redlock(servers.map((server) => client(server)));
+        const redlock = new Redlock(connect());
         const lock = await redlock.acquire([name], 60_000);
         const extended = await lock.extend(5000);
         assert.ok(extended.expiration > Date.now() + 50_000);
@@ -334,7 +302,7 @@ suite("where node-redlock has defects", () => {
     });
 
     test("custom scripts are refused, not ignored", () => {
-        assert.throws(() => new Redlock([client(servers[0])], {}, { acquireScript: "return 1" }), /not supported/);
+        assert.throws(() => new Redlock([servers[0].connect()], {}, { acquireScript: "return 1" }), /not supported/);
     });
 
     test("a release can be repeated, and has the same statistics", async () => {
@@ -366,8 +334,12 @@ suite("where node-redlock has defects", () => {
 });
 
 suite("extensions at the same time", () => {
-    const held = async (redlock, name = resource()) => ({ name, lock: await redlock.acquire([name], 60_000) });
-    const redlock = () => new Redlock(servers.map((server) => client(server)));
+    async function held(redlock, name = resource()) {
+        const lock = await redlock.acquire([name], 60_000);
+        await taken(servers, name);
+        return { name, lock };
+    }
+    const redlock = () => new Redlock(connect());
 
     test("come to an end, whatever durations they ask for, and any of their locks releases it", async () => {
         for (const durations of [[200_000, 100_000], [100_000, 200_000], [100_000, 200_000, 60_000, 200_000], [200_000, 200_000]]) {
@@ -415,9 +387,9 @@ suite("extensions at the same time", () => {
 
 test("a lock can be put together in another process", async () => {
     const name = resource();
-    const lock = await new Redlock(servers.map((server) => client(server))).acquire([name], 5000);
-    const other = new Redlock(servers.map((server) => client(server)));
-    const same = new Lock(other, [name], lock.value, [], lock.expiration);
+    const lock = await new Redlock(connect()).acquire([name], 5000);
+    await taken(servers, name);
+    const same = new Lock(new Redlock(connect()), [name], lock.value, [], lock.expiration);
     const extended = await same.extend(10_000);
     assert.ok(extended.expiration > Date.now() + 5000);
     await extended.release();
@@ -426,12 +398,7 @@ test("a lock can be put together in another process", async () => {
 
 test("a cluster is one client", async (t) => {
     const nodes = await startCluster(3);
-    t.after(async () => {
-        for (const { client, process } of nodes) {
-            client.disconnect();
-            await stop(process);
-        }
-    });
+    t.after(() => Promise.all(nodes.map((node) => node.close())));
     const clusters = versions.map(({ Cluster }) => new Cluster([{ host: "127.0.0.1", port: nodes[0].port }]));
     t.after(() => clusters.map((cluster) => cluster.disconnect()));
     const cluster = clusters.at(-1);

@@ -1,24 +1,13 @@
 // The stub answers as the documentation of Upstash says, as the official client sees it.
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, test } from "node:test";
 import { Redis } from "@upstash/redis";
-import { startRedis } from "./lib/fleet.js";
-import { port, stop } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
 import { startUpstash } from "./lib/stub.js";
 
-let server;
-let stub;
-
-before(async () => {
-    server = await startRedis(await port());
-    stub = await startUpstash(server.port, "token");
-});
-
-after(async () => {
-    await stub?.close();
-    server?.client.disconnect();
-    if (server) await stop(server.process);
-});
+const [server] = await useServers(1);
+const stub = await startUpstash(server.port, "token");
+after(stub.close);
 
 function official(options = {}) {
     return new Redis({ url: stub.url, token: "token", retry: false, enableTelemetry: false, ...options });

@@ -2,38 +2,20 @@
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { getEventListeners } from "node:events";
-import { after, before, test } from "node:test";
-import { Redis } from "ioredis";
+import { test } from "node:test";
 import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
-import { startRedis } from "./lib/fleet.js";
-import { port, stop, until } from "./lib/processes.js";
+import { useServers } from "./lib/fleet.js";
+import { until } from "./lib/processes.js";
 import { useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
 const TTL = 60_000;
 const patience = { nodeTimeout: 20_000 };
-const servers = [];
-const clients = [];
 
-function client() {
-    const redis = servers.map((server) => new Redis({ host: "127.0.0.1", port: server.port }));
-    clients.push(...redis);
-    return new Redlatch(redis.map((one) => ioredis(one)));
-}
-
-before(async () => {
-    for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port()));
-});
-
-after(async () => {
-    for (const redis of clients) redis.disconnect();
-    for (const server of servers) {
-        server.client.disconnect();
-        await stop(server.process);
-    }
-});
+const servers = await useServers(3);
+const client = () => new Redlatch(servers.map((server) => ioredis(server.connect())));
 
 test("a run is the same on all replicas when a date or a number names it", async () => {
     const date = new Date(1_800_000_000_000);

@@ -1,15 +1,14 @@
 // Queues on the nodes, and the line of one client's calls.
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { GlideClient } from "@valkey/valkey-glide";
-import { Redis } from "ioredis";
 import { ContendedError, Redlatch, Semaphore, glide, ioredis, isDone, once, runOnce } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import NodeRedlock from "redlock";
-import { startRedis, taken, untilAll } from "./lib/fleet.js";
-import { port, run, stop, until } from "./lib/processes.js";
+import { taken, untilAll, useServers } from "./lib/fleet.js";
+import { run, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 import { bun } from "./lib/tools.js";
 
@@ -17,27 +16,12 @@ useVirtualTime();
 
 const DAY = 86_400_000;
 const patience = { nodeTimeout: 20_000, wait: 120_000 };
-const [servers, clients] = [[], []];
-
-function connect(options = {}) {
-    const redis = servers.map(({ port }) => new Redis({ host: "127.0.0.1", port, ...options }));
-    clients.push(...redis);
-    return redis;
-}
 
 const client = (redis = connect()) => new Redlatch(redis.map((one) => ioredis(one)));
 const queued = (nodes, name) => untilAll(nodes, ["ZCOUNT", `redlatch:queue:{${name}}`, 0, "(inf"], 1);
 
-before(async () => {
-    const deaf = ["--user", "deaf", "on", ">secret", "~*", "+@all", "-subscribe"];
-    for (let index = 0; index < 3; index += 1) servers.push(await startRedis(await port(), deaf));
-});
-
-
-after(async () => {
-    for (const redis of [...clients, ...servers.map((server) => server.client)]) redis.disconnect();
-    for (const server of servers) await stop(server.process);
-});
+const servers = await useServers(3, ["--user", "deaf", "on", ">secret", "~*", "+@all", "-subscribe"]);
+const connect = (options) => servers.map((server) => server.connect(options));
 
 for (const kind of ["ioredis-4", "ioredis", "ioredis-6", "redis-4", "redis", "redis-6", "glide-1", "@valkey/valkey-glide", "bun", "resp"]) {
     test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends quietly`, async () => {

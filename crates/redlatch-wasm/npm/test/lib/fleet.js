@@ -1,6 +1,7 @@
 // Redis servers, proxies before them, and a way for a program in any runtime to break them.
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { after } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Redis } from "ioredis";
 import { folder, port, start, stop, until } from "./processes.js";
@@ -19,7 +20,25 @@ export async function startRedis(redisPort, args = []) {
     client.on("error", () => {});
     await alive(process, client.ping());
     waitForServer(process, redisPort);
-    return { process, client, port: redisPort };
+    const clients = [client];
+    return {
+        process,
+        client,
+        port: redisPort,
+        /** Opens another client of ioredis, which is closed with the server. */
+        connect({ Redis: Kind = Redis, ...options } = {}) {
+            clients.push(new Kind({ host: "127.0.0.1", port: redisPort, ...options }).on("error", () => {}));
+            return clients.at(-1);
+        },
+        close: () => (clients.forEach((each) => void each.disconnect()), stop(process)),
+    };
+}
+
+/** Starts servers for all tests of a file. */
+export async function useServers(count, args) {
+    const servers = await Promise.all(Array.from({ length: count }, async () => startRedis(await port(), args)));
+    after(() => Promise.all(servers.map((server) => server.close())));
+    return servers;
 }
 
 /**
@@ -172,8 +191,7 @@ export async function startFleet(kinds) {
             for (const node of nodes) {
                 await node.stub?.close();
                 if (node.process) await stop(node.process);
-                node.redis.client.disconnect();
-                await stop(node.redis.process);
+                await node.redis.close();
             }
         },
     };

@@ -1,4 +1,5 @@
 // Processes that the tests start, all of which are gone when the tests are.
+import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -73,6 +74,11 @@ export async function port() {
     accepted.unref();
     server.close();
     return port;
+}
+
+/** Resolves to the error of a promise that must reject. */
+export function rejection(promise) {
+    return promise.then((value) => assert.fail(`it resolved to ${value}`), (error) => error);
 }
 
 /** Tries until it works. The limit is there to tell what did not, not to measure. */
