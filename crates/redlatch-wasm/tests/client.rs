@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all, select};
 use futures_util::stream::FuturesUnordered;
 use redlatch_wasm::{
-    Builder, Error, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task, Upstash,
-    Vote,
+    Builder, Error, LeaseView, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task,
+    Upstash, Vote,
 };
 
 use world::{Fault, World};
@@ -71,7 +71,7 @@ fn work_ends_with_its_lock_and_the_lock_with_its_work() {
             world.sleep(SECOND).await;
             assert!(operator.revoke("report").await.unwrap());
         };
-        let (worked, ()) = futures_util::future::join(work, revoke).await;
+        let (worked, ()) = join(work, revoke).await;
         assert!(matches!(worked, Err(Error::Lost { loss: Loss::Rejected, .. })), "{worked:?}");
     });
 }
@@ -154,33 +154,25 @@ fn one_of_many_replicas_runs_a_job() {
 
 #[test]
 fn the_next_candidate_leads_when_the_leader_loses_its_lock() {
-    let world = World::of(3);
-    let (one, other) = (world.client(), world.client());
-    let terms = Rc::new(RefCell::new(Vec::new()));
-    world.run(async {
-        let lead = |client: Redlatch,
-                    name: &'static str,
-                    terms: usize,
-                    log: Rc<RefCell<Vec<_>>>| async move {
-            let work = |lock: redlatch_wasm::LeaseView| {
-                log.borrow_mut().push((name, lock.fence()));
-                let is_last = log.borrow().len() == terms;
-                async move { if is_last { name } else { pending().await } }
-            };
-            client.lead("role", SECOND, pending(), work).await.unwrap()
-        };
-        let candidates = futures_util::future::select(
-            Box::pin(lead(one, "one", 2, terms.clone())),
-            Box::pin(lead(other, "other", 2, terms.clone())),
-        );
-        let revoke = async {
-            world.sleep(SECOND).await;
-            assert!(world.client().revoke_now("role").await.unwrap());
-        };
-        futures_util::future::join(candidates, revoke).await;
-    });
-    let terms = terms.borrow();
-    assert!(terms.len() == 2 && terms[0].1 < terms[1].1, "{terms:?}");
+    let (world, fences) = (World::of(3), RefCell::new(Vec::new()));
+    let work = |lock: LeaseView| {
+        fences.borrow_mut().push(lock.fence());
+        let is_last = fences.borrow().len() == 2;
+        async move {
+            if !is_last {
+                pending().await
+            }
+        }
+    };
+    let lead = async |client: Redlatch| client.lead("role", SECOND, pending(), work).await.unwrap();
+    let candidates = select(Box::pin(lead(world.client())), Box::pin(lead(world.client())));
+    let revoke = async {
+        world.sleep(SECOND).await;
+        assert!(world.client().revoke_now("role").await.unwrap());
+    };
+    world.run(join(candidates, revoke));
+    let fences = fences.borrow();
+    assert!(fences.len() == 2 && fences[0] < fences[1], "{fences:?}");
 }
 
 #[test]
@@ -352,7 +344,7 @@ fn a_waiter_whose_first_attempt_met_failing_nodes_still_learns_that_the_job_is_d
     assert_eq!(world.run(job()), Ok(Some(())));
     fail(Fault::Down);
     let recover = async { (world.sleep(SECOND / 10).await, fail(Fault::None)) };
-    assert_eq!(world.run(futures_util::future::join(job(), recover)).0, Ok(None));
+    assert_eq!(world.run(join(job(), recover)).0, Ok(None));
     fail(Fault::Denied);
     assert!(matches!(world.run(job()), Err(Error::NoQuorum { .. })));
     assert!(world.now() < SECOND, "{:?}", world.now());
@@ -369,7 +361,7 @@ fn the_key_of_a_winner_lives_long_on_a_node_that_gets_the_acquire_late() {
         world.fault(0, Fault::Down);
         Ok::<_, Error>(redlatch.inspect("job@1").await?.state)
     });
-    let (state, _) = world.run(futures_util::future::join(job, recover));
+    let (state, _) = world.run(join(job, recover));
     assert!(matches!(state, Ok(Some(LockState::Held { .. }))), "{state:?}");
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum Fault {
     Congested(Duration),
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct World {
     now: Rc<Cell<Duration>>,
     timers: Rc<RefCell<BTreeMap<(Duration, u64), Waker>>>,
@@ -44,20 +44,9 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn of(nodes: usize) -> Self {
-        Self {
-            now: Rc::default(),
-            timers: Rc::default(),
-            tasks: Rc::default(),
-            nodes: (1..=nodes as u64)
-                .map(|id| RefCell::new(redlatch_node::Node::new(id)))
-                .collect(),
-            faults: (0..nodes).map(|_| Cell::new(Fault::None)).collect(),
-            texts: Rc::default(),
-            count: Rc::default(),
-            congested_until: Rc::default(),
-            requests: Rc::default(),
-        }
+    pub(crate) fn of(count: usize) -> Self {
+        let nodes = (1..=count as u64).map(redlatch_node::Node::new).map(RefCell::new).collect();
+        Self { nodes, faults: vec![Cell::new(Fault::None); count].into(), ..Self::default() }
     }
 
     pub(crate) fn builder(&self) -> Builder {
@@ -133,12 +122,8 @@ impl World {
             {
                 return Some(output);
             }
-            let tasks = self.tasks.take();
-            let mut is_left = |task: &mut Task| task.as_mut().poll(&mut context).is_pending();
-            let left: Vec<_> = tasks
-                .into_iter()
-                .filter_map(|mut task| is_left(&mut task).then_some(task))
-                .collect();
+            let mut left = self.tasks.take();
+            left.retain_mut(|task| task.as_mut().poll(&mut context).is_pending());
             let mut new = self.tasks.borrow_mut();
             if !new.is_empty() {
                 flag.0.store(true, Ordering::Relaxed);
