@@ -62,8 +62,7 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (millis, micros) = (self.time / 1_000_000, self.time / 1_000 % 1_000);
-        write!(f, "{} at {millis}.{micros:03} ms: {}", self.invariant, self.story)
+        write!(f, "{} at {}: {}", self.invariant, ms(self.time), self.story)
     }
 }
 
@@ -79,7 +78,7 @@ pub(crate) struct Belief {
 }
 
 /// The checker's view of a client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ClientView {
     resource: usize,
     limits: Limits,
@@ -139,20 +138,7 @@ impl Checker {
         let client = |client| ClientView {
             resource: client % resources,
             limits: Limits::of(&plan.shape.of_client(client), must_connect),
-            operation: Operation::None,
-            belief: None,
-            floor: None,
-            promised_to: None,
-            acquire: 0,
-            promises: [0; MAX_NODES],
-            rejected: [0; MAX_NODES],
-            incomplete_at: 0,
-            sealed: false,
-            earliest: 0,
-            was_notified: false,
-            is_notified: false,
-            polled_at: None,
-            session: SessionView::default(),
+            ..ClientView::default()
         };
         let has_one_list = plan.shape.older.is_none_or(|older| older.nodes == plan.shape.nodes);
         Self {

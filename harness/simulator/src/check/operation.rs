@@ -61,9 +61,10 @@ impl Limits {
 }
 
 /// The current operation of a client's lock, seen from outside. Times are on its clock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Operation {
     /// Nothing.
+    #[default]
     None,
     /// It acquires.
     Acquiring {
@@ -328,25 +329,21 @@ impl Checker {
             (Event::Retrying { cause, .. }, Operation::Acquiring { began, attempts, .. }) => {
                 self.cover(Situation::Retried);
                 // After other causes, the next attempt may begin at any time.
-                let is_contended = self.cover_contention(cause);
-                let useful = match cause {
-                    Cause::Contended { retry_after: Some(useful) } => useful.as_nanos() as u64,
-                    Cause::Contended { retry_after: None }
-                    | Cause::NoQuorum
-                    | Cause::Quarantined { .. }
-                    | Cause::TooLate
-                    | Cause::DeadlineExceeded
-                    | Cause::Cancelled => u64::MAX,
-                };
-                let earliest = reading + useful.min(limits.min_delay);
-                self.clients[client].earliest = if is_contended { earliest } else { 0 };
+                self.clients[client].earliest = 0;
+                if let Cause::Contended { retry_after } = cause {
+                    self.cover(Situation::Contended);
+                    let useful = retry_after.map_or(u64::MAX, |it| it.as_nanos() as u64);
+                    self.clients[client].earliest = reading + useful.min(limits.min_delay);
+                }
                 self.clients[client].session.is_waiting = true;
                 let due = reading + limits.max_delay;
                 Some(Operation::Acquiring { began, attempts, due })
             }
             (Event::Failed { cause, .. }, Operation::Acquiring { .. }) => {
                 self.cover(Situation::Failed);
-                self.cover_contention(cause);
+                if let Cause::Contended { .. } = cause {
+                    self.cover(Situation::Contended);
+                }
                 Some(Operation::None)
             }
             (Event::Failed { .. }, Operation::Cancelled) => {
@@ -391,14 +388,6 @@ impl Checker {
                 format!("c{client} reports {event:?} while {operation:?}")
             }),
         }
-    }
-
-    fn cover_contention(&mut self, cause: &Cause) -> bool {
-        let is_contended = matches!(cause, Cause::Contended { .. });
-        if is_contended {
-            self.cover(Situation::Contended);
-        }
-        is_contended
     }
 
     fn lost(&mut self, client: usize, now: TrueTime, reading: u64, granted: u64, loss: Loss) {

@@ -312,18 +312,14 @@ impl Tokens {
         Some(Token::new(*nonce, token.attempt()))
     }
 
-    fn translate_op(&mut self, op: Op) -> Op {
-        let new = |token: Token| self.translate(&token).unwrap_or(token);
-        let (own, op) = match op {
-            Op::Acquire { token, ttl, proposal } => {
-                (token, Op::Acquire { token: new(token), ttl, proposal })
-            }
-            Op::Seal { token, fence } => (token, Op::Seal { token: new(token), fence }),
-            Op::Extend { token, ttl } => (token, Op::Extend { token: new(token), ttl }),
-            Op::Release { token, position } => (token, Op::Release { token: new(token), position }),
-        };
-        if let Some((_, known)) = self.nonces.get_mut(number_in(&own.nonce())) {
-            *known = Some(own.nonce());
+    fn translate_op(&mut self, mut op: Op) -> Op {
+        let (Op::Acquire { token, .. }
+        | Op::Seal { token, .. }
+        | Op::Extend { token, .. }
+        | Op::Release { token, .. }) = &mut op;
+        if let Some((nonce, known)) = self.nonces.get_mut(number_in(&token.nonce())) {
+            *known = Some(token.nonce());
+            *token = Token::new(*nonce, token.attempt());
         }
         op
     }

@@ -125,13 +125,8 @@ impl Request for Command {
 
     fn token(&self) -> Token {
         match self.kind {
-            Kind::Lock(
-                Op::Acquire { token, .. }
-                | Op::Seal { token, .. }
-                | Op::Extend { token, .. }
-                | Op::Release { token, .. },
-            )
-            | Kind::Connect(token) => token,
+            Kind::Lock(op) => op.token(),
+            Kind::Connect(token) => token,
         }
     }
 

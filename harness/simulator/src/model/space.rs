@@ -43,7 +43,7 @@ pub(crate) struct Space<M, C> {
 }
 
 /// One state, by the numbers of its parts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) nodes: [u32; MAX_NODES],
     pub(crate) clients: [u32; MAX_CLIENTS],
@@ -193,15 +193,11 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     pub(crate) fn initial(&self) -> State {
         let bounds = &self.bounds;
         let mut state = State {
-            nodes: [0; MAX_NODES],
-            clients: [0; MAX_CLIENTS],
-            floors: [0; MAX_CLIENTS],
-            granted: [0; MAX_GRANTS],
-            read: [0; MAX_CLIENTS],
             crashes: bounds.crashes,
             requests_twice: bounds.requests_twice,
             replies_twice: bounds.replies_twice,
             unknowns: bounds.unknowns,
+            ..State::default()
         };
         let waiters: Vec<_> = match bounds.queues {
             true => (0..bounds.clients).map(|client| nonce(client as u8, 1)).collect(),

@@ -1,8 +1,8 @@
 //! Runs many seeds in parallel.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -163,10 +163,7 @@ impl Campaign {
                 scope.spawn(|| self.work(system, &shared, &progress));
             }
         });
-        let mut report = match shared.report.into_inner() {
-            Ok(report) => report,
-            Err(poisoned) => poisoned.into_inner(),
-        };
+        let mut report = shared.report.into_inner().unwrap_or_else(PoisonError::into_inner);
         report.failures.sort_by_key(|(seed, _)| *seed);
         report.failures.truncate(1);
         report.elapsed = began.elapsed();
@@ -197,11 +194,7 @@ impl Campaign {
             }
             progress(end - start);
         }
-        let mut sum = match shared.report.lock() {
-            Ok(sum) => sum,
-            Err(poisoned) => poisoned.into_inner(),
-        };
-        sum.add(report);
+        shared.report.lock().unwrap_or_else(PoisonError::into_inner).add(report);
     }
 
     fn run_one<S: System>(&self, system: &S, plan: &Plan, report: &mut Report) -> bool {

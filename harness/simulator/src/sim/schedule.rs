@@ -50,10 +50,6 @@ impl<E> Schedule<E> {
         self.now
     }
 
-    pub(super) fn next_time(&self) -> Option<TrueTime> {
-        self.pending.last().map(|next| next.at)
-    }
-
     /// Adds an event. If its time has passed, it is due now.
     #[inline]
     pub fn add(&mut self, at: TrueTime, event: E) {

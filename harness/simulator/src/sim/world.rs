@@ -287,7 +287,7 @@ impl<'a, S: System> World<'a, S> {
     /// Returns the time of the next step.
     #[must_use]
     pub fn next_step(&self) -> Option<TrueTime> {
-        self.schedule.next_time()
+        self.schedule.next_at()
     }
 
     /// Returns the nodes, to look at their keys.

@@ -6,10 +6,6 @@ use redlatch_simulator::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::model::Budget;
 
-fn ids(wanted: impl Fn(&Place) -> bool) -> Vec<&'static str> {
-    BUGS.iter().filter(|bug| wanted(&bug.place)).map(|bug| bug.id).collect()
-}
-
 /// The whole registry is run by `just simulate`; debug builds take the quick half.
 fn is_found(id: &str) {
     let row = run_one(id, Budget::default()).expect("there is such a bug");
@@ -42,25 +38,15 @@ fn every_invariant_has_a_bug_that_no_other_sees() {
 
 #[test]
 fn bugs_of_time_and_of_telling_are_found_by_the_simulator() {
-    let ids = ids(|place| matches!(place, Place::Simulator(..)));
-    assert!(ids.len() >= 8, "{ids:?}");
-    for id in ids {
-        is_found(id);
-    }
+    let bugs = BUGS.iter().filter(|bug| matches!(bug.place, Place::Simulator(..)));
+    assert!(bugs.clone().count() >= 8);
+    bugs.for_each(|bug| is_found(bug.id));
 }
 
 #[test]
-fn bugs_that_lose_the_lock_are_found_by_the_model() {
-    for id in ["M02", "M05", "M10", "M11", "M18", "L1", "L2", "L3", "L5", "Q2", "Q5", "Q7"] {
-        is_found(id);
-    }
-}
-
-#[test]
-fn bugs_of_readers_and_pollers_are_found_by_the_model() {
-    for id in ["W5b", "W6b", "W7b"] {
-        is_found(id);
-    }
+fn bugs_of_locks_nodes_readers_and_pollers_are_found_by_the_model() {
+    let exclusive = ["M02", "M05", "M10", "M11", "M18", "L1", "L2", "L3", "L5", "Q2", "Q5", "Q7"];
+    exclusive.into_iter().chain(["W5b", "W6b", "W7b"]).for_each(is_found);
 }
 
 #[test]

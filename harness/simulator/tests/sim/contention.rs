@@ -37,15 +37,9 @@ fn alone_nothing_is_in_the_way() {
 }
 
 #[test]
-fn a_crowd_that_queues_wastes_little_and_everybody_has_a_turn() {
+fn a_crowd_that_queues_wastes_little_and_is_fair_also_while_a_node_hangs() {
     for workers in [2, 8, 16, 64] {
         is_good(&measured(Workers::of(workers)), 2.01 * COMMANDS);
-    }
-}
-
-#[test]
-fn so_it_is_while_one_node_hangs() {
-    for workers in [2, 8, 16, 64] {
         is_good(&measured(Workers { hung: 1, ..Workers::of(workers) }), 2.25 * COMMANDS);
     }
 }

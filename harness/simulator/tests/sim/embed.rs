@@ -90,14 +90,10 @@ impl Sent {
     fn answer(&self, reply: &Reply) -> Vec<u8> {
         let value = match self.standing {
             None => encode(&self.op, reply, self.time.filter(|_| self.asked() == Asked::Acquire)),
-            Some(Standing::Behind { ahead, remaining }) => Value::Array(
-                [1, ahead.into(), remaining.map_or(-1, |it| it.as_millis() as i64)]
-                    .map(Value::Int)
-                    .into(),
-            ),
-            Some(other) => Value::Array(
-                [1, if other == Standing::Turn { TURN } else { JOIN }, -1].map(Value::Int).into(),
-            ),
+            Some(Standing::Behind { ahead, remaining }) => {
+                Value::ints([1, ahead.into(), remaining.map_or(-1, |it| it.as_millis() as i64)])
+            }
+            Some(other) => Value::ints([1, if other == Standing::Turn { TURN } else { JOIN }, -1]),
         };
         value.encode()
     }

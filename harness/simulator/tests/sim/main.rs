@@ -20,8 +20,5 @@ const fn seeds(release: u64) -> u64 {
 
 /// Runs a plan of the shipped lock, which must pass.
 fn passes(plan: &Plan) -> Outcome {
-    match check(plan, &Sessions::default()) {
-        Ok(outcome) => outcome,
-        Err(failure) => panic!("{failure}"),
-    }
+    check(plan, &Sessions::default()).unwrap_or_else(|failure| panic!("{failure}"))
 }

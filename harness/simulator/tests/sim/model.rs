@@ -4,19 +4,21 @@
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::model::{
-    Bounds, BoundsError, Budget, Fences, Outcome, Reductions, every_commit, explore, nightly,
+    Bounds, BoundsError, Budget, Fences, Outcome, Reductions, Story, every_commit, explore, nightly,
 };
 use redlatch_simulator::system::Shipped;
 
-fn shipped(bounds: &Bounds) -> Outcome {
-    explore(&Shipped, bounds, &Budget::default()).expect("a model")
-}
-
 fn holds(bounds: &Bounds) -> Outcome {
-    let outcome = shipped(bounds);
+    let outcome = explore(&Shipped, bounds, &Budget::default()).expect("a model");
     assert!(outcome.violation.is_none() && outcome.complete, "{outcome}");
     assert_eq!(outcome.missing, Vec::<&str>::new(), "{outcome}");
     outcome
+}
+
+/// Returns the story of the violation that this bug causes among two clients on three nodes.
+fn violation(system: Planted, reductions: Reductions) -> Story {
+    let bounds = Bounds { reductions, ..Bounds::exclusion(3, 2) };
+    explore(&system, &bounds, &Budget::default()).expect("a model").violation.expect("a violation")
 }
 
 /// The larger ones are run by `just simulate`, in release builds.
@@ -90,12 +92,8 @@ fn requests_and_clients_that_are_left_out_change_nothing() {
 /// The canary: a violation is found with and without reductions, and its story is as short.
 #[test]
 fn a_violation_is_found_whatever_is_left_out() {
-    let bounds = Bounds::exclusion(3, 2);
     let steps = |reductions| {
-        let bounds = Bounds { reductions, ..bounds.clone() };
-        let outcome = explore(&Planted::lock(LockBug::NoDriftMargin), &bounds, &Budget::default())
-            .expect("a model");
-        let story = outcome.violation.expect("a violation");
+        let story = violation(Planted::lock(LockBug::NoDriftMargin), reductions);
         assert_eq!(story.invariant, Invariant::Witness);
         story.steps.len()
     };
@@ -104,26 +102,14 @@ fn a_violation_is_found_whatever_is_left_out() {
 
 #[test]
 fn a_story_is_told_in_sentences_and_in_events() {
-    let bounds = Bounds {
-        reductions: Reductions { dead: false, ..Reductions::ALL },
-        ..Bounds::exclusion(3, 2)
-    };
-    let outcome =
-        explore(&Planted::node(NodeBug::ReleaseDoesNotCompare), &bounds, &Budget::default())
-            .expect("a model");
-    let story = outcome.violation.expect("a violation");
+    let reductions = Reductions { dead: false, ..Reductions::ALL };
+    let story = violation(Planted::node(NodeBug::ReleaseDoesNotCompare), reductions);
     let text = story.to_string();
     assert!(text.contains("asks for the lock") && text.contains("I1 witness"), "{text}");
     assert!(story.end.contains("believes that it holds the lock"), "{text}");
     let lines = story.history.to_json_lines();
-    for word in [
-        r#""f":"granted""#,
-        r#""f":"sent""#,
-        r#""f":"executed""#,
-        r#""f":"key""#,
-        r#""f":"violated""#,
-    ] {
-        assert!(lines.contains(word), "{word} is not in\n{lines}");
+    for event in ["granted", "sent", "executed", "key", "violated"] {
+        assert!(lines.contains(&format!(r#""f":"{event}""#)), "{event} is not in\n{lines}");
     }
 }
 

@@ -6,29 +6,16 @@ use redlatch_simulator::system::Shared;
 
 use crate::seeds;
 
-fn campaign(profile: Profile) {
-    let report = Campaign::new(profile, seeds(20_000)).run(&Sessions::default(), |_| {});
-    assert_eq!(report.failures, []);
-    assert_eq!(report.runs, seeds(20_000));
-    // Rare things need many seeds.
-    if !cfg!(debug_assertions) {
-        assert_eq!(report.verdict(), Verdict::Valid);
+#[test]
+fn the_invariants_of_each_profile_hold() {
+    for profile in Profile::ALL {
+        let report = Campaign::new(profile, seeds(20_000)).run(&Sessions::default(), |_| {});
+        assert_eq!((&report.failures[..], report.runs), (&[][..], seeds(20_000)), "{profile}");
+        // Rare things need many seeds.
+        if !cfg!(debug_assertions) {
+            assert_eq!(report.verdict(), Verdict::Valid, "{profile}");
+        }
     }
-}
-
-#[test]
-fn holds_every_invariant_while_faults_stay_within_the_assumptions() {
-    campaign(Profile::Synchronous);
-}
-
-#[test]
-fn keeps_fences_and_the_resource_when_nodes_forget() {
-    campaign(Profile::Lossy);
-}
-
-#[test]
-fn keeps_fences_and_the_resource_when_clocks_go_wrong() {
-    campaign(Profile::Asynchronous);
 }
 
 /// R19. In seeds 1 and 12, a reader has to seal its fence while a node hangs.

@@ -1,6 +1,8 @@
 //! Well-known failures of Redlock, as plans written by hand.
 
-use redlatch_simulator::check::{Coverage, Invariant, Situation};
+use redlatch_simulator::check::Situation::{self, *};
+use redlatch_simulator::check::{Coverage, Invariant};
+use redlatch_simulator::plan::Profile::{Asynchronous, Lossy, Synchronous};
 use redlatch_simulator::plan::{
     Direction, Fault, FaultKind, Keep, Older, Plan, Profile, ResourceMode, Target,
 };
@@ -11,13 +13,16 @@ fn fault(at_ms: u64, for_ms: u64, target: Target, kind: FaultKind) -> Fault {
     Fault { at_us: at_ms * 1_000, for_us: for_ms * 1_000, target, kind }
 }
 
-/// The story with many fates: every one passes. Returns what happened in some of them.
-fn covered(profile: Profile, story: impl Fn(&mut Plan)) -> Coverage {
-    (0..200).fold(Coverage::default(), |coverage, seed| {
+/// Asserts that the story passes with many seeds, and that some of them meet each situation.
+#[track_caller]
+fn shows(profile: Profile, situations: &[Situation], story: impl Fn(&mut Plan)) -> Coverage {
+    let coverage = (0..200).fold(Coverage::default(), |coverage, seed| {
         let mut plan = Plan::calm(seed, profile);
         story(&mut plan);
         coverage.union(passes(&plan).coverage)
-    })
+    });
+    assert_eq!(situations.iter().find(|it| !coverage.contains(**it)), None);
+    coverage
 }
 
 /// Every 100 ms, the same thing.
@@ -34,26 +39,23 @@ fn a_node_that_restarts_empty_lets_a_second_holder_in_but_not_past_the_fence() {
         plan.shape.clients = 3;
         again_and_again(plan, 1, |round| Target::Node((round % 3) as u8), kind);
     };
-    let coverage = covered(Profile::Lossy, crash);
-    assert!(coverage.contains(Situation::NodeForgot) && coverage.contains(Situation::TwoHolders));
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Lossy, &[NodeForgot, TwoHolders], crash);
+    let coverage = shows(Synchronous, &[NodeForgot, Quarantined], |plan| {
         crash(plan);
         plan.shape.restart_guard_ms = Some(plan.shape.ttl_ms);
     });
-    assert!(coverage.contains(Situation::NodeForgot) && coverage.contains(Situation::Quarantined));
-    assert!(!coverage.contains(Situation::TwoHolders));
+    assert!(!coverage.contains(TwoHolders));
 }
 
 #[test]
 fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[Quarantined], |plan| {
         let kind = FaultKind::Crash { keep: Keep::Nothing };
         again_and_again(plan, 1, |_| Target::Node(0), kind);
         plan.shape.restart_guard_ms = Some(1_000);
         plan.shape.clocks.wall_skew_ms = 19;
         assert!(Invariant::FenceUnique.holds_under(plan));
     });
-    assert!(coverage.contains(Situation::Quarantined));
 }
 
 /// The clock of one client was a year ahead once. Then the lock was free for days, and the nodes
@@ -61,7 +63,7 @@ fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
 #[test]
 fn a_client_from_the_future_leaves_no_fence_that_is_too_high() {
     const DAY_US: i64 = 24 * 60 * 60 * 1_000_000;
-    covered(Profile::Asynchronous, |plan| {
+    shows(Asynchronous, &[], |plan| {
         let kind = FaultKind::WallSkew { by_us: 365 * DAY_US };
         plan.faults.push(fault(0, 300, Target::Client(0), kind));
         for node in 0..3 {
@@ -78,86 +80,73 @@ fn a_holder_paused_beyond_its_lease_writes_too_late_and_its_fence_is_refused() {
         plan.shape.work.hold_ms = 90;
         again_and_again(plan, 95, |round| Target::Client((round % 2) as u8), FaultKind::Pause);
     };
-    let coverage = covered(Profile::Synchronous, pause);
-    assert!(coverage.contains(Situation::HolderPaused));
-    assert!(coverage.contains(Situation::OldFenceRejected));
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[HolderPaused, OldFenceRejected], pause);
+    shows(Synchronous, &[LostUpdate], |plan| {
         pause(plan);
         plan.shape.resource = ResourceMode::Unfenced;
     });
-    assert!(coverage.contains(Situation::LostUpdate));
 }
 
 #[test]
 fn where_only_writes_are_fenced_an_update_is_lost_between_a_read_and_the_first_write() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[LostUpdate], |plan| {
         plan.shape.resource = ResourceMode::FencedWrites;
         plan.shape.work.access_permille = 1_000;
         plan.shape.work.hold_ms = 90;
         plan.shape.clients = 4;
         again_and_again(plan, 95, |round| Target::Client((round % 4) as u8), FaultKind::Pause);
     });
-    assert!(coverage.contains(Situation::LostUpdate));
 }
 
 #[test]
 fn a_node_whose_clock_jumps_lets_a_second_holder_in_but_not_past_the_fence() {
-    let coverage = covered(Profile::Asynchronous, |plan| {
+    shows(Asynchronous, &[TwoHolders], |plan| {
         let jump = FaultKind::Jump { by_us: 100_000 };
         again_and_again(plan, 0, |round| Target::Node((round % 3) as u8), jump);
     });
-    assert!(coverage.contains(Situation::TwoHolders));
 }
 
 #[test]
 fn a_laptop_whose_clock_sleeps_with_it_believes_for_too_long() {
-    let coverage = covered(Profile::Asynchronous, |plan| {
+    shows(Asynchronous, &[TwoHolders], |plan| {
         plan.shape.work.hold_ms = 300;
         again_and_again(plan, 90, |round| Target::Client((round % 2) as u8), FaultKind::Suspend);
     });
-    assert!(coverage.contains(Situation::TwoHolders));
 }
 
 #[test]
 fn an_even_number_of_nodes_split_in_half_grants_nobody_and_hangs_nobody() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[Failed], |plan| {
         plan.shape.nodes = 4;
         let halves = FaultKind::Split { nodes: 0b0011, clients: 0b01 };
         again_and_again(plan, 60, |_| Target::All, halves);
     });
-    assert!(coverage.contains(Situation::Failed));
 }
 
 #[test]
 fn a_ring_of_majorities_is_no_way_around_the_quorum() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[Retried], |plan| {
         (plan.shape.nodes, plan.shape.clients) = (5, 5);
         again_and_again(plan, 90, |_| Target::All, FaultKind::MajoritiesRing { first: 1 });
     });
-    assert!(coverage.contains(Situation::Retried));
 }
 
 #[test]
 fn an_extension_that_is_cut_off_leaves_the_lease_at_risk_until_it_lapses() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[Extended, AtRisk, Expired, ExtensionHit], |plan| {
         plan.shape.renewal_ms = Some(600);
         plan.shape.work.hold_ms = 600;
         let kind = FaultKind::Cut { direction: Direction::Replies };
         again_and_again(plan, 80, |_| Target::All, kind);
     });
-    let seen =
-        [Situation::Extended, Situation::AtRisk, Situation::Expired, Situation::ExtensionHit];
-    assert!(seen.into_iter().all(|mark| coverage.contains(mark)));
 }
 
 #[test]
 fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
-    let coverage = covered(Profile::Synchronous, |plan| {
+    shows(Synchronous, &[LateAcceptance, ReleaseOvertook], |plan| {
         plan.shape.network.ordered = false;
         again_and_again(plan, 90, |_| Target::Node(0), FaultKind::Reorder { by_us: 60_000 });
     });
-    assert!(coverage.contains(Situation::LateAcceptance));
-    assert!(coverage.contains(Situation::ReleaseOvertook));
 }
 
 #[test]
@@ -165,7 +154,7 @@ fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
     // I11 and I13 check it, as the planted bugs S5 and S6 show.
     for target in [Target::Node(0), Target::All] {
         let deny = |plan: &mut Plan| again_and_again(plan, 60, |_| target, FaultKind::Refuse);
-        assert!(covered(Profile::Synchronous, deny).contains(Situation::Failed));
+        shows(Synchronous, &[Failed], deny);
     }
 }
 
@@ -185,14 +174,14 @@ fn nodes_have_to_be_added_one_at_a_time() {
             }
         }
     };
-    assert!(!covered(Profile::Synchronous, rollout(4)).contains(Situation::TwoHolders));
-    assert!(covered(Profile::Asynchronous, rollout(3)).contains(Situation::TwoHolders));
+    assert!(!shows(Synchronous, &[], rollout(4)).contains(TwoHolders));
+    shows(Asynchronous, &[TwoHolders], rollout(3));
 }
 
 #[test]
 fn a_plan_that_breaks_more_than_its_profile_says_is_refused() {
     let refused = |kind, who| {
-        let mut plan = Plan::calm(1, Profile::Synchronous);
+        let mut plan = Plan::calm(1, Synchronous);
         plan.faults.push(fault(1, 1, who, kind));
         plan.checked().unwrap_err().to_string()
     };
