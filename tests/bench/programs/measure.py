@@ -6,6 +6,10 @@ import sys
 import threading
 import time
 
+from redis import Redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
 TTL = 60.0
 WARM_UP = 0.2
 PATIENCE = 3.0
@@ -96,7 +100,10 @@ def measure(client, workers, seconds, settle):
 def run(connect):
     """Does the task of the command line with `connect(nodes)`, which has `acquire` and `release`."""
     task = json.loads(sys.argv[1])
-    client = connect(task["nodes"])
+    # Redis-py would try ten times by itself.
+    once = Retry(NoBackoff(), 0)
+    options = dict(socket_timeout=TIMEOUT, socket_connect_timeout=TIMEOUT, retry=once)
+    client = connect([Redis.from_url(url, **options) for url in task["nodes"]])
     measure(client, task["workers"], WARM_UP, 0)
     say("ready")
     say(dict(measured=measure(client, task["workers"], task["seconds"], task["settle_seconds"])))

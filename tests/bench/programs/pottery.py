@@ -7,20 +7,13 @@ from pathlib import Path
 here = str(Path(__file__).resolve().parent)
 sys.path = [place for place in sys.path if place != here] + [here]
 
-from measure import TIMEOUT, TTL, run  # noqa: E402
+from measure import TTL, run  # noqa: E402
 from pottery import Redlock  # type: ignore[attr-defined]  # noqa: E402
-from redis import Redis  # noqa: E402
-from redis.backoff import NoBackoff  # noqa: E402
-from redis.retry import Retry  # noqa: E402
 
 
 class Client:
     def __init__(self, nodes):
-        # Redis-py would try ten times by itself.
-        options = dict(
-            socket_timeout=TIMEOUT, socket_connect_timeout=TIMEOUT, retry=Retry(NoBackoff(), 0)
-        )
-        self.masters = {Redis.from_url(url, **options) for url in nodes}
+        self.masters = set(nodes)
 
     def acquire(self, resource):
         lock = Redlock(key=resource, masters=self.masters, auto_release_time=TTL)

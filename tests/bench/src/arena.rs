@@ -162,11 +162,7 @@ impl Sampler {
             let mut samples = Vec::new();
             while !over.load(Ordering::Relaxed) {
                 let info = redis::cmd("INFO").arg("commandstats").query::<String>(&mut connection);
-                samples.push(
-                    info.map_or(0.0, |info| {
-                        calls(&info).get("evalsha").copied().unwrap_or_default()
-                    }),
-                );
+                samples.push(calls(&info.unwrap_or_default()).remove("evalsha").unwrap_or(0.0));
                 thread::sleep(SAMPLE_EVERY);
             }
             samples

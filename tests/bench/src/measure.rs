@@ -1,7 +1,7 @@
 //! The process of a subject in Rust: it does what it is told and measures itself.
 
 use std::alloc::System;
-use std::io::{BufRead, Write};
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-use tokio::runtime;
+use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout_at};
@@ -36,31 +36,25 @@ type Outcome = Result<(), String>;
 /// Does the task as the subject that it names.
 pub fn run(task: &Task) -> Outcome {
     match task.subject.as_str() {
-        "ours-plain" => on_one_thread(measure::<Ours<0>>(task)),
-        "ours-fenced" => on_one_thread(measure::<Ours<1>>(task)),
-        "ours-unfenced" => on_one_thread(measure::<Ours<2>>(task)),
-        "ours-renewed" => on_one_thread(measure::<Ours<3>>(task)),
-        "ours-plain-here" => on_one_thread(measure::<Ours<4>>(task)),
-        "ours-fenced-here" => on_one_thread(measure::<Ours<5>>(task)),
-        "raw-2t" => on_two_threads(measure::<Raw>(task)),
-        "raw-1t" => on_one_thread(measure::<Raw>(task)),
-        "raw-apart" => on_one_thread(measure::<Apart>(task)),
-        "rslock" => on_two_threads(measure::<Rslock>(task)),
-        "redlock-rs" => on_two_threads(measure::<Redlock>(task)),
+        "ours-plain" => on(1, measure::<Ours<0>>(task)),
+        "ours-fenced" => on(1, measure::<Ours<1>>(task)),
+        "ours-unfenced" => on(1, measure::<Ours<2>>(task)),
+        "ours-renewed" => on(1, measure::<Ours<3>>(task)),
+        "ours-plain-here" => on(1, measure::<Ours<4>>(task)),
+        "ours-fenced-here" => on(1, measure::<Ours<5>>(task)),
+        "raw-2t" => on(2, measure::<Raw>(task)),
+        "raw-1t" => on(1, measure::<Raw>(task)),
+        "raw-apart" => on(1, measure::<Apart>(task)),
+        "rslock" => on(2, measure::<Rslock>(task)),
+        "redlock-rs" => on(2, measure::<Redlock>(task)),
         other => Err(format!("there is no subject {other} in Rust")),
     }
 }
 
-fn on_one_thread(measuring: impl Future<Output = Outcome>) -> Outcome {
-    on(runtime::Builder::new_current_thread().enable_all(), measuring)
-}
-
-fn on_two_threads(measuring: impl Future<Output = Outcome>) -> Outcome {
-    on(runtime::Builder::new_multi_thread().worker_threads(2).enable_all(), measuring)
-}
-
-fn on(builder: &mut runtime::Builder, measuring: impl Future<Output = Outcome>) -> Outcome {
-    let runtime = builder.build().map_err(|error| error.to_string())?;
+fn on(threads: usize, measuring: impl Future<Output = Outcome>) -> Outcome {
+    let new = if threads == 1 { Builder::new_current_thread } else { Builder::new_multi_thread };
+    let runtime = new().worker_threads(threads).enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
     let outcome = runtime.block_on(measuring);
     runtime.shutdown_background();
     outcome
@@ -120,11 +114,7 @@ impl Conductor {
     fn start() -> Self {
         let (sender, lines) = mpsc::unbounded_channel();
         std::thread::spawn(move || {
-            for line in std::io::stdin().lock().lines() {
-                if line.is_err() || sender.send(()).is_err() {
-                    return;
-                }
-            }
+            std::io::stdin().lines().map_while(Result::ok).try_for_each(|_| sender.send(()))
         });
         Self { lines }
     }
@@ -149,14 +139,11 @@ struct Used {
 
 impl Used {
     fn now() -> Self {
-        let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
         let heap = ALLOCATOR.stats();
         Self {
             at: Instant::now(),
-            cpu: Duration::new(
-                u64::try_from(cpu.tv_sec).unwrap_or_default(),
-                u32::try_from(cpu.tv_nsec).unwrap_or_default(),
-            ),
+            cpu,
             allocations: heap.allocations + heap.reallocations,
             allocated_bytes: heap.bytes_allocated,
         }
@@ -213,7 +200,7 @@ struct Tally {
 impl Tally {
     fn new() -> Self {
         let latencies = || {
-            let max = u64::try_from(MAX_LATENCY.as_nanos()).unwrap_or(u64::MAX);
+            let max = nanos(MAX_LATENCY);
             let mut histogram = Histogram::new_with_bounds(1_000, max, 3).expect("legal bounds");
             histogram.auto(true);
             histogram

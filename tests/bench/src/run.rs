@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use redlatch_harness::live::adapter::{AdapterCommand, folder};
 
@@ -71,7 +71,7 @@ fn is_slow(subject: &str, scenario: &Scenario) -> bool {
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     let arena = Arena::start()?;
     let mut run = Run {
-        started_unix: unix_seconds(),
+        started_unix: SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()),
         machine: machine(&arena),
         seconds: plan.seconds,
         ..Run::default()
@@ -83,7 +83,7 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
             Err(why) => drop(run.missing.insert((*name).to_owned(), why)),
         }
     }
-    let load = Load::now();
+    let (began, busy_before) = (Instant::now(), busy_seconds());
     let mut ours = 0.0;
     for round in 0..plan.rounds {
         for scenario in &plan.scenarios {
@@ -103,7 +103,8 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
             }
         }
     }
-    run.others = load.others(ours / 1e6);
+    let others = busy_seconds() - busy_before - ours / 1e6;
+    run.others = (others / began.elapsed().as_secs_f64()).max(0.0);
     Ok(run)
 }
 
@@ -177,15 +178,8 @@ fn conduct(
 struct Launcher {
     argv: Vec<String>,
     environment: BTreeMap<String, String>,
-    complaints: Complaints,
-}
-
-/// The destination of a subject's stderr.
-#[derive(Clone, Copy)]
-enum Complaints {
-    Shown,
-    /// Libraries that log each failure say the same thousands of times; we count errors.
-    Dropped,
+    /// Other libraries log each failure thousands of times, so we only count their errors.
+    shows_stderr: bool,
 }
 
 impl Launcher {
@@ -194,8 +188,7 @@ impl Launcher {
         let Some((name, adapter)) = known else {
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
             let argv = vec![program.to_string_lossy().into_owned(), "subject".to_owned()];
-            let (environment, complaints) = (BTreeMap::new(), Complaints::Shown);
-            return Ok(Self { argv, environment, complaints });
+            return Ok(Self { argv, environment: BTreeMap::new(), shows_stderr: true });
         };
         let adapters = folder().ok_or("run it in the tree: harness/adapters is not here")?;
         let root = adapters.ancestors().nth(2).ok_or("harness/adapters is not below a tree")?;
@@ -210,8 +203,7 @@ impl Launcher {
         let program = root.join(format!("tests/bench/programs/{name}.{extension}"));
         let interpreter = installed.argv.first().ok_or("the adapter has no program")?.clone();
         let argv = vec![interpreter, program.to_string_lossy().into_owned()];
-        let (environment, complaints) = (installed.environment, Complaints::Dropped);
-        Ok(Self { argv, environment, complaints })
+        Ok(Self { argv, environment: installed.environment, shows_stderr: false })
     }
 }
 
@@ -230,23 +222,16 @@ impl Running {
         };
         let mut command = Command::new(program);
         command.args(arguments).arg(task).envs(&launcher.environment);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(match launcher.complaints {
-            Complaints::Shown => Stdio::inherit(),
-            Complaints::Dropped => Stdio::null(),
-        });
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.stderr(if launcher.shows_stderr { Stdio::inherit() } else { Stdio::null() });
         let mut child = command.spawn().map_err(|error| format!("{program}: {error}"))?;
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
         let (Some(stdin), Some(stdout)) = (stdin, stdout) else {
             return Err("no pipes to the process".to_owned());
         };
         let (sender, lines) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        let mut read = BufReader::new(stdout).lines().map_while(Result::ok);
+        std::thread::spawn(move || read.try_for_each(|line| sender.send(line)));
         Ok(Self { child, stdin, lines })
     }
 
@@ -279,24 +264,6 @@ impl Drop for Running {
     }
 }
 
-/// Ticks of all processors that were not idle.
-struct Load {
-    at: std::time::Instant,
-    busy_seconds: f64,
-}
-
-impl Load {
-    fn now() -> Self {
-        Self { at: std::time::Instant::now(), busy_seconds: busy_seconds() }
-    }
-
-    /// Processors that were used for something else, on average.
-    fn others(&self, ours_seconds: f64) -> f64 {
-        let busy = busy_seconds() - self.busy_seconds - ours_seconds;
-        (busy / self.at.elapsed().as_secs_f64()).max(0.0)
-    }
-}
-
 /// `/proc/stat`: user, nice, system, idle, iowait, irq, softirq, in hundredths of a second.
 fn busy_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -304,11 +271,6 @@ fn busy_seconds() -> f64 {
     let ticks = first.split_whitespace().skip(1).map(|tick| tick.parse().unwrap_or(0.0));
     let busy = ticks.take(7).enumerate().filter(|(place, _)| !matches!(place, 3 | 4));
     busy.map(|(_, tick): (_, f64)| tick).sum::<f64>() / 100.0
-}
-
-fn unix_seconds() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs())
 }
 
 fn machine(arena: &Arena) -> String {

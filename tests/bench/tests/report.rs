@@ -92,10 +92,8 @@ fn ratios_are_taken_within_a_round() {
 
 #[test]
 fn a_goal_that_is_missed_is_called_missed() {
-    let run = Run {
-        records: vec![record(0, "ours-fenced", 150.0), record(0, "rslock", 100.0)],
-        ..Run::default()
-    };
+    let records = vec![record(0, "ours-fenced", 150.0), record(0, "rslock", 100.0)];
+    let run = Run { records, ..Run::default() };
     assert_eq!(goal(&run, "one, ours-fenced: p50 ÷ rslock").is_reached(), Some(false));
     let text = report::text(&run);
     let row = text.lines().find(|line| line.contains("one, ours-fenced: p50 ÷ rslock"));

@@ -8,7 +8,8 @@ use std::fmt::Write;
 pub use goals::{Bound, Goal, goals};
 use table::Table;
 
-use crate::record::{Contention, Measured, Record, Run, Seen};
+use crate::record::{Contention, Record, Run, Seen};
+use crate::run::last as measured;
 use crate::scenario::{Scenario, Shape};
 use crate::subject;
 
@@ -70,10 +71,6 @@ pub fn ratio(
 fn of<'a>(run: &'a Run, scenario: Scenario, subject: &'a str) -> impl Iterator<Item = &'a Record> {
     let is_it = move |record: &&Record| record.scenario == scenario && record.subject == subject;
     run.records.iter().filter(is_it)
-}
-
-fn measured(record: &Record) -> Option<&Measured> {
-    record.phases.last().map(|phase| &phase.measured)
 }
 
 fn seen(record: &Record) -> Option<&Seen> {

@@ -29,13 +29,11 @@ impl fmt::Display for Table {
         let widths: Vec<_> = (0..columns).map(width).collect();
         for (index, row) in self.rows.iter().enumerate() {
             for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                let cell = format!("| {cell}");
-                let width = width + 2;
                 // Names to the left, figures to the right.
                 if column == 0 {
-                    write!(f, "{cell:<width$} ")?;
+                    write!(f, "| {cell:<width$} ")?;
                 } else {
-                    write!(f, "| {:>width$} ", cell.trim_start_matches("| "), width = width - 2)?;
+                    write!(f, "| {cell:>width$} ")?;
                 }
             }
             writeln!(f, "|")?;

@@ -28,10 +28,14 @@ pub trait Client: Clone + Send + Sync + 'static {
     fn acquire(&self, resource: &str) -> impl Future<Output = Result<Self::Lock, String>> + Send;
     /// Gives it back.
     fn release(&self, lock: Self::Lock) -> impl Future<Output = Result<(), String>> + Send;
-    /// Whether a lock that is held is held still.
-    fn is_held(&self, lock: &Self::Lock) -> bool;
-    /// Ends what goes on behind.
-    fn drain(self) -> impl Future<Output = ()> + Send;
+    /// Whether a lock is still held. A client that cannot tell says yes.
+    fn is_held(&self, _lock: &Self::Lock) -> bool {
+        true
+    }
+    /// Waits for the client's work in the background.
+    fn drain(self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 /// A subject's name, in the order of the report.

@@ -33,12 +33,6 @@ impl Client for Rslock {
         lock.release().await;
         Ok(())
     }
-
-    fn is_held(&self, _: &rslock::Lock) -> bool {
-        true
-    }
-
-    async fn drain(self) {}
 }
 
 /// `redlock`, which blocks: each call is on a thread for that.
@@ -76,19 +70,9 @@ impl Client for Redlock {
     async fn release(&self, Held { resource, val }: Held) -> Result<(), String> {
         let manager = self.0.clone();
         let called = tokio::task::spawn_blocking(move || {
-            manager.unlock(&redlock::Lock {
-                resource,
-                val,
-                validity_time: 0,
-                lock_manager: &manager,
-            });
+            let lock_manager = &*manager;
+            manager.unlock(&redlock::Lock { resource, val, validity_time: 0, lock_manager });
         });
         called.await.map_err(|error| error.to_string())
     }
-
-    fn is_held(&self, _: &Held) -> bool {
-        true
-    }
-
-    async fn drain(self) {}
 }

@@ -85,10 +85,6 @@ impl Client for Raw {
         if is_done { Ok(()) } else { Err("too few nodes released it".to_owned()) }
     }
 
-    fn is_held(&self, _: &Held) -> bool {
-        true
-    }
-
     async fn drain(self) {
         while self.behind.load(Ordering::Relaxed) > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -176,10 +172,6 @@ impl Client for Apart {
         let raw = self.raw.clone();
         let asked = self.handle.spawn(async move { raw.release(held).await });
         asked.await.map_err(|error| error.to_string())?
-    }
-
-    fn is_held(&self, held: &Held) -> bool {
-        self.raw.is_held(held)
     }
 
     async fn drain(self) {
