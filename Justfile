@@ -105,7 +105,7 @@ scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redi
 bench *ARGS:
     cargo run --locked --quiet --release -p redlatch-bench -- {{ ARGS }}
 
-# Measure the npm package: its size and speed, or else `burst`, `edge` or `cpu`
+# Measure the npm package: its size and speed, or else `rate`, `burst`, `edge` or `cpu`
 bench-npm WHAT="": build-worker-rs pack
     cd target/npm/fresh && node {{ trim_end_match("bench-" + WHAT, "-") }}.js
 
