@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cargo_metadata::cargo_platform::Platform;
 use cargo_metadata::{CargoOpt, DependencyKind, Metadata, MetadataCommand, Package, PackageId};
@@ -234,29 +235,11 @@ fn every_dependency_is_inherited_from_the_workspace() {
 
 /// Every file of the tree that is text, by its path from the root.
 fn files() -> Vec<(PathBuf, String)> {
-    let root = root();
-    let mut files = Vec::new();
-    let mut folders = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).expect("a folder") {
-            let entry = entry.expect("an entry");
-            let (path, name) = (entry.path(), entry.file_name());
-            let kind = entry.file_type().expect("its type");
-            // A second tree of one repository has a file `.git`.
-            let is_made = ["target", "node_modules", ".git"].iter().any(|made| name == *made);
-            if is_made {
-                continue;
-            }
-            if kind.is_dir() {
-                folders.push(path);
-            } else if kind.is_file()
-                && let Ok(text) = fs::read_to_string(&path)
-            {
-                let path = path.strip_prefix(&root).expect("below the root").to_owned();
-                files.push((path, text));
-            }
-        }
-    }
+    let mut git = Command::new("git");
+    git.current_dir(root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
+    let paths = String::from_utf8(git.output().expect("git runs").stdout).expect("names in UTF-8");
+    let read = |path: &str| Some((path.into(), fs::read_to_string(root().join(path)).ok()?));
+    let files: Vec<_> = paths.lines().filter_map(read).collect();
     assert!(files.len() > 50, "there are files to look at");
     files
 }
