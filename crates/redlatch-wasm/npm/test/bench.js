@@ -34,31 +34,6 @@ async function sizes() {
     print("beside it: `redlock` and `ioredis`, gzip", `${await bundle('export { default } from "redlock"; export { Redis } from "ioredis"', peers)} B`);
 }
 
-/** The fastest of some rounds: what else the machine does only makes it slower. */
-async function cpu() {
-    const released = [1];
-    const reply = (args) => {
-        // An acquire has six arguments after its keys and proposes a fence; what else is asked here
-        // is a release.
-        const keys = Number(args[2]);
-        const proposal = args[3 + keys + 3];
-        return proposal === undefined ? released : [1, Number(proposal)];
-    };
-    const nodes = [0, 1, 2].map((index) => ({ name: `n${index}`, send: (args) => Promise.resolve(reply(args)) }));
-    const redlatch = new Redlatch(nodes);
-    const started = performance.now();
-    await (await redlatch.acquire("a", 10_000)).release();
-    print("first acquire + release, module made, three nodes that answer at once", `${(performance.now() - started).toFixed(1)} ms`);
-    const rounds = [];
-    for (let round = 0; round < 12; round += 1) {
-        const before = process.cpuUsage();
-        for (let index = 0; index < 2000; index += 1) await (await redlatch.acquire("a", 10_000, patient)).release();
-        const { user, system } = process.cpuUsage(before);
-        rounds.push((user + system) / 2000);
-    }
-    print("CPU per acquire + release, the same nodes (aim: 25)", `${Math.min(...rounds).toFixed(1)} µs`);
-}
-
 function median(values) {
     return [...values].sort((one, other) => one - other)[Math.floor(values.length / 2)];
 }
@@ -122,7 +97,6 @@ async function http(kind) {
 }
 
 await sizes();
-await cpu();
 await http("webdis");
 await http("peer");
 process.exit(0);
