@@ -12,8 +12,6 @@ const waiting = new WeakMap<Signal, Waiting>();
  * Calls back when the signal aborts, until the result is called. A signal gets one listener,
  * however many locks wait: a service often has one signal for all, and Node warns of more than ten
  * listeners.
- *
- * @internal
  */
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
     if (signal === undefined) return ignore;
@@ -39,5 +37,4 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
     };
 }
 
-/** @internal */
 export function ignore(): void {}

@@ -11,7 +11,6 @@ export interface Platform {
     newController(): AbortController;
 }
 
-/** @internal */
 export const systemPlatform: Platform = {
     wakeAfter,
     sleep,

@@ -1,22 +1,7 @@
 // A node in memory. It answers as the scripts do, without queues and restart guard.
 import type { TimeSource } from "../base/clock.js";
-import {
-    ACQUIRE,
-    ACQUIRE_SEVERAL,
-    DONE_MARK,
-    EXTEND,
-    EXTEND_SEVERAL,
-    INSPECT,
-    INSPECT_SEVERAL,
-    MARK,
-    PEEK,
-    RELEASE,
-    RELEASE_SEVERAL,
-    REPLACE,
-    SEAL,
-    SEAL_SEVERAL,
-    SHARED,
-} from "../base/constants.js";
+import * as scripts from "../base/constants.js";
+import { DONE_MARK } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import type { Node, Reply } from "../base/node.js";
 import { READERS } from "../quorum/inspect.js";
@@ -65,11 +50,13 @@ export class MemoryNode implements Node {
             throw new NodeError("the test makes this node fail");
         if (command === "EVALSHA") {
             // The winner extends its claim, and the others read the key.
-            if (first === EXTEND || first === INSPECT) this.#claiming.delete(rest[0]);
+            if (first === scripts.EXTEND || first === scripts.INSPECT)
+                this.#claiming.delete(rest[0]);
             const keys = rest.splice(0, Number(second));
             const names = keys.filter((key) => !key.startsWith("redlatch:"));
             // Only the reads of operators ask for the fence, which is a second key.
-            const isRival = first === INSPECT && keys.length === 1 && this.#runs.has(keys[0]);
+            const isRival =
+                first === scripts.INSPECT && keys.length === 1 && this.#runs.has(keys[0]);
             return this.#script(first, names, rest, isRival ? BEYOND_CLAIM_MS : 0);
         }
         const before = this.get(first);
@@ -89,35 +76,35 @@ export class MemoryNode implements Node {
         const own = names.filter((name) => this.get(name) === token);
         const isOwn = own.length === names.length;
         switch (sha1) {
-            case ACQUIRE:
-            case ACQUIRE_SEVERAL:
+            case scripts.ACQUIRE:
+            case scripts.ACQUIRE_SEVERAL:
                 if (taken !== undefined) return [0, pttl, this.#fence, this.clock.date()];
                 for (const name of names) this.set(name, token, Number(ttl));
                 return [1, (this.#fence = Math.max(this.#fence + 1, Number(proposal)))];
-            case EXTEND:
-            case EXTEND_SEVERAL:
+            case scripts.EXTEND:
+            case scripts.EXTEND_SEVERAL:
                 for (const name of isOwn ? names : [])
                     this.set(name, token, Math.max(Number(ttl), this.#left(name)));
                 return [Number(isOwn)];
-            case SEAL:
-            case SEAL_SEVERAL:
+            case scripts.SEAL:
+            case scripts.SEAL_SEVERAL:
                 return isOwn ? [1, Number(ttl)] : [0];
-            case MARK:
+            case scripts.MARK:
                 for (const name of own) this.set(name, markOf(token), Number(ttl));
                 return [Number(isOwn)];
-            case RELEASE:
-            case RELEASE_SEVERAL:
-            case PEEK:
+            case scripts.RELEASE:
+            case scripts.RELEASE_SEVERAL:
+            case scripts.PEEK:
                 for (const name of own) this.keys.delete(name);
                 return [Number(own.length > 0)];
-            case INSPECT:
-            case INSPECT_SEVERAL:
+            case scripts.INSPECT:
+            case scripts.INSPECT_SEVERAL:
                 return [this.get(taken ?? ""), pttl, this.#fence];
-            case REPLACE:
+            case scripts.REPLACE:
                 if (taken === undefined || pttl < 0 || !this.get(taken)?.match(ttl)) return [0];
                 this.set(taken, token, left);
                 return [1];
-            case SHARED:
+            case scripts.SHARED:
                 return this.#shared(names[0] ?? "", args);
             default:
                 throw new NodeError(`the test double lacks the script ${sha1.slice(0, 8)}`);

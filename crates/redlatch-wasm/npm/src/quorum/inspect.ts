@@ -99,17 +99,12 @@ export function keyOf({ holder, remaining = Infinity }: Sighting): [Uint8Array, 
     return [encode(holder ?? ""), holder === null ? -1 : remaining];
 }
 
-/** @internal */
 export function contentOf({ core }: Context, sighting: Sighting): Content {
     return core.content(...keyOf(sighting));
 }
 
 function sightingOf(reply: unknown): Sighting {
-    const [holder, left, fence] = (Array.isArray(reply) ? reply : []) as [
-        string | Uint8Array | null,
-        number,
-        number,
-    ];
+    const [holder, left, fence] = Array.isArray(reply) ? reply : [];
     if (holder === undefined || !Number.isInteger(Number(left))) return { error: unexpected() };
     return {
         holder: holder === null ? null : textOf(holder),

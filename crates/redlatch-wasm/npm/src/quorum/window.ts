@@ -129,11 +129,8 @@ export class Window {
     #sweepSoon(): void {
         this.#timer = wakeAfter(SWEEP_INTERVAL, () => {
             this.#sweepSoon();
-            const [now, time, votes] = [
-                this.#clock.performance(),
-                this.#outageTime(),
-                this.#outage?.votes,
-            ];
+            const [now, time] = [this.#clock.performance(), this.#outageTime()];
+            const votes = this.#outage?.votes;
             for (const waiter of this.#waiters) {
                 const outage = time - waiter.outageBefore;
                 const isOver = now >= waiter.deadline || (votes && outage >= waiter.maxOutage);

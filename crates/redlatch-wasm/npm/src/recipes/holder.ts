@@ -17,13 +17,8 @@ const NAME_RETENTION_S = 2_592_000;
 export async function announce(redlatch: Client, name: string): Promise<void> {
     const context = await redlatch.ready();
     context.name = name;
-    await askAll(context, [
-        "SET",
-        nameKey(context, hex(context.id)),
-        name,
-        "EX",
-        `${NAME_RETENTION_S}`,
-    ]);
+    const key = nameKey(context, hex(context.id));
+    await askAll(context, ["SET", key, name, "EX", `${NAME_RETENTION_S}`]);
 }
 
 /** The client that holds a lock. */
@@ -48,8 +43,5 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
     const name = names.find((text) => text);
     if (!name) return undefined;
     // Fences are the time of the grant in µs, or a little more.
-    return {
-        name: printable(name),
-        ...(fence > 0 ? { since: new Date(fence / 1000) } : {}),
-    };
+    return { name: printable(name), ...(fence > 0 && { since: new Date(fence / 1000) }) };
 }

@@ -1,7 +1,7 @@
 // Hands a lock to another invocation or process, in the formats of the CLI's lease files.
 import { namesOf } from "../base/arguments.js";
 import { DRIFT_PPM, MIN_MARGIN } from "../base/constants.js";
-import { InvalidRequestError, LostError } from "../base/error.js";
+import { InvalidRequestError, LostError, quoted } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
 import type { Client } from "../client/client.js";
 import type { Adopted } from "../lock/hold.js";
@@ -61,7 +61,7 @@ export async function adopt(
     // Two wall clocks were read, so this takes the allowance for drift off once more.
     const margin = ttl * (options.drift ?? DRIFT_PPM / 1e6) + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
-    if (remaining < 1) throw new LostError(`\`${names.join("`, `")}\``, [], "expired");
+    if (remaining < 1) throw new LostError(quoted(names), [], "expired");
     const adopted: Adopted = { token, remaining, fence: fence ?? 0 };
     return new Lock(names, redlatch.adoptHold(context, names, ttl, options, adopted, {}), options);
 }

@@ -86,14 +86,8 @@ export async function revoke(
     if (now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.
         const lease: Adopted = { token, remaining: RELEASE_MS };
-        const hold = redlatch.adoptHold(
-            context,
-            names,
-            2 * RELEASE_MS,
-            redlatch.withDefaults({}),
-            lease,
-            { isInternal: true },
-        );
+        const [ttl, defaults] = [2 * RELEASE_MS, redlatch.withDefaults({})];
+        const hold = redlatch.adoptHold(context, names, ttl, defaults, lease, { isInternal: true });
         // Ignore a loss: only a minority of the nodes may have had the lock.
         await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
