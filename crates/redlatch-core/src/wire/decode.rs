@@ -44,6 +44,8 @@ pub enum Answer {
     Reply(Reply),
     /// The node does not have the script: send the same command again in [`Form::Text`]. It was not
     /// carried out, so it counts as sent when it was first handed out.
+    ///
+    /// [`Form::Text`]: super::Form::Text
     ScriptMissing,
 }
 
