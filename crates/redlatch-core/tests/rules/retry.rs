@@ -300,7 +300,7 @@ fn a_waiting_lock_is_busy_and_not_held() {
     assert_eq!(rig.lock.poll_timeout(), Some(rig.retrying().0));
 }
 
-/// Returns the delays between the attempts of a caller to whom the only node gives this reply.
+/// Returns the delays between the attempts of a caller whose only node always gives this reply.
 fn delays(retry: Retry, caller: u8, reply: Reply) -> Vec<Duration> {
     let (mut lock, mut delays) = (Lock::new(config(1).with_retry(retry)), Vec::new());
     lock.acquire(ms(0), u128::from(caller).to_le_bytes(), None).expect("the lock is idle");

@@ -49,7 +49,7 @@ const KNOWN_SLOTS: [(&str, u16); 15] = [
     ("user1000", 3_443),
     ("{user1000}.following", 3_443),
     ("{user1000}.followers", 3_443),
-    // An empty tag is none. Otherwise the first tag counts, up to the first closing brace.
+    // Empty braces are no tag. Otherwise the first tag counts, up to the first closing brace.
     ("foo{}{bar}", 8_363),
     ("foo{{bar}}zap", 4_015),
     ("{bar", 4_015),
