@@ -11,6 +11,7 @@ import { webdis } from "./tools.js";
 
 const token = "correct-token";
 const [user, password] = ["locker", "correct-password"];
+const pool = { threads: 2, pool_size: 10 };
 
 export async function startRedis(redisPort, args = []) {
     const process = start("redis-server", [
@@ -81,7 +82,7 @@ async function startNode(kind) {
             const config = join(folder(), "webdis.json");
             writeFileSync(config, JSON.stringify({
                 redis_host: "127.0.0.1", redis_port: redisPort, http_host: "127.0.0.1", http_port: httpPort,
-                threads: 2, pool_size: 10, daemonize: false, websockets: false, verbosity: 0,
+                ...pool, daemonize: false, websockets: false, verbosity: 0,
                 logfile: join(folder(), "webdis.log"),
                 // The lock needs no more than this. Without `EVALSHA` it sends its scripts.
                 acl: [{ disabled: ["*"] }, { http_basic_auth: `${user}:${password}`, enabled: ["SET", "EVAL", "PING"] }],
@@ -125,6 +126,9 @@ async function alive(process, promise) {
 function answers(node) {
     const { access } = node;
     return until(`the proxy ${node.kind} answers (${node.process?.log ?? ""})`, async () => {
+        // Each connection of Webdis comes back separately, and a thread without one answers 503.
+        const connections = /connected_clients:(\d+)/.exec(await node.redis.client.info("clients"))[1];
+        if (access.kind === "webdis" && connections <= pool.threads * pool.pool_size) return false;
         const authorization = access.kind === "webdis"
             ? `Basic ${Buffer.from(`${user}:${password}`).toString("base64")}`
             : `Bearer ${token}`;
