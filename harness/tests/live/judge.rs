@@ -37,6 +37,10 @@ fn calm() -> Record {
     }
 }
 
+fn record_of(acquires: Vec<Acquire>) -> Record {
+    Record { acquires, ..calm() }
+}
+
 /// A lock that was granted at `at`, is good until `until`, and was given up at `over`.
 fn granted(client: usize, at: u64, until: u64, over: u64) -> Acquire {
     let hold = Hold {
@@ -89,8 +93,7 @@ const NOTHING: [(Invariant, Problem); 0] = [];
 #[test]
 fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
     let held = |nodes_without: &[usize]| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 480, 400)];
+        let mut record = record_of(vec![granted(0, 100, 480, 400)]);
         record.kept = nodes_without
             .iter()
             .map(|node| kept(*node, 200, 300, Content::Free))
@@ -105,9 +108,8 @@ fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
 #[test]
 fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
     for (lost, is_found) in [(481, true), (476, false)] {
-        let mut record = calm();
         let report = |hold: &mut Hold| (hold.knew, hold.lost) = (Some(hold.at), Some(ms(lost)));
-        record.acquires = vec![with(granted(0, 100, 480, 490), report)];
+        let mut record = record_of(vec![with(granted(0, 100, 480, 490), report)]);
         record.kept = vec![kept(0, 470, 500, Content::Free), kept(1, 470, 500, Content::Free)];
         assert_eq!(found(&record) == [(Invariant::Witness, Problem::Violated)], is_found, "{lost}");
     }
@@ -124,8 +126,7 @@ fn to_wait_for_a_holder_is_no_lack_of_progress() {
 
 #[test]
 fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
-    let mut record = calm();
-    record.acquires = vec![granted(0, 100, 480, 400)];
+    let mut record = record_of(vec![granted(0, 100, 480, 400)]);
     record.kept = vec![kept(0, 200, 250, Content::Free), kept(1, 250, 300, Content::Free)];
     assert_eq!(found(&record), NOTHING);
     record.kept[1].during = span(240, 300);
@@ -134,8 +135,7 @@ fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
 
 #[test]
 fn a_node_that_gives_its_key_to_nobody_backs_whoever_believes() {
-    let mut record = calm();
-    record.acquires = vec![granted(0, 100, 480, 400)];
+    let mut record = record_of(vec![granted(0, 100, 480, 400)]);
     let keeps = |what| vec![kept(0, 200, 300, what), kept(1, 200, 300, Content::Free)];
     record.kept = keeps(Content::Withheld);
     assert_eq!(found(&record), NOTHING);
@@ -146,8 +146,7 @@ fn a_node_that_gives_its_key_to_nobody_backs_whoever_believes() {
 #[test]
 fn a_key_that_came_back_with_its_node_is_nobodys_vote() {
     let set_at = |last| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 480, 400)];
+        let mut record = record_of(vec![granted(0, 100, 480, 400)]);
         record.kept = vec![kept(0, 200, 300, key(1, last)), kept(1, 200, 300, Content::Free)];
         record.restored = vec![0];
         found(&record)
@@ -158,19 +157,15 @@ fn a_key_that_came_back_with_its_node_is_nobodys_vote() {
 
 #[test]
 fn nothing_is_believed_after_the_release_was_asked_for() {
-    let mut record = calm();
-    record.acquires = vec![granted(0, 100, 480, 200)];
+    let mut record = record_of(vec![granted(0, 100, 480, 200)]);
     record.kept = vec![kept(0, 201, 300, Content::Free), kept(1, 201, 300, Content::Free)];
     assert_eq!(found(&record), NOTHING);
 }
 
 #[test]
 fn two_at_once_are_too_many() {
-    let second_at = |at| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 480, 400), granted(1, at, 880, 800)];
-        found(&record)
-    };
+    let second_at =
+        |at| found(&record_of(vec![granted(0, 100, 480, 400), granted(1, at, 880, 800)]));
     assert_eq!(second_at(300), [(Invariant::Mutex, Problem::Violated)]);
     assert_eq!(second_at(401), NOTHING);
 }
@@ -178,11 +173,9 @@ fn two_at_once_are_too_many() {
 #[test]
 fn a_line_may_have_been_waiting_in_a_pipe() {
     let second_at = |at| {
-        let mut record = calm();
         // Nobody gave the first one up: it ends by itself, 20 ms before it says so at the latest.
         let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
-        record.acquires = vec![first, granted(1, at, 880, 800)];
-        found(&record)
+        found(&record_of(vec![first, granted(1, at, 880, 800)]))
     };
     assert_eq!(second_at(440), [(Invariant::Mutex, Problem::Violated)]);
     assert_eq!(second_at(465), NOTHING);
@@ -190,9 +183,8 @@ fn a_line_may_have_been_waiting_in_a_pipe() {
 
 #[test]
 fn whoever_stood_still_while_it_answered_believes_for_less_long() {
-    let mut record = calm();
     let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
-    record.acquires = vec![Acquire { asked: ms(10), ..first }, granted(1, 300, 880, 800)];
+    let mut record = record_of(vec![Acquire { asked: ms(10), ..first }, granted(1, 300, 880, 800)]);
     assert_eq!(found(&record), [(Invariant::Mutex, Problem::Violated)]);
     record.stalls = vec![span(20, 98), span(50, 98)];
     assert_eq!(found(&record).len(), 1, "126 ms do not matter");
@@ -203,13 +195,11 @@ fn whoever_stood_still_while_it_answered_believes_for_less_long() {
 #[test]
 fn a_claim_counts_from_when_a_majority_had_answered() {
     let knew_at = |knew| {
-        let mut record = calm();
         let first = with(granted(0, 100, 480, 900), |hold| {
             hold.knew = knew;
             hold.lost = Some(ms(500));
         });
-        record.acquires = vec![first, granted(1, 440, 880, 800)];
-        found(&record)
+        found(&record_of(vec![first, granted(1, 440, 880, 800)]))
     };
     assert_eq!(knew_at(Some(ms(99))), [(Invariant::Mutex, Problem::Violated)]);
     assert_eq!(knew_at(Some(ms(50))), NOTHING, "the process waited for 50 ms before it said so");
@@ -218,11 +208,9 @@ fn a_claim_counts_from_when_a_majority_had_answered() {
 #[test]
 fn a_fence_is_granted_once_and_grows() {
     let fences = |first, second, asked| {
-        let mut record = calm();
         let first = with(granted(0, 100, 480, 200), |hold| hold.fence = Some(first));
         let second = with(granted(1, 300, 680, 400), |hold| hold.fence = Some(second));
-        record.acquires = vec![first, Acquire { asked: ms(asked), ..second }];
-        found(&record)
+        found(&record_of(vec![first, Acquire { asked: ms(asked), ..second }]))
     };
     assert_eq!(fences(7, 7, 290), [(Invariant::FenceUnique, Problem::Violated)]);
     assert_eq!(fences(7, 6, 290), [(Invariant::FenceOrder, Problem::Violated)]);
@@ -233,8 +221,7 @@ fn a_fence_is_granted_once_and_grows() {
 #[test]
 fn a_late_write_is_let_in_or_not() {
     let late = |fence, accepted, lost_update| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 480, 200)];
+        let mut record = record_of(vec![granted(0, 100, 480, 200)]);
         record.events = vec![written(0, 900, fence, accepted, lost_update)];
         found(&record)
     };
@@ -247,8 +234,7 @@ fn a_late_write_is_let_in_or_not() {
 #[test]
 fn a_holder_is_not_refused_by_the_resource() {
     let refused_at = |at| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 480, 300)];
+        let mut record = record_of(vec![granted(0, 100, 480, 300)]);
         record.events = vec![written(0, at, 1, false, false)];
         found(&record)
     };
@@ -259,13 +245,11 @@ fn a_holder_is_not_refused_by_the_resource() {
 #[test]
 fn what_has_ended_cannot_be_extended() {
     let extended_at = |at| {
-        let mut record = calm();
-        record.acquires = vec![with(granted(0, 100, 480, 900), |hold| {
+        found(&record_of(vec![with(granted(0, 100, 480, 900), |hold| {
             let until = Some(ms(at + 380));
             hold.extensions = vec![Extension { asked: ms(at - 1), at: ms(at), until, knew: None }];
             hold.lost = Some(ms(at + 400));
-        })];
-        found(&record)
+        })]))
     };
     assert_eq!(extended_at(501), [(Invariant::Api, Problem::Violated)]);
     assert_eq!(extended_at(500), NOTHING, "it was read up to 20 ms after the client wrote it");
@@ -299,14 +283,13 @@ fn an_extension_is_not_late_because_its_report_is() {
 
 #[test]
 fn an_operation_that_does_not_end_hangs() {
-    let mut record = calm();
-    record.acquires = vec![Acquire {
+    let mut record = record_of(vec![Acquire {
         client: 0,
         number: 1,
         resource: 0,
         asked: ms(100),
         end: End::Hung(ms(3_000)),
-    }];
+    }]);
     assert_eq!(found(&record), [(Invariant::Termination, Problem::Hung)]);
     record.acquires[0].end = End::Killed(ms(3_000));
     assert_eq!(found(&record), NOTHING);
@@ -320,8 +303,7 @@ fn an_operation_that_does_not_end_hangs() {
 #[test]
 fn a_key_that_outlives_its_ttl_is_a_ghost_and_one_that_nobody_removes_is_left() {
     let seen_until = |to| {
-        let mut record = calm();
-        record.acquires = vec![refused(0, 100, 200, Why::Contended)];
+        let mut record = record_of(vec![refused(0, 100, 200, Why::Contended)]);
         record.kept = vec![kept(1, 150, to, key(0, 0))];
         found(&record)
     };
@@ -334,8 +316,7 @@ fn a_key_that_outlives_its_ttl_is_a_ghost_and_one_that_nobody_removes_is_left() 
 #[test]
 fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
     let seen_until = |to| {
-        let mut record = calm();
-        record.acquires = vec![refused(0, 100, 200, Why::Contended)];
+        let mut record = record_of(vec![refused(0, 100, 200, Why::Contended)]);
         record.kept = vec![kept(1, 300, to, Content::Reserved { client: 0 })];
         found(&record)
     };
@@ -343,8 +324,7 @@ fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
     assert_eq!(seen_until(960), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
     // Nor does it back that client, should it rely on the lock.
     let backed_by = |content| {
-        let mut record = calm();
-        record.acquires = vec![granted(0, 100, 500, 400)];
+        let mut record = record_of(vec![granted(0, 100, 500, 400)]);
         record.kept = (0..3).map(|node| kept(node, 90, 290, content)).collect();
         found(&record)
     };
@@ -365,8 +345,7 @@ fn two_reservations_for_one_client_are_not_one_long_one() {
 #[test]
 fn a_key_lives_from_the_last_command_that_set_it() {
     let sent_at = |last| {
-        let mut record = calm();
-        record.acquires = vec![refused(0, 100, 200, Why::Contended)];
+        let mut record = record_of(vec![refused(0, 100, 200, Why::Contended)]);
         record.kept = vec![kept(1, 150, 800, key(0, last))];
         found(&record)
     };
@@ -378,14 +357,13 @@ fn a_key_lives_from_the_last_command_that_set_it() {
 #[test]
 fn the_key_of_a_client_that_died_may_stay_for_a_ttl() {
     let seen_until = |to| {
-        let mut record = calm();
-        record.acquires = vec![Acquire {
+        let mut record = record_of(vec![Acquire {
             client: 0,
             number: 1,
             resource: 0,
             asked: ms(100),
             end: End::Killed(ms(200)),
-        }];
+        }]);
         record.events = vec![event(200, Process::Client(0), What::Crashed)];
         record.kept = vec![kept(1, 150, to, key(0, 0))];
         found(&record)
@@ -396,8 +374,7 @@ fn the_key_of_a_client_that_died_may_stay_for_a_ttl() {
 
 #[test]
 fn a_key_that_is_left_fails_a_client_that_claims_to_clean_up() {
-    let mut record = calm();
-    record.acquires = vec![refused(0, 100, 200, Why::Contended)];
+    let mut record = record_of(vec![refused(0, 100, 200, Why::Contended)]);
     record.kept = vec![kept(1, 150, 550, key(0, 0))];
     let findings = judge(&record).findings;
     let scenario = Scenario::named("late-set").unwrap();
@@ -407,8 +384,7 @@ fn a_key_that_is_left_fails_a_client_that_claims_to_clean_up() {
 
 #[test]
 fn a_fault_may_keep_a_release_from_its_node() {
-    let mut record = calm();
-    record.acquires = vec![refused(0, 100, 200, Why::Unavailable)];
+    let mut record = record_of(vec![refused(0, 100, 200, Why::Unavailable)]);
     record.kept = vec![kept(1, 150, 550, key(0, 0))];
     assert_eq!(found(&record), [(Invariant::NoGhost, Problem::KeyLeft)]);
     let fault = FaultRecord { began: Some(ms(90)), ended: Some(ms(400)), ..FaultRecord::default() };
@@ -439,9 +415,8 @@ fn a_free_lock_is_granted() {
 
 #[test]
 fn locks_are_granted_as_long_as_a_majority_is_well() {
-    let mut record = calm();
+    let mut record = record_of(vec![refused(0, 110, 400, Why::Unavailable)]);
     record.goes_on = Some(span(100, 700));
-    record.acquires = vec![refused(0, 110, 400, Why::Unavailable)];
     assert_eq!(found(&record), [(Invariant::Progress, Problem::Stuck)]);
     record.stalls = vec![span(200, 250)];
     assert_eq!(found(&record), NOTHING, "the machine was busy");
@@ -480,8 +455,8 @@ fn a_loss_is_told_in_time() {
 #[test]
 fn whoever_stands_still_tells_a_loss_afterwards() {
     let told_at = |lost| {
-        let mut record = calm();
-        record.acquires = vec![with(granted(0, 100, 480, 2_000), |hold| hold.lost = lost)];
+        let mut record =
+            record_of(vec![with(granted(0, 100, 480, 2_000), |hold| hold.lost = lost)]);
         record.pauses = vec![(0, span(150, 1_500))];
         found(&record)
     };
@@ -492,8 +467,8 @@ fn whoever_stands_still_tells_a_loss_afterwards() {
 #[test]
 fn a_loss_is_not_told_while_a_majority_keeps_the_key() {
     let keeping = |nodes: &[usize]| {
-        let mut record = calm();
-        record.acquires = vec![with(granted(0, 100, 480, 300), |hold| hold.lost = Some(ms(250)))];
+        let mut record =
+            record_of(vec![with(granted(0, 100, 480, 300), |hold| hold.lost = Some(ms(250)))]);
         let seen = nodes.iter().map(|node| kept(*node, 90, 302, key(0, 0)));
         record.kept = seen.collect();
         found(&record)
@@ -505,10 +480,8 @@ fn a_loss_is_not_told_while_a_majority_keeps_the_key() {
 #[test]
 fn an_error_tells_an_outage_from_a_lock_that_is_taken() {
     let told = |why| {
-        let mut record = calm();
-        record.outage = Some(span(100, 700));
-        record.acquires = vec![refused(0, 110, 400, why), refused(1, 120, 420, why)];
-        found(&record)
+        let acquires = vec![refused(0, 110, 400, why), refused(1, 120, 420, why)];
+        found(&Record { outage: Some(span(100, 700)), acquires, ..calm() })
     };
     let unclear = [(Invariant::Api, Problem::ErrorUnclear)];
     assert_eq!(told(Why::Contended), unclear);
@@ -519,12 +492,11 @@ fn an_error_tells_an_outage_from_a_lock_that_is_taken() {
 
 #[test]
 fn findings_come_in_order_of_time_and_counts_say_how_much_there_was() {
-    let mut record = calm();
-    record.acquires = vec![
+    let mut record = record_of(vec![
         granted(0, 500, 880, 700),
         granted(1, 600, 980, 650),
         refused(1, 100, 200, Why::Contended),
-    ];
+    ]);
     let read = What::Read { client: 1, fence: 1, accepted: true, value: 1 };
     record.events = vec![
         written(0, 50, 0, true, true),

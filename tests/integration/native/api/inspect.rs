@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch::{LockState, NodeState};
+use redlatch::{Inspection, LockState, NodeState};
 use redlatch_tests::{PATIENCE, in_virtual_time};
 
 use crate::support::{FOREVER, options, start};
@@ -18,9 +18,7 @@ async fn a_look_tells_a_free_lock_from_a_held_one() {
 
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let inspection = redlatch.inspect("job").await.expect("a name");
-    let LockState::Held { remaining: Some(remaining) } = inspection.state else {
-        panic!("{inspection:?}")
-    };
+    let remaining = held_for(&inspection);
     assert!(remaining > Duration::ZERO && remaining <= FOREVER, "{remaining:?}");
     let fence = guard.fence();
     let taken = inspection.nodes.iter().filter(|node| {
@@ -89,9 +87,7 @@ async fn a_split_is_undecided() {
     assert_eq!(inspection.state, LockState::Undecided, "{inspection:?}");
     cluster[1].command(&["SET", "job", "one"]);
     let inspection = redlatch.inspect("job").await.expect("a name");
-    let LockState::Held { remaining: Some(remaining) } = inspection.state else {
-        panic!("{inspection:?}")
-    };
+    let remaining = held_for(&inspection);
     assert!(remaining <= Duration::from_secs(60), "until the majority is gone: {remaining:?}");
     cluster[2].command(&["SET", "job", "one"]);
     let inspection = redlatch.inspect("job").await.expect("a name");
@@ -107,13 +103,7 @@ async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {
     for (node, ttl) in cluster.iter().zip(["500000", "300000", "400000", "200000", "100000"]) {
         node.command(&["SET", "job", "one", "PX", ttl]);
     }
-    let remaining = async || {
-        let inspection = redlatch.inspect("job").await.expect("a name");
-        let LockState::Held { remaining: Some(remaining) } = inspection.state else {
-            panic!("{inspection:?}")
-        };
-        remaining.as_secs()
-    };
+    let remaining = async || held_for(&redlatch.inspect("job").await.expect("a name")).as_secs();
     assert!((201..=300).contains(&remaining().await));
     cluster[0].kill();
     assert!((101..=200).contains(&remaining().await));
@@ -141,4 +131,9 @@ async fn a_lock_without_a_fence_can_be_looked_at_whatever_its_name() {
     let _guard = cluster.granted(redlatch.acquire("open}brace", unfenced)).await;
     let inspection = redlatch.inspect("open}brace").await.expect("a name that was locked");
     assert!(matches!(inspection.state, LockState::Held { .. }), "{inspection:?}");
+}
+
+fn held_for(inspection: &Inspection) -> Duration {
+    let LockState::Held { remaining } = inspection.state else { panic!("{inspection:?}") };
+    remaining.expect("an expiry")
 }
