@@ -128,33 +128,21 @@ setup_packages() {
         "$(hint postgresql postgresql-server postgresql)"
 }
 
-# The core is built for a machine without an operating system: scripts/check-no-std.sh.
-setup_bare_target() {
-    if has_bare_target || has_debian_source; then return; fi
-    say "setup: Rust's core library for $bare_target"
-    if has rustup && rustup target add "$bare_target" >&2; then return; fi
+# setup_target TARGET WHY CAN_BUILD: Rust's library from rustup, or else its source from Debian.
+# The command CAN_BUILD says whether that can be built.
+setup_target() {
+    if has_target "$1" || "$3"; then return; fi
+    say "setup: Rust's library for $1"
+    if has rustup && rustup target add "$1" >&2; then return; fi
     # shellcheck disable=SC2086 # a list of words
     if can_install_packages && apt-cache show $debian_packages >/dev/null 2>&1; then
         apt_install $debian_packages || say "setup: apt-get failed"
     fi
-    has_debian_source || miss "the target $bare_target" "the core must build where there is no std" \
-        "rustup target add $bare_target (on Debian 12 also: sudo apt-get install $debian_packages)"
+    "$3" || miss "the target $1" "$2" \
+        "rustup target add $1 (on Debian 12 also: sudo apt-get install $debian_packages)"
 }
 
-# What JavaScript engines run is built by rustup's library, or with Debian's source and rustup's
-# linker.
-setup_wasm_target() {
-    if has_wasm_target || { has_debian_source && [ -x "$(rust_lld)" ]; }; then return; fi
-    say "setup: Rust's library for $wasm_target"
-    if has rustup && rustup target add "$wasm_target" >&2; then return; fi
-    # shellcheck disable=SC2086 # a list of words
-    if can_install_packages && apt-cache show $debian_packages >/dev/null 2>&1; then
-        apt_install $debian_packages || say "setup: apt-get failed"
-    fi
-    has_debian_source && [ -x "$(rust_lld)" ] ||
-        miss "the target $wasm_target" "the edge driver is built for it" \
-            "rustup target add $wasm_target (on Debian 12 also: sudo apt-get install $debian_packages)"
-}
+can_build_wasm() { has_debian_source && [ -x "$(rust_lld)" ]; }
 
 has_wasm_runner() {
     [ "$("$tools/bin/wasm-bindgen-test-runner" --version 2>/dev/null)" = "wasm-bindgen-test-runner $(wasm_bindgen_version)" ]
@@ -274,7 +262,7 @@ if wants_all && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
 setup_newer_servers
-if has cargo && has cc; then setup_wasm_target; fi
+if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
 if has_python; then
     setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"
 fi
@@ -283,7 +271,7 @@ if has_node; then
     setup_npm_folder "$npm_package/test" "$(if wants_all; then echo include; else echo omit; fi)"
 fi
 if wants_all; then
-    if has cargo && has cc; then setup_bare_target; fi
+    if has cargo && has cc; then setup_target "$bare_target" "the core must build without std" has_debian_source; fi
     if has_python; then
         setup_python proof scripts/proof.txt z3 "a solver checks the proof"
         setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
