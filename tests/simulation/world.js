@@ -4,7 +4,8 @@
 // invocation that has ended gets no further turn.
 import crypto from "node:crypto";
 
-const EPOCH = 1_800_000_000_000;
+/** Each run begins earlier, so that the package discards the random bytes of the one before. */
+let epoch = 1_800_000_000_000;
 /** A run that takes longer hangs. */
 const MAX_MS = 3_600_000;
 
@@ -16,6 +17,7 @@ let events = [];
 /** Runs `main` from time zero, and resolves to whether it has ended. */
 export async function run(seed, main) {
     [world.now, world.invocation, state, events] = [0, undefined, Math.imul(seed, 0x9e3779b1), []];
+    epoch -= 1000;
     let isOver = false;
     const ended = main();
     ended.catch(() => {}).then(() => (isOver = true));
@@ -55,7 +57,7 @@ export const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 export const all = (count, task) => Promise.all(Array.from({ length: count }, (_, index) => task(index)));
 /** It has as many connections as one on Cloudflare. */
 export const createInvocation = () => ({ connections: 6, open: new Set(), waiting: new Set(), background: [], requests: 0 });
-export const wallClock = () => EPOCH + Math.floor(world.now);
+export const wallClock = () => epoch + Math.floor(world.now);
 export const note = (text) => world.trace?.push(`${world.now.toFixed(1).padStart(9)} ${text()}`);
 
 /** Makes the runtime look like Cloudflare's, like another that isolates requests, or like Node. */

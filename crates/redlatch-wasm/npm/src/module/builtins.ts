@@ -22,21 +22,25 @@ function nodeCrypto(): Module {
     return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
 }
 
-/** The pool holds random bytes for 64 locks, because even a small request takes microseconds. */
-const POOL_SIZE = 1024;
-let pool = new Uint8Array();
+/** Random bytes for 64 locks, because even a small request takes microseconds. */
+const pool = new Uint8Array(1024);
+/**
+ * Older bytes are discarded, or clones of a VM snapshot would create equal tokens. A client cannot
+ * be cloned while it is busy anyway: the clones would share its locks.
+ */
+const POOL_MS = 10;
+let period = 0;
 let used = 0;
 
 function getRandomValues(bytes: Uint8Array): Uint8Array {
-    if (used + bytes.length > pool.length) {
-        // Do not fill the pool for the first call of a burst, which may be the only one.
-        const size = bytes.length + (used > 0 ? POOL_SIZE : 0);
-        pool = nodeCrypto().randomFillSync(new Uint8Array(size));
-        used = 0;
-        // Discard unused bytes, or clones of a VM snapshot would create equal tokens.
-        void Promise.resolve().then(() => ([pool, used] = [new Uint8Array(), 0]));
+    const now = Math.floor(Date.now() / POOL_MS);
+    if (now !== period) used = 0;
+    period = now;
+    for (let at = 0; at < bytes.length; at += 1) {
+        if (used === 0) nodeCrypto().randomFillSync(pool);
+        bytes[at] = pool[used] as number;
+        used = (used + 1) % pool.length;
     }
-    bytes.set(pool.subarray(used, (used += bytes.length)));
     return bytes;
 }
 
