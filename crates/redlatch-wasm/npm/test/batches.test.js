@@ -5,7 +5,7 @@ import { beforeEach, test } from "node:test";
 import { createClient } from "redis";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, nodeRedis } from "redlatch";
 import { useServers } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
+import { until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
@@ -190,27 +190,14 @@ test("an acquire is not sent again after its release", async (t) => {
     assert.deepEqual(await redis.keys("job:*"), []);
 });
 
-test("releases that wait for a batch reach the node if the process exits", async () => {
-    const { log } = await run(process.execPath, ["--input-type=module", "-e", `
-        import { Redis } from "ioredis";
-        import { Redlatch, ioredis } from "redlatch";
-        const redis = new Redis(${server.port}, "127.0.0.1");
-        const redlatch = new Redlatch([ioredis(redis)], { acceptOtherNodes: true });
-        const use = (name, work) => redlatch.using(name, ${DAY}, { nodeTimeout: 30_000 }, work);
-        // The node gets to know the scripts.
-        await use("first", () => {});
-        let open;
-        const gate = new Promise((resolve) => (open = resolve));
-        const locks = await Promise.all(${JSON.stringify(NAMES)}.map((name) =>
-            new Promise((resolve) => use(name, (_, lock) => (resolve(lock), gate)))));
-        // Redis drops what it has not read yet if it cannot answer a client that is gone.
-        await new Promise((resolve) => redis.stream.write("CLIENT REPLY OFF\\r\\n", resolve));
-        open();
-        while (locks.at(-1).isValid) await undefined;
-        process.exit(0);
-    `]);
-    assert.equal(log, "");
-    await until("all keys are gone", async () => (await redis.keys("job:*")).length === 0);
+test("the node gets the first of many releases while the client prepares the others", async (t) => {
+    const own = connect(t);
+    const { redlatch } = await untilBatches(clientOf(ioredis(own)));
+    const locks = await Promise.all(NAMES.map((name) => redlatch.acquire(name, DAY, PATIENT)));
+    const { mock } = t.mock.method(own.stream, "_writev");
+    const releases = locks.map((lock) => lock.release());
+    assert.deepEqual(mock.calls.map(({ arguments: [commands] }) => commands.length), [20, 20, 20, 20]);
+    await Promise.all(releases);
 });
 
 test("releases that the application makes reach the node before its QUIT", async (t) => {

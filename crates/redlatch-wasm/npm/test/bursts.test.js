@@ -1,7 +1,8 @@
 // Many commands at one moment, and a process that is too busy to read the answers in time.
 import assert from "node:assert/strict";
+import crypto from "node:crypto";
 import { test } from "node:test";
-import { Redlatch, UnconfirmedError } from "redlatch";
+import { Redlatch, UnconfirmedError, ioredis } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { useServers } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
@@ -14,6 +15,7 @@ const endings = {
     "`process.exit`": "releaseAll(); process.exit(0);",
     "the end of a listener for `exit`": 'process.on("exit", releaseAll); process.exit(0);',
     "a signal that the process sends itself": 'releaseAll(); process.kill(process.pid, "SIGTERM");',
+    "`process.exit`, in a batch of `using`,": "open(); while (locks.at(-1).isValid) await undefined; process.exit(0);",
 };
 
 for (const [ending, code] of Object.entries(endings)) {
@@ -26,10 +28,14 @@ for (const [ending, code] of Object.entries(endings)) {
             import { Redlatch, ioredis } from "redlatch";
             const redis = new Redis(${server.port}, "127.0.0.1");
             const redlatch = new Redlatch([ioredis(redis)], { acceptOtherNodes: true });
+            let open;
+            const gate = new Promise((resolve) => (open = resolve));
             const acquire = (name) => redlatch.acquire(name, ${DAY}, { nodeTimeout: 30_000 });
+            const use = (name) => new Promise((held) => redlatch.using(name, ${DAY}, { nodeTimeout: 30_000 }, (_, lock) => (held(lock), gate)));
+            const take = ${ending.includes("using") ? "use" : "acquire"};
             // The node gets to know the scripts.
             await (await acquire("first")).release();
-            const locks = await Promise.all(Array.from({ length: ${count} }, (_, index) => acquire("exit:" + index)));
+            const locks = await Promise.all(Array.from({ length: ${count} }, (_, index) => take("exit:" + index)));
             // Redis drops what it has not read yet if it cannot answer a client that is gone.
             await new Promise((resolve) => redis.stream.write("CLIENT REPLY OFF\\r\\n", resolve));
             const releaseAll = () => locks.forEach((lock) => lock.release());
@@ -39,6 +45,26 @@ for (const [ending, code] of Object.entries(endings)) {
         await until("all keys are gone", async () => (await server.client.keys("exit:*")).length === 0);
     });
 }
+
+test("tokens differ, and use no random bytes from before a pause", async (t) => {
+    t.mock.timers.enable({ apis: ["Date"], now: DAY });
+    const { mock } = t.mock.method(crypto, "randomFillSync");
+    const redlatch = new Redlatch([ioredis(server.client)], { nodeTimeout: 30_000 });
+    const token = (_, name) => redlatch.using(`${name}`, DAY, () => server.client.get(name));
+    const tokens = new Set(await Promise.all(Array.from({ length: 100 }, token)));
+    assert.deepEqual([tokens.size, mock.callCount()], [100, 2]);
+    t.mock.timers.tick(10);
+    assert.deepEqual([tokens.add(await token(0, "later")).size, mock.callCount()], [101, 3]);
+});
+
+test("a node may spread its options, throw, or answer without a promise", async () => {
+    const node = ioredis(server.client);
+    const spread = (args, options) => ({ ...options }).signal.aborted || node.send(args, options);
+    const nodes = [{ send: () => assert.fail() }, { send: ([name]) => (name === "SET" ? "OK" : [1]) }, { ...node, send: spread }];
+    const lock = await new Redlatch(nodes, { plain: true }).tryAcquire("own", DAY, { nodeTimeout: 30_000 });
+    await lock.release();
+    assert.equal(await server.client.exists("own"), 0);
+});
 
 const TIMEOUT = 400;
 const turn = () => new Promise(setImmediate);

@@ -116,9 +116,9 @@ impl Core {
         ScriptCall::from_bits(call).remembered().to_bits()
     }
 
-    /// As [`Schedule::poll`]; negative if nothing is due.
+    /// As [`Schedule::poll`]; negative if nothing is due. An event has just read the clock.
     pub fn poll_lists(&self, ttl: f64) -> f64 {
-        or_negative(self.0.schedule.borrow_mut().poll(self.0.now(), duration(ttl)))
+        or_negative(self.0.schedule.borrow_mut().poll(self.0.clock.latest(), duration(ttl)))
     }
 
     /// Makes the next lock register the list.

@@ -30,5 +30,7 @@ export function sleep(ms: number, isAwaited = false): Promise<void> {
 
 /** Sets whether the timer keeps the process alive, if the runtime supports that. @internal */
 export function keepProcess(timer: Timer | undefined, isKept: boolean): void {
-    (timer as { ref?(): void; unref?(): void } | undefined)?.[isKept ? "ref" : "unref"]?.();
+    const handle = timer as { ref?(): void; unref?(): void } | undefined;
+    if (isKept) handle?.ref?.();
+    else handle?.unref?.();
 }

@@ -74,6 +74,15 @@ export interface Node {
     ): Promise<unknown>;
 }
 
+/**
+ * The `send` of one of our adapters. The mark is not on the node, where an application that wraps
+ * `send` would copy it. @internal
+ */
+export interface OwnSend {
+    (args: string[], options?: { signal: Signal; isRelease?: boolean }): Promise<Reply>;
+    ignoresSignal?: boolean;
+}
+
 /** The lifetime of a subscription. */
 export interface Subscription {
     /** Close the connection when this aborts. */

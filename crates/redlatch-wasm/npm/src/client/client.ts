@@ -8,7 +8,7 @@ import { type Extras, callOf } from "../lock/call.js";
 import type { Adopted, Hold } from "../lock/hold.js";
 import { Lock } from "../lock/lock.js";
 import { LockLoop } from "../lock/loop.js";
-import { type NamedNode, listOf, named } from "../peers/list.js";
+import { listOf, namesOfNodes } from "../peers/list.js";
 import { withHolder } from "../quorum/client-name.js";
 import { type Context, createContext } from "../quorum/context.js";
 import { admit } from "./admission.js";
@@ -22,7 +22,8 @@ export type ModuleLoader = () => WebAssembly.Module | Promise<WebAssembly.Module
 export class Client {
     /** May be replaced before the first call. @internal */
     platform = systemPlatform;
-    readonly #nodes: readonly NamedNode[];
+    readonly #nodes: readonly Node[];
+    readonly #names: readonly string[];
     readonly #options: ClientOptions;
     readonly #defaults: readonly [name: string, value: unknown][];
     readonly #loadModule: ModuleLoader;
@@ -31,7 +32,8 @@ export class Client {
     /** @internal */
     constructor(nodes: Iterable<Node>, options: ClientOptions, loadModule: ModuleLoader) {
         this.#defaults = defaultsOf(options);
-        this.#nodes = named(listOf(nodes));
+        this.#nodes = listOf(nodes);
+        this.#names = namesOfNodes(this.#nodes);
         this.#options = options;
         this.#loadModule = loadModule;
     }
@@ -125,14 +127,15 @@ export class Client {
         }
     }
 
-    /** Acquires a lock, without its handle. @internal */
-    async acquireHold(
+    /** Acquires a lock, without its handle. An invalid call may throw at once. @internal */
+    acquireHold(
         names: readonly string[],
         ttl: number,
         options: LockOptions,
         extras: Extras,
     ): Promise<Hold> {
-        return admit(callOf(this.#context ?? (await this.ready()), names, ttl, options, extras));
+        const begin = (context: Context) => admit(callOf(context, names, ttl, options, extras));
+        return this.#context ? begin(this.#context) : this.ready().then(begin);
     }
 
     /** Takes over a lease. @internal */
@@ -155,6 +158,7 @@ export class Client {
     async ready(): Promise<Context> {
         if (!this.#context) instantiate(await this.#loadModule());
         // Another call may have got here first.
-        return (this.#context ??= createContext(this.#nodes, this.#options, this.platform));
+        this.#context ??= createContext(this.#nodes, this.#names, this.#options, this.platform);
+        return this.#context;
     }
 }

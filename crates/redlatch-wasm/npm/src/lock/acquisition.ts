@@ -24,6 +24,7 @@ export class Acquisition implements Waiter {
     queueNonce: Uint8Array | undefined;
     readonly #call: Call;
     #promised: Promised | undefined;
+    #forgetSignal = ignore;
     #isContended = false;
     /** The digits of the nonce, once the lock waits. */
     #waiter = "";
@@ -45,22 +46,13 @@ export class Acquisition implements Waiter {
         const { core, notifications } = context;
         const { signal, fence } = this.#call.options;
         return new Promise((resolve, reject) => {
-            let forget = ignore;
-            const done = (): void => {
-                forget();
-                notifications.remove(this.#waiter);
-            };
-            this.#promised = {
-                resolve: () => (done(), resolve()),
-                // Without an error, it was the application that gave up.
-                reject: (error) => (done(), reject(error ?? signal?.reason)),
-            };
+            this.#promised = { resolve, reject };
             try {
                 // A signal that has aborted already never calls its listeners.
                 if (signal?.aborted) throw signal.reason;
                 const nonce = context.platform.random(16);
                 nonce.set(context.id);
-                forget = onAbort(signal, () => sender.input(Input.Release));
+                this.#forgetSignal = onAbort(signal, () => sender.input(Input.Release));
                 const hasFence = fence !== false && !context.options.plain;
                 check(core.acquire(sender.lock as number, nonce, hasFence));
                 lifetime.outliveCaller(isRenewed, signal);
@@ -69,9 +61,8 @@ export class Acquisition implements Waiter {
                     this.queueNonce = nonce;
                 if (notifications.subscribed) this.listen();
             } catch (error) {
-                done();
+                this.#end().reject(error);
                 this.hold.detach();
-                reject(error);
             }
         });
     }
@@ -92,7 +83,7 @@ export class Acquisition implements Waiter {
             case EventKind.Granted:
                 attempts.noteVerdict();
                 attempts.end();
-                return this.#promised?.resolve();
+                return this.#end().resolve();
             case EventKind.Retrying:
                 return this.#noteVerdict(votes);
             case EventKind.Contended:
@@ -103,7 +94,7 @@ export class Acquisition implements Waiter {
             case EventKind.Cancelled:
                 attempts.end();
                 // Rejects only after the releases: the caller may exit, or ask for the lock again.
-                this.#afterCleanup = () => this.#promised?.reject(undefined);
+                this.#afterCleanup = () => this.#end().reject(this.#call.options.signal?.reason);
                 return;
         }
         const error = this.#errorOf(kind, votes, time);
@@ -119,12 +110,19 @@ export class Acquisition implements Waiter {
         reject();
     }
 
+    /** Stops listening, and returns the promise to settle. */
+    #end(): Promised {
+        this.#forgetSignal();
+        this.hold.context.notifications.remove(this.#waiter);
+        return this.#promised as Promised;
+    }
+
     #errorOf(kind: EventKind, votes: readonly Vote[], time: number): AcquireError | undefined {
-        const { context, resources } = this.hold;
-        const names = quoted(resources);
+        const { context, label } = this.hold;
+        const names = quoted(label);
         const contended = (holder?: string): AcquireError => {
             this.#noteContention();
-            const isOwn = resources.some((name) => context.latestGrants.get(name)?.isHeld);
+            const isOwn = label.some((name) => context.held.has(name));
             return new ContendedError(names, votes, time < 0 ? undefined : time, isOwn, holder);
         };
         switch (kind) {
@@ -152,7 +150,7 @@ export class Acquisition implements Waiter {
         const { context, lifetime } = this.hold;
         this.#noteVerdict(error.votes);
         this.attempts.end();
-        this.#afterCleanup = () => this.#promised?.reject(error);
+        this.#afterCleanup = () => this.#end().reject(error);
         // A serverless function may be frozen once it responds, before its releases are sent.
         const mayLeaveKeys = context.isHttp && error.votes.some(mayHaveKey);
         const waits = this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());

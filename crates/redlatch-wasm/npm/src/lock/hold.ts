@@ -50,7 +50,7 @@ export class Hold {
     longestTtl: number;
     readonly isRenewed: boolean;
     /** The names to show in messages and events. */
-    readonly resources: readonly string[];
+    readonly label: readonly string[];
     readonly context: Context;
     readonly sender: Sender;
     readonly lifetime: Lifetime;
@@ -67,7 +67,7 @@ export class Hold {
     constructor({ context, names, options, extras, settings }: Call) {
         this.ttl = this.longestTtl = settings[Setting.Ttl] as number;
         this.isRenewed = settings[Setting.MaxHold] !== undefined;
-        this.resources = extras.label ?? names;
+        this.label = extras.label ?? names;
         this.context = context;
         this.sender = new Sender(context, extras.observer);
         this.lifetime = new Lifetime(this.sender, options.waitUntil);
@@ -103,7 +103,7 @@ export class Hold {
     notHeld(): Error {
         return (
             this.#loss ??
-            new InvalidRequestError(`the lock on ${quoted(this.resources)} was released`)
+            new InvalidRequestError(`the lock on ${quoted(this.label)} was released`)
         );
     }
 
@@ -163,7 +163,7 @@ export class Hold {
         this.#release ??= new Promise((resolve, reject) => {
             if (this.remaining() === 0) return reject(this.notHeld());
             // Before the first release is sent: from then on, another client can get the lock.
-            this.isHeld = false;
+            this.#end();
             this.#releasing = { resolve, reject };
             this.#rejectExtensions();
             this.sender.input(Input.Release);
@@ -180,7 +180,7 @@ export class Hold {
 
     /** Stops, and leaves the keys to the hold that takes the lease over. */
     detach(): void {
-        this.isHeld = false;
+        this.#end();
         this.lifetime.isBackground = true;
         this.#rejectExtensions();
         this.sender.input(Input.Detach);
@@ -195,7 +195,7 @@ export class Hold {
         const votes = await proofOfLoss(this.context, names, this.token, nodeTimeout);
         // The key may be missing because the application released the lock during the check.
         if (votes && this.remaining() > 0) {
-            this.#loss = new LostError(quoted(this.resources), votes, "gone");
+            this.#loss = new LostError(quoted(this.label), votes, "gone");
             this.sender.input(Input.Lose);
         }
         const remaining = this.remaining();
@@ -211,15 +211,15 @@ export class Hold {
     forget(): void {
         if (this.isHeld || (this.#releasing && !this.lifetime.isBackground))
             this.publishEvent("lost", { loss: "expired" });
-        if (this.isHeld) this.#loss = new LostError(quoted(this.resources), [], "expired");
+        if (this.isHeld) this.#loss = new LostError(quoted(this.label), [], "expired");
         this.sender.input(Input.Forget);
-        this.isHeld = false;
+        this.#end();
         this.dropState();
     }
 
     publishEvent(event: EventName, more?: object): void {
         if (this.#isInternal) return;
-        const { resources, fence } = this;
+        const { label: resources, fence } = this;
         publish(event, () => ({ resources, ...(fence > 0 && { fence }), ...more }));
     }
 
@@ -248,7 +248,7 @@ export class Hold {
                 this.#isAtRisk = true;
                 this.publishEvent("at-risk", { remaining: time });
                 if (this.#extensions.length > 0)
-                    this.#rejectExtensions(new AtRiskError(quoted(this.resources), votes, time));
+                    this.#rejectExtensions(new AtRiskError(quoted(this.label), votes, time));
                 return;
             case EventKind.LostExpired:
                 return this.#lose("expired", votes);
@@ -267,19 +267,23 @@ export class Hold {
 
     /** Runs after the module has closed the lock. */
     dropState(): void {
-        const { latestGrants } = this.context;
         this.sender.close();
         // The promises of a call that has waited keep this object until the next full collection.
         this.#releaseRound = undefined;
         this.#onLost = [];
-        // A later lock on this resource may have been granted while this one cleaned up.
-        for (const name of this.resources)
-            if (latestGrants.get(name) === this) latestGrants.delete(name);
     }
 
     #begin(): void {
         this.isHeld = true;
-        for (const name of this.resources) this.context.latestGrants.set(name, this);
+        for (const name of this.label) this.context.held.set(name, this.sender.lock);
+    }
+
+    #end(): void {
+        this.isHeld = false;
+        const { held } = this.context;
+        // A later lock on this resource may have been granted meanwhile.
+        for (const name of this.label)
+            if (held.get(name) === this.sender.lock) held.delete(name);
     }
 
     /** Creates no error unless an extension is pending: its stack trace takes long. */
@@ -295,17 +299,17 @@ export class Hold {
         const settle = (isConfirmed: boolean): void =>
             isConfirmed
                 ? resolve()
-                : reject(new UnconfirmedError(quoted(this.resources), votes, expiresIn));
+                : reject(new UnconfirmedError(quoted(this.label), votes, expiresIn));
         if (!this.#releaseRound) return settle(false);
         this.#releaseRound.onVerdict(Math.floor(votes.length / 2) + 1, settle);
     }
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {
         // First, so that no listener below sees the lock as held.
-        this.isHeld = false;
+        this.#end();
         this.lifetime.enterBackground();
         // Only an extension that too few nodes accepted explains a loss.
-        this.#loss ??= new LostError(quoted(this.resources), this.#isAtRisk ? votes : [], why);
+        this.#loss ??= new LostError(quoted(this.label), this.#isAtRisk ? votes : [], why);
         this.publishEvent("lost", { loss: why });
         this.#rejectExtensions();
         this.#releasing?.reject(this.#loss);

@@ -47,7 +47,7 @@ class SendOptions {
     }
 
     get isRelease(): boolean {
-        return this.#round.op === Op.Release;
+        return this.#round.isRelease;
     }
 
     #signal(): Signal {
@@ -59,15 +59,12 @@ class SendOptions {
 export class Round {
     readonly op: Op;
     readonly recorder: VoteRecorder | undefined;
-    /**
-     * The options for `Node.send`. Unless the round is a release or has a recorder, its timer
-     * starts only when a transport reads the signal.
-     */
-    readonly options: { readonly signal: Signal };
+    readonly isRelease: boolean;
     /** How many nodes have answered a release by deleting the key. */
     hadKey = 0;
     readonly timeout: number;
     readonly #platform: Platform;
+    #options: SendOptions | undefined;
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
@@ -80,12 +77,18 @@ export class Round {
     constructor(platform: Platform, op: Op, timeout: number, recorder: VoteRecorder | undefined) {
         this.#platform = platform;
         this.op = op;
+        this.isRelease = op === Op.Release;
         this.timeout = timeout;
         this.recorder = recorder;
-        this.options = new SendOptions(this);
-        if (recorder || op === Op.Release) this.#start();
+        if (recorder || this.isRelease) this.#start();
     }
 
+    /** The options of `Node.send`. Only nodes that may spread them pay for an own getter. */
+    optionsFor(peer: Peer): { readonly signal: Signal } {
+        return peer.needsSignal ? (this.#options ??= new SendOptions(this)) : this;
+    }
+
+    /** Starts the timer. That of a release, or of a round with a recorder, runs already. */
     get signal(): Signal {
         this.#controller ??= this.#platform.newController();
         this.#start();
@@ -93,7 +96,7 @@ export class Round {
     }
 
     asked(node: number, { isOrdered, backlog }: Peer): void {
-        if (isOrdered && this.op === Op.Release) this.#backlogs[node] = backlog;
+        if (isOrdered && this.isRelease) this.#backlogs[node] = backlog;
         this.#pending += 1;
         this.recorder?.asked(node);
     }
@@ -120,7 +123,7 @@ export class Round {
     }
 
     #start(): void {
-        const steps = this.op === Op.Release ? RELEASE_STEPS : 1;
+        const steps = this.isRelease ? RELEASE_STEPS : 1;
         if (!this.#timer) this.#wait(steps, Math.ceil(this.timeout / steps));
     }
 

@@ -105,7 +105,7 @@ export class Sender {
         return true;
     }
 
-    #request(node: number, target: Peer, { op, options }: Round): Promise<Reply> {
+    #request(node: number, target: Peer, round: Round): Promise<Reply> {
         const { args } = this;
         const { retries } = target.scripts;
         const release = this.#releases[node];
@@ -114,12 +114,12 @@ export class Sender {
         // retried with the text of its script may have run after the first release.
         const isRepeated = release?.args === args && release.retries === retries;
         // An extension that overtook the acquire of an adopted lease would find no key.
-        const send = (): Promise<Reply> => target.send(args, options);
+        const send = (): Promise<Reply> => target.send(args, round.optionsFor(target));
         const reply = isRepeated ? release.reply : (this.after[node]?.then(send, send) ?? send());
         this.after[node] &&= undefined;
         this.latest[node] = reply;
         this.#releases[node] =
-            target.isOrdered && op === Op.Release ? { args, reply, retries } : undefined;
+            target.isOrdered && round.isRelease ? { args, reply, retries } : undefined;
         return reply;
     }
 

@@ -1,5 +1,7 @@
 // Joins the writes of commands that are ready at the same moment. ioredis makes a system call for
 // each command, which takes longer than everything else about a lock.
+import { Burst } from "../base/burst.js";
+import { endOfTurn } from "../base/runtime.js";
 
 /**
  * This many writes of a burst are sent immediately. A few callers are thus never delayed, and their
@@ -12,11 +14,13 @@ const UNCORKED = 8;
  */
 const BUSY_WORDS = 112;
 const BUSY_MS = 50;
-/** Flush after this many commands, so that the node can work while the rest are written. */
-const MAX_CORKED = 256;
+/**
+ * Flush after this many commands, so that the node works while the client prepares the rest. If all
+ * callers shared one write, each side would idle while the other works.
+ */
+const MAX_CORKED = 20;
 
-interface Corkable {
-    cork(): void;
+interface Corked {
     uncork(): void;
 }
 
@@ -24,47 +28,50 @@ interface Runtime {
     process?: { on?(event: "exit", listener: () => void): void };
 }
 
-/** The sockets that hold writes back. One listener for `exit` serves all clients. */
-let held: Set<Corkable> | undefined;
+let all: Set<Corked> | undefined;
 let isExiting = false;
 
 /**
  * Returns a function to call before each write to the client's socket. The first writes go out at
- * once. The others follow after the pending microtasks, or when the process exits.
+ * once. The others follow at the end of the turn, or when the process exits.
  */
 export function corkOf(client: object): (args: readonly string[]) => void {
-    let [writes, words, uncorked, busyUntil] = [0, 0, UNCORKED, 0];
+    const burst = new Burst();
+    let [words, corked, uncorked, busyUntil] = [0, 0, UNCORKED, 0];
     return (args) => {
-        const { stream } = client as { stream?: Corkable };
+        const { stream } = client as { stream?: Corked & { cork(): void } };
         // No microtask runs after the listeners for `exit`, which may release locks, too.
         if (!stream || isExiting) return;
         // With the first write: a listener that is added during `exit` would not be called.
-        held ??= flushedAtExit();
+        const held = uncorkedAtExit();
+        const writes = burst.count();
         if (writes === 0) {
-            uncorked = performance.now() < busyUntil ? 0 : UNCORKED;
-            // A promise, because fake timers of tests may replace `queueMicrotask`.
-            void Promise.resolve().then(() => {
-                if (words > BUSY_WORDS) busyUntil = performance.now() + BUSY_MS;
-                writes = words = 0;
-                held?.forEach(flush);
-            });
+            if (busyUntil && performance.now() >= busyUntil) busyUntil = 0;
+            uncorked = busyUntil ? 0 : UNCORKED;
+            words = 0;
         }
-        words += args.length;
-        if (writes++ % MAX_CORKED !== uncorked) return;
-        flush(stream);
-        held.add(stream);
+        if (words <= BUSY_WORDS && (words += args.length) > BUSY_WORDS)
+            busyUntil = performance.now() + BUSY_MS;
+        if (held.has(stream)) {
+            if (++corked % MAX_CORKED > 0) return;
+            stream.uncork();
+        } else {
+            if (writes < uncorked) return;
+            corked = 0;
+            held.add(stream);
+            // Callers whose answers came together go on after different numbers of microtasks.
+            void endOfTurn().then(() => held.delete(stream) && stream.uncork());
+        }
         stream.cork();
     };
 }
 
-function flush(stream: Corkable): void {
-    if (held?.delete(stream)) stream.uncork();
-}
-
-function flushedAtExit(): Set<Corkable> {
+/** The sockets and batches that hold commands back. One listener for `exit` serves all clients. */
+export function uncorkedAtExit(): Set<Corked> {
+    if (all) return all;
     (globalThis as Runtime).process?.on?.("exit", () => {
         isExiting = true;
-        held?.forEach(flush);
+        for (const corked of uncorkedAtExit()) corked.uncork();
     });
-    return new Set();
+    return (all = new Set());
 }

@@ -1,6 +1,6 @@
 import { BATCH } from "../base/constants.js";
 import { InvalidRequestError, NodeError } from "../base/error.js";
-import type { Node, Reply, Signal } from "../base/node.js";
+import type { Node, OwnSend, Reply } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
 import { corkOf } from "./cork.js";
 import { refuseLibrary } from "./library.js";
@@ -64,6 +64,13 @@ export function commands(client: IoredisLike, name?: string): Node {
     const sendOn = "commandQueue" in client ? senderOf(client) : call;
     const cork = corkOf(client);
     const refusal = watchLogin(client);
+    const send: OwnSend = (args, options) => {
+        if (refusal()) return Promise.reject(refusal());
+        cork(args);
+        const reply = sendOn(client, args, options?.isRelease);
+        return hasStringNumbers ? reply.then(withNumbers) : reply;
+    };
+    send.ignoresSignal = true;
     return {
         // With Sentinel, `host` is unused and is the same for all clients.
         ...nameIfAny(
@@ -82,12 +89,7 @@ export function commands(client: IoredisLike, name?: string): Node {
         ...(!(redisOptions ?? options).socketTimeout && {
             timeoutHint: `if connections get dropped, set \`${"slots" in client ? "redisOptions." : ""}socketTimeout\` of ioredis`,
         }),
-        send(args, options?: { signal: Signal; isRelease?: boolean }) {
-            if (refusal()) return Promise.reject(refusal());
-            cork(args);
-            const reply = sendOn(client, args, options?.isRelease);
-            return hasStringNumbers ? reply.then(withNumbers) : reply;
-        },
+        send,
     };
 }
 
@@ -140,8 +142,8 @@ async function afterRepetition(
 function call(client: any, command: readonly string[]): Promise<Reply> {
     const args = command.slice(1);
     // Before 5.9, ioredis finds the keys of a command only by its lowercase name. Without them it
-    // adds no prefix, and asks the wrong node of a cluster.
-    const name = (command[0] as string).toLowerCase();
+    // adds no prefix, and asks the wrong node of a cluster. It looks a literal up much faster.
+    const name = command[0] === "EVALSHA" ? "evalsha" : (command[0] as string).toLowerCase();
     if (isMock(client)) return client[name](...args);
     if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
     // An automatic pipeline of a cluster takes the hash of a script for its key, and then fails

@@ -21,8 +21,11 @@ export class Reconnect {
 
     constructor(client: Ioredis) {
         this.#client = client;
-        const note = () => ([this.#arrivedAt, this.#sent] = [performance.now(), undefined]);
-        client.on("ready", () => note() && client.stream.on("data", note));
+        const note = (): void => {
+            this.#arrivedAt = performance.now();
+            this.#sent = undefined;
+        };
+        client.on("ready", () => (note(), client.stream.on("data", note)));
         if (client.status === "ready") client.stream.on("data", note);
     }
 

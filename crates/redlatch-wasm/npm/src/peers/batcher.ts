@@ -1,5 +1,6 @@
 // Joins the commands that are ready for one node at the same moment into one script, as the Rust
 // client does: see `wire/batch.rs` of the core. A command waits only for the pending microtasks.
+import { Burst, soon } from "../base/burst.js";
 import {
     ACQUIRE,
     BATCH,
@@ -12,6 +13,7 @@ import {
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
 import type { Node, Reply } from "../base/node.js";
+import { uncorkedAtExit } from "../nodes/cork.js";
 import type { Send } from "./ask.js";
 import { ShardCheck } from "./shards.js";
 
@@ -28,8 +30,6 @@ const FIRST_ATTEMPT = "00000001";
 const [REJECTED, ACCEPTED] = [0, 1];
 const OVERTAKEN = "the acquire had ended before the node could run it";
 
-declare const process: { on(event: "exit", listener: () => void): void };
-
 type Kind = (typeof BATCH_KINDS)[number];
 type Args = readonly string[];
 type Options = Parameters<Send>[1];
@@ -44,8 +44,6 @@ interface Member {
 
 /** The token whose release may join a batch. */
 let expected: string | undefined;
-/** The batchers that hold commands back. */
-let unflushed: Set<Batcher> | undefined;
 
 /**
  * Lets the release of this lock join a batch, because the package makes it and waits for it. The
@@ -66,8 +64,7 @@ class Batcher {
     readonly #node: Node;
     readonly #sendAlone: Send;
     readonly #check: ShardCheck;
-    /** The number of batchable commands in the current burst. */
-    #ready = 0;
+    readonly #commands = new Burst();
     #members: Member[] = [];
     /** The tokens of acquires that wait for a batch, until their locks send another command. */
     readonly #acquiring = new Set<string | undefined>();
@@ -79,33 +76,28 @@ class Batcher {
     }
 
     send(args: Args, options: Options, isWanted?: () => boolean): Promise<Reply> {
-        const kind = kindOf(args);
-        this.#acquiring.delete(tokenOf(args));
-        if (kind && this.#ready++ === 0) {
-            // A promise, because fake timers of tests may replace `queueMicrotask`.
-            void Promise.resolve().then(() => {
-                this.#ready = 0;
-                this.flush();
-            });
-        }
+        if (this.#acquiring.size > 0) this.#acquiring.delete(tokenOf(args));
         // The first commands of a burst are sent immediately, so a single caller is never delayed.
-        if (kind && this.#ready > (this.#check.hasPassed ? 1 : UNCHECKED)) {
-            if (this.#members.length === MAX_LEN) this.flush();
+        const mayWait = this.#commands.count() >= (this.#check.hasPassed ? 1 : UNCHECKED);
+        const kind = mayWait && kindOf(args);
+        if (kind) {
+            if (this.#members.length === 0) soon(() => this.uncork());
+            if (this.#members.length === MAX_LEN) this.uncork();
             if (kind.sha1 === ACQUIRE) this.#acquiring.add(tokenOf(args));
-            (unflushed ??= flushedAtExit()).add(this);
+            uncorkedAtExit().add(this);
             return new Promise((resolve) => this.#members.push({ kind, args, options, resolve }));
         }
         // Commands keep their order: a release must not overtake its acquire.
-        this.flush();
+        this.uncork();
         return this.#sendAlone(args, options, isWanted);
     }
 
-    flush(): void {
+    uncork(): void {
         const members = this.#members;
-        const [first] = members;
+        const first = members[0];
         if (!first) return;
         this.#members = [];
-        unflushed?.delete(this);
+        uncorkedAtExit().delete(this);
         if (members.length >= MIN_LEN && this.#check.allowsBatch(first.args[HEAD] as string))
             void this.#run(members, first.options);
         else for (const member of members) this.#settle(member, undefined, false);
@@ -148,15 +140,6 @@ class Batcher {
         // The batch may already have deleted the key, which the lock would mistake for a loss.
         resolve(mayHaveRun && kind.sha1 === RELEASE ? alone.then(() => [ACCEPTED]) : alone);
     }
-}
-
-/** No microtask runs after `process.exit`. */
-function flushedAtExit(): Set<Batcher> {
-    const batchers = new Set<Batcher>();
-    process.on("exit", () => {
-        for (const batcher of batchers) batcher.flush();
-    });
-    return batchers;
 }
 
 /** The first argument of a script, which follows its keys. */

@@ -5,8 +5,6 @@ import { InvalidRequestError } from "../base/error.js";
 import type { Node } from "../base/node.js";
 import { libraryOf } from "../nodes/library.js";
 
-export type NamedNode = Node & { readonly name: string };
-
 export function listOf(nodes: Iterable<Node>): readonly Node[] {
     if (!isIterable(nodes)) {
         throw new InvalidRequestError(
@@ -20,7 +18,7 @@ export function listOf(nodes: Iterable<Node>): readonly Node[] {
     return list;
 }
 
-export function named(nodes: readonly Node[]): NamedNode[] {
+export function namesOfNodes(nodes: readonly Node[]): string[] {
     const names = new Set<string>();
     return nodes.map((node, index) => {
         // Bun's client has a `send` with other arguments.
@@ -36,20 +34,7 @@ export function named(nodes: readonly Node[]): NamedNode[] {
             );
         }
         names.add(name);
-        return {
-            name,
-            address: node.address,
-            prefersHashes: node.prefersHashes,
-            logsErrors: node.logsErrors,
-            scriptHeader: node.scriptHeader,
-            timeoutHint: node.timeoutHint,
-            isHttp: node.isHttp,
-            sharesRequests: node.sharesRequests,
-            isOrdered: node.isOrdered,
-            allowsBatches: node.allowsBatches,
-            send: (args, options) => node.send(args, options),
-            subscribe: node.subscribe?.bind(node),
-        } as NamedNode;
+        return name;
     });
 }
 

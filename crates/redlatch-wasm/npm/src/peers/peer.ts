@@ -1,13 +1,15 @@
 import { withBatches } from "#batch";
 import type { NodeError } from "../base/error.js";
+import type { Node, OwnSend } from "../base/node.js";
 import type { Core } from "../base/wasm.js";
 import type { Send } from "./ask.js";
 import { Backlog } from "./backlog.js";
-import type { NamedNode } from "./list.js";
 import { ScriptCalls } from "./scripts.js";
 
 /** A node as its client knows it. @internal */
-export interface Peer extends NamedNode {
+export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "timeoutHint"> {
+    readonly name: string;
+    readonly needsSignal: boolean;
     readonly send: Send;
     readonly scripts: ScriptCalls;
     readonly backlog: Backlog;
@@ -16,8 +18,17 @@ export interface Peer extends NamedNode {
 }
 
 /** Wraps a node, so that it runs each `EVALSHA` of the module. */
-export function peerOf(core: Core, node: NamedNode): Peer {
+export function peerOf(core: Core, node: Node, name: string): Peer {
     const scripts = new ScriptCalls(core, node);
-    const send = withBatches(node, scripts.run.bind(scripts));
-    return { ...node, send, scripts, backlog: new Backlog() };
+    return {
+        name,
+        address: node.address,
+        isHttp: node.isHttp,
+        isOrdered: node.isOrdered,
+        timeoutHint: node.timeoutHint,
+        needsSignal: !(node.send as OwnSend).ignoresSignal,
+        send: withBatches(node, scripts.run.bind(scripts)),
+        scripts,
+        backlog: new Backlog(),
+    };
 }

@@ -42,38 +42,53 @@ export class ScriptCalls {
         this.#loaded = node.logsErrors ? new Set() : undefined;
     }
 
-    async run(
+    /** Sends a command. Not `async`, which costs more for each command than a `then`. */
+    run(
         args: readonly string[],
         options: { signal: Signal },
         isWanted?: () => boolean,
+        retry?: number,
     ): Promise<Reply> {
-        if (args[0] !== "EVALSHA") return this.#node.send([...args], options);
+        if (args[0] !== "EVALSHA") return this.#send(args.slice(), options);
         const sha1 = args[1] as string;
-        const { scriptHeader } = this.#node;
-        const first = this.#firstCall(sha1);
-        for (let call = first; ; this.retries += 1) {
-            try {
-                const sent = args.slice();
-                if (call !== BY_HASH) sent.splice(0, 2, ...this.#head(call, sha1));
-                if (scriptHeader && sent[1] === sha1) {
-                    sent[1] = hashes[scriptHeader + sha1] ??= await hashOf(
-                        scriptHeader + this.#head(BY_TEXT, sha1)[1],
-                    );
-                }
-                const reply = await this.#node.send(sent, options);
-                if (call !== first) this.#remember(call, sha1);
+        const call = retry ?? this.#firstCall(sha1);
+        const sent = args.slice();
+        if (call !== BY_HASH) sent.splice(0, 2, ...this.#head(call, sha1));
+        const header = sent[1] === sha1 && this.#node.scriptHeader;
+        return (header ? this.#sendWith(header, sent, options) : this.#send(sent, options)).then(
+            (reply) => {
+                if (call === retry) this.#remember(call, sha1);
                 this.#loaded?.add(sha1);
                 return reply;
-            } catch (error) {
+            },
+            (error) => {
                 const { message } = nodeError(error);
-                call = this.#core.script_after(call, encode(sha1), encode(message));
-                if (call === SCRIPT_FAILED || isWanted?.() === false) throw error;
-                if (call === SCRIPT_MISSING) {
+                const next = this.#core.script_after(call, encode(sha1), encode(message));
+                if (next === SCRIPT_FAILED || isWanted?.() === false) throw error;
+                if (next === SCRIPT_MISSING) {
                     const text = `has no scripts (run \`redlatch load-scripts\`): ${message}`;
                     throw new NodeError(text, "NOPERM");
                 }
-            }
+                this.retries += 1;
+                return this.run(args, options, isWanted, next);
+            },
+        );
+    }
+
+    /** A node of the application may throw, or answer without a promise. */
+    #send(args: string[], options: { signal: Signal }): Promise<Reply> {
+        try {
+            return Promise.resolve(this.#node.send(args, options));
+        } catch (error) {
+            return Promise.reject(error);
         }
+    }
+
+    /** Sends an `EVALSHA` with the hash that its script has after this header. */
+    async #sendWith(header: string, args: string[], options: { signal: Signal }): Promise<Reply> {
+        const sha1 = args[1] as string;
+        args[1] = hashes[header + sha1] ??= await hashOf(header + this.#head(BY_TEXT, sha1)[1]);
+        return this.#node.send(args, options);
     }
 
     #firstCall(sha1: string): number {

@@ -26,7 +26,7 @@ export async function withHolder(
     error: ContendedError,
 ): Promise<ContendedError> {
     const node = context.nodes[error.votes.findIndex(({ vote }) => vote === "rejected")];
-    if (!node || names.some((name) => context.latestGrants.get(name)?.isHeld)) return error;
+    if (!node || names.some((name) => context.held.has(name))) return error;
     const timeout = ASK_TIMEOUT / 4;
     const [key] = await inspectNodes({ ...context, nodes: [node] }, names, timeout);
     const content = key?.holder && contentOf(context, key);

@@ -1,19 +1,14 @@
 import { type TimeSource, systemTime } from "../base/clock.js";
 import { Link } from "../base/constants.js";
+import type { Node } from "../base/node.js";
 import type { ClientOptions } from "../base/options.js";
 import { PerInvocation, type Platform, hasIsolatedRequests } from "../base/runtime.js";
 import { encodeAll } from "../base/text.js";
 import { type Core, createCore } from "../base/wasm.js";
-import type { NamedNode } from "../peers/list.js";
 import { type Peer, peerOf } from "../peers/peer.js";
 import { Lines } from "./line.js";
 import { Notifications } from "./notify.js";
 import { Window } from "./window.js";
-
-/** @internal */
-interface Grant {
-    readonly isHeld: boolean;
-}
 
 /** The state that all locks of a client share. @internal */
 export interface Context {
@@ -32,8 +27,11 @@ export interface Context {
     readonly lines: Lines;
     /** How often a lock without queues was granted while other calls waited in its line. */
     handOvers: number;
-    /** This client's latest lock on each resource, until that lock ends. */
-    readonly latestGrants: Map<string, Grant>;
+    /**
+     * The number of this client's latest lock on each resource, while that lock is held. Not the
+     * lock itself: V8 keeps the former values of a busy map until the next full collection.
+     */
+    readonly held: Map<string, number | undefined>;
     /** The name that was announced. */
     name?: string;
     readonly clock: TimeSource;
@@ -52,7 +50,8 @@ export interface Context {
 
 /** Needs the module, and randomness, which a Worker has only in a request. */
 export function createContext(
-    nodes: readonly NamedNode[],
+    nodes: readonly Node[],
+    names: readonly string[],
     options: ClientOptions,
     platform: Platform,
 ): Context {
@@ -79,11 +78,11 @@ export function createContext(
         idleCores: [],
         lines: new Lines(),
         handOvers: 0,
-        latestGrants: new Map(),
+        held: new Map(),
         clock,
         platform,
         notifications: new Notifications(nodes),
-        nodes: nodes.map((node) => peerOf(core, node)),
+        nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string)),
         isHttp,
         link,
         firstWindow: new PerInvocation(newWindow),

@@ -54,6 +54,6 @@ export class Lines {
 
     /** Whether other calls wait behind the first. */
     hasMore(key: string): boolean {
-        return Boolean(this.#lines.get(key)?.behind?.size);
+        return !!this.#lines.get(key)?.behind?.size;
     }
 }
