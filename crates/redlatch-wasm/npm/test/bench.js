@@ -3,6 +3,7 @@
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
 import { build } from "esbuild";
 import { Redlatch, upstash, webdis } from "redlatch";
 import { startFleet } from "./lib/fleet.js";
@@ -23,9 +24,9 @@ async function bundle(contents, options = {}) {
 async function sizes() {
     const wasm = gzip(readFileSync(require.resolve("redlatch/core.wasm")));
     const workerd = { conditions: ["workerd"], external: ["*.wasm"] };
-    print("wasm, gzip (aim: 16640)", `${wasm} B`);
+    print("wasm, gzip", `${wasm} B`);
     const client = 'export { Redlatch, upstash } from "redlatch"';
-    print("default bundle: `Redlatch` and `upstash`, gzip (aim: 24576)", `${await bundle(client)} B`);
+    print("default bundle: `Redlatch` and `upstash`, gzip", `${await bundle(client)} B`);
     print("  JavaScript alone, as on workers, gzip", `${await bundle(client, workerd)} B`);
     print("all of `redlatch`, gzip", `${await bundle('export * from "redlatch"')} B`);
     print("`redlatch/redlock`, gzip", `${await bundle('export { default } from "redlatch/redlock"', { external: ["events"] })} B`);
@@ -38,62 +39,53 @@ function median(values) {
     return [...values].sort((one, other) => one - other)[Math.floor(values.length / 2)];
 }
 
+/** The time of both halves. The pauses let the last node answer, and are not counted. */
+async function time(acquire, release) {
+    await sleep(4);
+    const started = performance.now();
+    const lock = await acquire();
+    const acquired = performance.now();
+    await sleep(4);
+    const resumed = performance.now();
+    await release(lock);
+    return acquired - started + (performance.now() - resumed);
+}
+
 async function http(kind) {
     const fleet = await startFleet([kind, kind, kind]);
-    try {
-        const make = { webdis, upstash };
-        const recorded = [];
-        const open = (options = {}) => new Redlatch(
-            fleet.config.nodes.map(({ kind, ...access }, index) => make[kind]({ ...access, insecure: true, name: `n${index}`, ...options })),
-        );
-        const record = (url, init) => {
-            recorded.push([url, init]);
-            return fetch(url, init);
-        };
-        const lock = await open({ fetch: record }).acquire("bench", 10_000, patient);
-        await lock.release();
-        await lock.settled;
-        const requests = recorded.map(([url, { method, headers, body }]) => [url, { method, headers, body }]);
-        const ask = (some) => Promise.all(some.map(async ([url, init]) => (await fetch(url, init)).text()));
-        const redlatch = open();
-        /**
-         * The time of both halves; what is done under a lock takes longer than the last answer, and
-         * is not counted.
-         */
-        const time = async (acquire, release) => {
-            const started = performance.now();
-            const lock = await acquire();
-            const acquired = performance.now();
-            await new Promise((resolve) => setTimeout(resolve, 4));
-            const resumed = performance.now();
-            await release(lock);
-            return acquired - started + (performance.now() - resumed);
-        };
-        const byHand = () => time(() => ask(requests.slice(0, 3)), () => ask(requests.slice(3, 6)));
-        const ours = () => time(() => redlatch.acquire("bench", 10_000, patient), (lock) => lock.release());
-        const pause = () => new Promise((resolve) => setTimeout(resolve, 4));
-        const times = { byHand: [], ours: [], hung: [] };
-        for (let round = 0; round < 400; round += 1) {
-            times.byHand.push(await byHand());
-            await pause();
-            times.ours.push(await ours());
-            await pause();
-        }
-        await fleet.actions.hang({ node: 2 });
-        for (let round = 0; round < 400; round += 1) {
-            times.hung.push(await ours());
-            await pause();
-        }
-        await fleet.actions.resume({ node: 2 });
-        const [hand, own, hung] = [times.byHand, times.ours, times.hung].map((list) => median(list.slice(50)));
-        print(`acquire + release behind three ${kind}, median`, `${own.toFixed(2)} ms`);
-        print("  the same six requests by hand, three by three, median", `${hand.toFixed(2)} ms`);
-        print("  ratio (aim: 1.10)", (own / hand).toFixed(2));
-        print("  with one node hung, median", `${hung.toFixed(2)} ms`);
-        print("  ratio to healthy (aim: 1.15)", (hung / own).toFixed(2));
-    } finally {
-        await fleet.close();
+    const make = { webdis, upstash };
+    const open = (options = {}) => new Redlatch(
+        fleet.config.nodes.map(({ kind, ...access }, index) => make[kind]({ ...access, insecure: true, name: `n${index}`, ...options })),
+    );
+    const requests = [];
+    const record = (url, { method, headers, body }) => {
+        requests.push([url, { method, headers, body }]);
+        return fetch(...requests.at(-1));
+    };
+    const recorder = open({ fetch: record });
+    // The first lock finds out how to call the scripts, which takes further requests.
+    for (const name of ["first", "bench"]) {
+        requests.length = 0;
+        await (await recorder.using(name, 10_000, patient, (_, lock) => sleep(100, lock))).settled;
     }
+    const ask = (some) => Promise.all(some.map(async ([url, init]) => (await fetch(url, init)).text()));
+    const redlatch = open();
+    const ours = () => time(() => redlatch.acquire("bench", 10_000, patient), (lock) => lock.release());
+    const times = { bare: [], ours: [], hung: [] };
+    for (let round = 0; round < 400; round += 1) {
+        times.bare.push(await time(() => ask(requests.slice(0, 3)), () => ask(requests.slice(3, 6))));
+        times.ours.push(await ours());
+    }
+    await fleet.actions.hang({ node: 2 });
+    for (let round = 0; round < 400; round += 1) times.hung.push(await ours());
+    await fleet.actions.resume({ node: 2 });
+    const [bare, own, hung] = Object.values(times).map((list) => median(list.slice(50)));
+    print(`acquire + release behind three ${kind}, median`, `${own.toFixed(2)} ms`);
+    print("  the same six requests with `fetch`, three by three, median", `${bare.toFixed(2)} ms`);
+    print("  ratio (aim: 1.10)", (own / bare).toFixed(2));
+    print("  with one node hung, median", `${hung.toFixed(2)} ms`);
+    print("  ratio to healthy (aim: 1.15)", (hung / own).toFixed(2));
+    await fleet.close();
 }
 
 await sizes();
