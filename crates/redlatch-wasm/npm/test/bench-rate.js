@@ -14,16 +14,16 @@ for (const nodes of [1, 3]) {
     const clients = [new Redlatch(redis.map((it) => ioredis(it))), new Redlock(redis)];
     for (const [way, workers] of Object.keys(ways).flatMap((way) => [[way, 1], [way, 64]])) {
         const rates = [[], []];
-        // The clients take turns, so that both see the same machine.
-        for (let round = 0; round < 18; round += 1) {
+        // The clients take short turns, so that both see the same machine.
+        for (let round = 0; round < 202; round += 1) {
             let done = 0;
-            const end = performance.now() + 250;
+            const start = performance.now();
             await Promise.all(Array.from({ length: workers }, async (_, worker) => {
-                for (; performance.now() < end; done += 1) await ways[way](clients[round % 2], `${round}:${worker}`);
+                for (; performance.now() < start + 50; done += 1) await ways[way](clients[round % 2], `${round}:${worker}`);
             }));
-            rates[round % 2].push(done * 4);
+            rates[round % 2].push((1000 * done) / (performance.now() - start));
         }
-        const [ours, theirs] = rates.map((all) => all.sort((a, b) => a - b)[4]);
+        const [ours, theirs] = rates.map((all) => Math.round(all.sort((a, b) => a - b)[50]));
         console.log(`${nodes} nodes, ${workers} workers, ${way}: ${ours}, node-redlock ${theirs}, ratio ${(ours / theirs).toFixed(2)}`);
     }
 }
