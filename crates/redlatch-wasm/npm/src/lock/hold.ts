@@ -102,8 +102,7 @@ export class Hold {
     /** Why the lock cannot be used any more. */
     notHeld(): Error {
         return (
-            this.#loss ??
-            new InvalidRequestError(`the lock on ${quoted(this.label)} was released`)
+            this.#loss ?? new InvalidRequestError(`the lock on ${quoted(this.label)} was released`)
         );
     }
 
@@ -282,8 +281,7 @@ export class Hold {
         this.isHeld = false;
         const { held } = this.context;
         // A later lock on this resource may have been granted meanwhile.
-        for (const name of this.label)
-            if (held.get(name) === this.sender.lock) held.delete(name);
+        for (const name of this.label) if (held.get(name) === this.sender.lock) held.delete(name);
     }
 
     /** Creates no error unless an extension is pending: its stack trace takes long. */
