@@ -44,11 +44,9 @@ async function check({ given = [], call, work = [], outcome, message, leaves, la
 }
 
 for (const [topic, rows] of Object.entries(table)) {
-    describe(topic, () => {
-        for (const [name, row] of Object.entries(rows)) {
-            describe(name, { concurrency: true }, () => {
-                for (const who of Object.keys(clients)) if (!row.except?.[who]) test(who, () => check(row, who));
-            });
-        }
-    });
+    for (const [name, row] of Object.entries(rows)) {
+        describe(name, { concurrency: true }, () => {
+            for (const who of Object.keys(clients)) if (!row.except?.[who]) test(`${topic}: ${name} (${who})`, () => check(row, who));
+        });
+    }
 }

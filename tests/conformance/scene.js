@@ -10,6 +10,7 @@ import { clients } from "./clients.js";
 const HOUR = 3_600_000;
 const NODES = [0, 1, 2];
 const ENDINGS = ["failed", "hang", "stop"];
+const OVER_HTTP = ["edge", "npm"];
 const PASSWORD = "correct-password";
 
 /** The values that a key can have, as docs/format.md says. */
@@ -28,7 +29,7 @@ const values = {
 const commands = {
     inspect: /@1\r\n\$1\r\n1\r\n/,
     read: /MGET|@1\r\n\$1\r\n1\r\n/i,
-    mark: /\*6\r\n.*@1\r\n\$40\r\n\w+\r\n\$7\r\n/s,
+    mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
 };
 
@@ -50,6 +51,7 @@ export class Scene {
     #password = PASSWORD;
     /** For each node, functions that get each command before the node does. */
     #hooks = NODES.map(() => []);
+    #received = NODES.map(() => "");
     #pending = [];
     #events = new EventEmitter();
     #links;
@@ -98,7 +100,7 @@ export class Scene {
     untilWaiter(suffix = "*") {
         // Over HTTP, a client does not queue for permits, but reads them.
         let hasRead = false;
-        if (["edge", "npm"].includes(this.who)) for (const hooks of this.#hooks) hooks.push((text) => (hasRead ||= /MGET/i.test(text)));
+        if (OVER_HTTP.includes(this.who)) for (const hooks of this.#hooks) hooks.push((text) => (hasRead ||= /MGET/i.test(text)));
         const hasQueue = async ({ client }) => (await client.keys(`redlatch:queue:{${this.#name}${suffix}}`)).length > 0;
         return (this.#waiter ??= until("a client waits", async () => hasRead || !(await Promise.all(this.#servers.map(hasQueue))).includes(false)));
     }
@@ -166,9 +168,13 @@ export class Scene {
         for (const hooks of this.#hooks) hooks.push((text) => commands.read.test(text) && this.answer(undefined));
     }
 
-    /** The node loses its key just before it gets the mark of a job. */
-    dropOnMark(node) {
-        this.beforeCommand("mark", node, () => this.set("free", [node]));
+    /** The node loses its key between the claim of a job and its mark. */
+    async dropBeforeMark(node) {
+        await until("the node has got the claim", () => this.#received[node].includes(this.#name));
+        await this.set("free", [node]);
+        // A program ends soon after a majority has the mark, so this node must not be the slowest.
+        const untilMark = () => until("the node has got the mark", () => commands.mark.test(this.#received[node]));
+        if (!OVER_HTTP.includes(this.who)) this.beforeCommand("mark", (node + 1) % 3, untilMark);
     }
 
     /** The client is a user with these rights. */
@@ -244,6 +250,7 @@ export class Scene {
                 for await (const bytes of client) {
                     for (const hook of this.#hooks[node]) await hook(bytes.toString());
                     upstream.write(this.#error ? failing(bytes, this.#error) : bytes);
+                    this.#received[node] += bytes;
                 }
             } catch {
                 // The client has gone.

@@ -220,7 +220,7 @@ export const table = {
         "so is a revoked lock": { given: [key("revoked")], call: once, outcome: "blocked", message: "revoked" },
         "an outage is an error": { given: [down(0, 1)], call: { ...once, wait: 0 }, outcome: "outage" },
         "without a wait, a short one is not": { given: [(scene) => scene.failOnce()], call: once, outcome: "ran" },
-        "the mark reaches a node that the winner did not have": { given: [key("rival", [2])], call: once, work: [(scene) => scene.dropOnMark(2)], outcome: "ran", leaves: all("done"), lasts: HOUR },
+        "the mark reaches a node that the winner did not have": { given: [key("rival", [2])], call: once, work: [(scene) => scene.dropBeforeMark(2)], outcome: "ran", leaves: all("done"), lasts: HOUR },
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
         "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },

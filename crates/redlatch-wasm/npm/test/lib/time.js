@@ -20,7 +20,7 @@ const timers = new Map();
 const turns = new Set();
 
 /**
- * Replaces `setTimeout`, `Date.now` and `performance.now`. Servers that start later get the same
+ * Replaces timeouts, `Date.now` and `performance.now`. Servers that start later get the same
  * time, unless `servers` is false. Other programs keep real time, which is never slower.
  */
 export function useVirtualTime({ servers = true } = {}) {
@@ -31,6 +31,11 @@ export function useVirtualTime({ servers = true } = {}) {
     performance.now = () => steady + elapsed;
     globalThis.setTimeout = startTimer;
     globalThis.clearTimeout = globalThis.clearInterval = stopTimer;
+    AbortSignal.timeout = (ms) => {
+        const controller = new AbortController();
+        startTimer(() => controller.abort(new DOMException("The operation timed out", "TimeoutError")), ms).unref();
+        return controller.signal;
+    };
     if (servers) {
         const folder = mkdtempSync("/dev/shm/redlatch-");
         process.once("exit", () => rmSync(folder, { recursive: true, force: true }));
