@@ -4,12 +4,12 @@ import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { createNodes } from "./node.js";
-import { all, createInvocation, imitate, run, sleep, world } from "./world.js";
+import { all, at, createInvocation, imitate, run, sleep, world } from "./world.js";
 
 const { Redlatch, Semaphore, handOver, ioredis, isDone, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
 const [TTL, HOUR] = [60_000, 3_600_000];
 
-const simulated = (name, body) => test(name, async () => assert.ok(await run(1, body), "a call hangs"));
+const simulated = (name, body) => test(name, async (t) => assert.ok(await run(1, () => body(t)), "a call hangs"));
 const hanging = (nodes, to = HOUR) => ({ fault: { kind: "hang", nodes, from: 0, to } });
 const nodesOf = (plan) => createNodes({ nodes: 3, trip: 10, cost: 0.02, ...hanging(0), ...plan });
 const outcomes = async (count, call) => new Set(await all(count, (id) => call(`job${id}`).then(() => "ok", (error) => error.name ?? error)));
@@ -36,6 +36,13 @@ for (const hung of [0, 1]) {
 simulated("a free permit takes one round trip and one request to each node", async () => {
     await new Semaphore(worker(nodesOf({ trip: 100 })), "exports", 2).acquire(TTL);
     assert.deepEqual([world.now < 150, world.invocation.requests], [true, 3]);
+});
+
+simulated("a wait that ends during an attempt is no outage, although timers fire early as in Node", async (t) => {
+    const client = worker(nodesOf({ cost: 0, fault: { kind: "hang", nodes: 3, from: 100, to: HOUR } }), { batch: false });
+    await client.acquire("job", TTL);
+    t.mock.method(globalThis, "setTimeout", (wake, ms) => at(world.now + Math.max(ms - 0.99, 1), wake, world.invocation));
+    await assert.rejects(client.acquire("job", TTL, { wait: 500, maxAttempts: 2, retryDelay: [200, 200] }), { name: "ContendedError" });
 });
 
 for (const [batch, wait] of [[true, 10_000], [false, 10_000], [true, 30_000], [false, 30_000]]) {

@@ -134,8 +134,9 @@ impl Proxy {
         set(&init, "redirect", &"manual".into());
         set(&init, "headers", &headers);
         set(&init, "body", &body.into());
-        // Node throws unless this is an integer of 31 bits.
-        let millis = (timeout.as_secs_f64() * 1e3).ceil().min(i32::MAX.into());
+        // Node throws unless this is an integer of 31 bits. Its timers fire up to 1 ms early, which
+        // at the end of a wait would look like an outage.
+        let millis = ((timeout.as_secs_f64() * 1e3).ceil() + 1.0).min(i32::MAX.into());
         set(&init, "signal", &timeout_signal(millis));
         let mut url = format!("{}{path}", self.url);
         // Next.js caches the answers to POST, too. Older Workers reject the option `cache`.

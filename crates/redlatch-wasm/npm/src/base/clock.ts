@@ -18,7 +18,7 @@ const TIMEOUT_MAX_MS = 2 ** 31 - 1;
 /** @internal */
 export type Timer = ReturnType<typeof setTimeout>;
 
-/** Wakes up after `ms`, or a little later. @internal */
+/** Wakes up after about `ms`. @internal */
 export function wakeAfter(ms: number, wake: () => void): Timer {
     return setTimeout(wake, Math.min(Math.max(ms, 0), TIMEOUT_MAX_MS));
 }

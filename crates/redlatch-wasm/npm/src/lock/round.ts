@@ -124,7 +124,8 @@ export class Round {
 
     #start(): void {
         const steps = this.isRelease ? RELEASE_STEPS : 1;
-        if (!this.#timer) this.#wait(steps, Math.ceil(this.timeout / steps));
+        // Node's timers fire up to 1 ms early. At the end of a wait, that looks like an outage.
+        if (!this.#timer) this.#wait(steps, Math.ceil((this.timeout + 1) / steps));
     }
 
     #wait(steps: number, ms: number): void {
