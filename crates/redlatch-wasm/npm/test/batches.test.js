@@ -190,15 +190,17 @@ test("an acquire is not sent again after its release", async (t) => {
     assert.deepEqual(await redis.keys("job:*"), []);
 });
 
-test("the node gets the first of many releases while the client prepares the others", async (t) => {
-    const own = connect(t);
-    const { redlatch } = await untilBatches(clientOf(ioredis(own)));
-    const locks = await Promise.all(NAMES.map((name) => redlatch.acquire(name, DAY, PATIENT)));
-    const { mock } = t.mock.method(own.stream, "_writev");
-    const releases = locks.map((lock) => lock.release());
-    assert.deepEqual(mock.calls.map(({ arguments: [commands] }) => commands.length), [20, 20, 20, 20]);
-    await Promise.all(releases);
-});
+for (const [encrypted, writes] of [[false, [24, 24, 24, 24, 4]], [true, [100]]]) {
+    test(`many releases ${encrypted ? "over TLS leave together" : "leave in parts"}, within one microtask`, async (t) => {
+        const own = connect(t);
+        const { redlatch } = await untilBatches(clientOf(ioredis(own)));
+        const locks = await Promise.all(NAMES.map((name) => redlatch.acquire(name, DAY, PATIENT)));
+        const { mock } = t.mock.method(Object.assign(own.stream, { encrypted }), "_writev");
+        const releases = await locks.map((lock) => lock.release());
+        assert.deepEqual(mock.calls.map(({ arguments: [commands] }) => commands.length), writes);
+        await Promise.all(releases);
+    });
+}
 
 test("releases that the application makes reach the node before its QUIT", async (t) => {
     const own = connect(t);

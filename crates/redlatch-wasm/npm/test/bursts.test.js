@@ -60,7 +60,7 @@ test("tokens differ, and use no random bytes from before a pause", async (t) => 
 test("a node may spread its options, throw, or answer without a promise", async () => {
     const node = ioredis(server.client);
     const spread = (args, options) => ({ ...options }).signal.aborted || node.send(args, options);
-    const nodes = [{ send: () => assert.fail() }, { send: ([name]) => (name === "SET" ? "OK" : [1]) }, { ...node, send: spread }];
+    const nodes = [{ send: () => assert.fail() }, { send: ([name]) => (name === "SET" ? "OK" : [1]) }, { ...node, send: Object.assign(spread, node.send) }];
     const lock = await new Redlatch(nodes, { plain: true }).tryAcquire("own", DAY, { nodeTimeout: 30_000 });
     await lock.release();
     assert.equal(await server.client.exists("own"), 0);

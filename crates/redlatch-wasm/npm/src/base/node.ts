@@ -74,13 +74,11 @@ export interface Node {
     ): Promise<unknown>;
 }
 
-/**
- * The `send` of one of our adapters. The mark is not on the node, where an application that wraps
- * `send` would copy it. @internal
- */
+/** The `send` of one of our adapters. @internal */
 export interface OwnSend {
     (args: string[], options?: { signal: Signal; isRelease?: boolean }): Promise<Reply>;
-    ignoresSignal?: boolean;
+    /** The function itself, so that the mark does not hold for a wrapper that copies it. */
+    ignoresSignal?: unknown;
 }
 
 /** The lifetime of a subscription. */

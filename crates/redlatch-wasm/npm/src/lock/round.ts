@@ -85,7 +85,7 @@ export class Round {
 
     /** The options of `Node.send`. Only nodes that may spread them pay for an own getter. */
     optionsFor(peer: Peer): { readonly signal: Signal } {
-        return peer.needsSignal ? (this.#options ??= new SendOptions(this)) : this;
+        return peer.needsSignal() ? (this.#options ??= new SendOptions(this)) : this;
     }
 
     /** Starts the timer. That of a release, or of a round with a recorder, runs already. */

@@ -1,7 +1,6 @@
 // Joins the writes of commands that are ready at the same moment. ioredis makes a system call for
 // each command, which takes longer than everything else about a lock.
-import { Burst } from "../base/burst.js";
-import { endOfTurn } from "../base/runtime.js";
+import { Burst, soon } from "../base/burst.js";
 
 /**
  * This many writes of a burst are sent immediately. A few callers are thus never delayed, and their
@@ -18,7 +17,9 @@ const BUSY_MS = 50;
  * Flush after this many commands, so that the node works while the client prepares the rest. If all
  * callers shared one write, each side would idle while the other works.
  */
-const MAX_CORKED = 20;
+const MAX_CORKED = 24;
+/** Over TLS, only the first write of a turn leaves at once, and an exit would lose the others. */
+const MAX_CORKED_TLS = 256;
 
 interface Corked {
     uncork(): void;
@@ -33,13 +34,13 @@ let isExiting = false;
 
 /**
  * Returns a function to call before each write to the client's socket. The first writes go out at
- * once. The others follow at the end of the turn, or when the process exits.
+ * once. The others follow after the pending microtasks, or when the process exits.
  */
 export function corkOf(client: object): (args: readonly string[]) => void {
     const burst = new Burst();
     let [words, corked, uncorked, busyUntil] = [0, 0, UNCORKED, 0];
     return (args) => {
-        const { stream } = client as { stream?: Corked & { cork(): void } };
+        const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: true } };
         // No microtask runs after the listeners for `exit`, which may release locks, too.
         if (!stream || isExiting) return;
         // With the first write: a listener that is added during `exit` would not be called.
@@ -53,14 +54,14 @@ export function corkOf(client: object): (args: readonly string[]) => void {
         if (words <= BUSY_WORDS && (words += args.length) > BUSY_WORDS)
             busyUntil = performance.now() + BUSY_MS;
         if (held.has(stream)) {
-            if (++corked % MAX_CORKED > 0) return;
+            if (++corked % (stream.encrypted ? MAX_CORKED_TLS : MAX_CORKED) > 0) return;
             stream.uncork();
         } else {
             if (writes < uncorked) return;
             corked = 0;
             held.add(stream);
-            // Callers whose answers came together go on after different numbers of microtasks.
-            void endOfTurn().then(() => held.delete(stream) && stream.uncork());
+            // No later: after one `await`, the application may block, or send itself a signal.
+            soon(() => held.delete(stream) && stream.uncork());
         }
         stream.cork();
     };

@@ -70,7 +70,7 @@ export function commands(client: IoredisLike, name?: string): Node {
         const reply = sendOn(client, args, options?.isRelease);
         return hasStringNumbers ? reply.then(withNumbers) : reply;
     };
-    send.ignoresSignal = true;
+    send.ignoresSignal = send;
     return {
         // With Sentinel, `host` is unused and is the same for all clients.
         ...nameIfAny(

@@ -9,7 +9,7 @@ import { ScriptCalls } from "./scripts.js";
 /** A node as its client knows it. @internal */
 export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "timeoutHint"> {
     readonly name: string;
-    readonly needsSignal: boolean;
+    needsSignal(): boolean;
     readonly send: Send;
     readonly scripts: ScriptCalls;
     readonly backlog: Backlog;
@@ -26,7 +26,7 @@ export function peerOf(core: Core, node: Node, name: string): Peer {
         isHttp: node.isHttp,
         isOrdered: node.isOrdered,
         timeoutHint: node.timeoutHint,
-        needsSignal: !(node.send as OwnSend).ignoresSignal,
+        needsSignal: () => (node.send as OwnSend).ignoresSignal !== node.send,
         send: withBatches(node, scripts.run.bind(scripts)),
         scripts,
         backlog: new Backlog(),
