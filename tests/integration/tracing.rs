@@ -75,8 +75,7 @@ async fn a_node_that_has_a_replica_is_warned_of() {
         info.contains("connected_slaves:1")
     })
     .await;
-    let builder = client_builder();
-    let redlatch = builder.node(node.url()).node(alone.url()).build().unwrap();
+    let redlatch = client_builder().node(node.url()).node(alone.url()).build().unwrap();
     let connected = async || {
         let inspection = redlatch.inspect("job").await.unwrap();
         inspection.nodes.iter().all(|node| node.state.is_ok())

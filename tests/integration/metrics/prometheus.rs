@@ -95,8 +95,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
         let redlatch = redlatch.clone();
         async move {
             loop {
-                let options = endless();
-                let guard = redlatch.acquire(unique_resource("scraped"), options).await;
+                let guard = redlatch.acquire(unique_resource("scraped"), endless()).await;
                 drop(guard.expect("three nodes").release().await);
             }
         }

@@ -298,6 +298,12 @@ impl Nodes {
         nodes.into_iter().for_each(|node| take(&self.servers[node], resource));
     }
 
+    /// Checks that no node has `resource` once the client has [`settled`].
+    pub(crate) async fn left_free(&self, redlatch: &Redlatch, resource: &str) {
+        settled(redlatch).await;
+        assert!(self.is_free(resource));
+    }
+
     /// Injects a fault on every proxy.
     pub(crate) fn inject(&self, matcher: impl Fn() -> Match, fault: Fault) -> Vec<Rule> {
         self.proxies.iter().map(|proxy| proxy.inject(matcher(), fault)).collect()

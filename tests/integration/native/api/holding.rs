@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use redlatch::{Drift, Loss};
 use redlatch_tests::{Cluster, in_virtual_time};
 
-use crate::support::{FOREVER, Nodes, client, endless, ends, options, settled, start};
+use crate::support::{FOREVER, Nodes, client, endless, ends, options, start};
 
 /// A ttl that a test waits for, in virtual time.
 const SHORT: Duration = Duration::from_millis(300);
@@ -90,6 +90,5 @@ async fn a_guard_that_is_dropped_is_released() {
     // A shutdown waits for the release on all nodes.
     let redlatch = nodes.connect().await;
     drop(ends(redlatch.try_acquire("other", endless())).await.expect("a free lock"));
-    settled(&redlatch).await;
-    assert!(nodes.is_free("other"));
+    nodes.left_free(&redlatch, "other").await;
 }

@@ -262,10 +262,8 @@ async fn a_redis_cluster_is_one_node() {
     let guard = guard.expect("free locks");
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");
-    let used = |server: &RedisServer| {
-        !server.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]).is_empty()
-    };
-    assert!(servers.iter().all(used), "every server has fences");
+    let fences = |it: &RedisServer| it.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]);
+    assert!(servers.iter().all(|it| !fences(it).is_empty()), "every server has fences");
 }
 
 /// `docs/permissions.md` adds this right for the servers of a Redis Cluster.

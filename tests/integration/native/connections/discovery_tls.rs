@@ -116,9 +116,7 @@ fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     // The client discovers the other servers from the first, and must use TLS for them too.
     let url = format!("rediss+cluster://:{PASSWORD}@{}", hosts[0]);
     run_in_child(module_path!(), NAME, &url, Some(&authority.ca()));
-    let used = |server: &RedisServer| {
-        !server.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]).is_empty()
-    };
-    assert!(servers.iter().all(used), "every server has fences");
+    let fences = |it: &RedisServer| it.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]);
+    assert!(servers.iter().all(|it| !fences(it).is_empty()), "every server has fences");
     runtime.block_on(assert_not_trusted(&url));
 }

@@ -235,8 +235,7 @@ fn an_endless_answer_ends_the_connection() {
     let runtime = new_runtime();
     let acquire = async |url: &str| {
         let redlatch = new_client([url]);
-        let options = patient().wait(Duration::ZERO);
-        let error = no_quorum(redlatch.acquire("job", options).await);
+        let error = no_quorum(redlatch.acquire("job", patient().wait(Duration::ZERO)).await);
         let (text, (_, address)) = (error.to_string(), url.split_once("://").expect("a URL"));
         assert!(text.contains(address) && text.contains("256 KiB"), "{text}");
     };

@@ -214,8 +214,7 @@ fn a_key_whose_reply_was_lost_is_released() {
             let resource = unique_resource("lost-replies");
             no_quorum(ends(redlatch.try_acquire(&resource, endless())).await);
             assert!(lost.iter().flatten().all(|rule| rule.struck() == 1));
-            settled(&redlatch).await;
-            assert!(nodes.is_free(&resource));
+            nodes.left_free(&redlatch, &resource).await;
         }
     });
 }
@@ -510,8 +509,7 @@ async fn a_dropped_using_releases() {
         pending::<()>().await;
     });
     drop_when(work, async { is_working.await.expect("it works") }).await;
-    settled(&redlatch).await;
-    assert!(nodes.is_free("job"));
+    nodes.left_free(&redlatch, "job").await;
 }
 
 #[tokio::test]
@@ -523,8 +521,7 @@ async fn work_that_panics_releases() {
         async move { redlatch.using(&resource, endless(), async |_| panic!("on purpose")).await }
     });
     assert!(ends(work).await.is_err_and(|error| error.is_panic()));
-    settled(&redlatch).await;
-    assert!(nodes.is_free(&resource));
+    nodes.left_free(&redlatch, &resource).await;
 }
 
 /// The client has a thread of its own, so that locks do not depend on the application's runtime.

@@ -67,8 +67,7 @@ async fn an_extension_never_shortens_a_key() {
 fn a_failed_extension_leaves_the_lock_as_it_was() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(3).await;
-        let options = impatient();
-        let guard = nodes.granted(redlatch.acquire("job", options)).await;
+        let guard = nodes.granted(redlatch.acquire("job", impatient())).await;
         let token = nodes.token("job").await;
         // Two nodes become unreachable, but keep their data.
         nodes.proxies.iter().skip(1).for_each(FaultProxy::cut);
@@ -121,8 +120,7 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
 fn an_error_tells_the_votes_of_its_own_round() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(3).await;
-        let options = impatient();
-        let guard = nodes.granted(redlatch.acquire("job", options)).await;
+        let guard = nodes.granted(redlatch.acquire("job", impatient())).await;
         ends(guard.extend()).await.expect("three nodes");
         eventually("all are asked", async || nodes.proxies.iter().all(|p| count(p, EXTEND) > 0))
             .await;
@@ -212,8 +210,7 @@ fn short_locks_are_renewed_for_as_long_as_the_work_takes() {
                 lease.is_valid() && !nodes.is_free("job")
             });
             assert_eq!(ends(using).await, Ok(true), "{ttl:?}");
-            settled(&redlatch).await;
-            assert!(nodes.is_free("job"));
+            nodes.left_free(&redlatch, "job").await;
         }
     });
 }

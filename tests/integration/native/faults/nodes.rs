@@ -77,8 +77,7 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
     let text = error.to_string();
     assert!(text.contains(" 1 of 3 nodes is reachable (2 needed): "), "{text}");
     assert!(!text.contains(&nodes.servers[1].addr().to_string()), "a healthy node: {text}");
-    settled(&redlatch).await;
-    assert!(nodes.is_free("job"));
+    nodes.left_free(&redlatch, "job").await;
 }
 
 /// R13. node-redlock gives a lone client nothing in eleven tries, because the keys of its first try
@@ -89,14 +88,12 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     nodes.servers[1].kill();
     nodes.servers[2].kill();
     let redlatch = new_client(nodes.proxies.iter().map(FaultProxy::url));
-    let options = endless().wait(FOREVER);
-    let acquired = wait(&redlatch, "job", options);
+    let acquired = wait(&redlatch, "job", endless().wait(FOREVER));
     eventually("it tries again", async || count(&nodes.proxies[0], ACQUIRE) >= 3).await;
     nodes.servers[1].restart();
     let guard = turn_of(acquired).await;
     ends(guard.release()).await.expect("two of three nodes");
-    settled(&redlatch).await;
-    assert!(nodes.is_free("job"));
+    nodes.left_free(&redlatch, "job").await;
 }
 
 #[tokio::test]
@@ -184,8 +181,7 @@ async fn a_hung_minority_is_not_waited_for() {
             live(&redlatch, "job", endless()).await;
             nodes.servers.iter().take(hung).for_each(RedisServer::resume);
             nodes.freed("job").await;
-            settled(&redlatch).await;
-            assert!(nodes.is_free("job"));
+            nodes.left_free(&redlatch, "job").await;
         }
     }
 }
@@ -199,8 +195,7 @@ async fn a_node_that_hangs_while_it_holds_a_key_is_not_waited_for() {
     ends(guard.extend()).await.expect("two nodes");
     ends(guard.release()).await.expect("two nodes");
     nodes.servers[0].resume();
-    settled(&redlatch).await;
-    assert!(nodes.is_free("job"));
+    nodes.left_free(&redlatch, "job").await;
 }
 
 /// R4, R5, R8.
@@ -215,8 +210,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
             }
             nodes.servers[0].pause();
             nodes.servers[1].pause();
-            let options = impatient();
-            let error = no_quorum(ends(redlatch.try_acquire("job", options)).await);
+            let error = no_quorum(ends(redlatch.try_acquire("job", impatient())).await);
             assert_names_all(&error, nodes.servers.iter());
             for (_, vote) in error.votes().expect("votes").iter().take(2) {
                 assert!(matches!(vote, Vote::NoAnswer), "{error}");
@@ -226,8 +220,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
             nodes.servers[1].resume();
             nodes.freed("job").await;
             recovers(&redlatch, endless()).await;
-            settled(&redlatch).await;
-            assert!(nodes.is_free("job"));
+            nodes.left_free(&redlatch, "job").await;
         }
     });
 }
@@ -308,8 +301,7 @@ async fn paused_clients_and_sleeping_servers_are_only_slow() {
     live(&redlatch, "job", endless()).await;
     // A paused majority means no quorum, and no key is left.
     nodes.servers[1].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
-    let options = impatient();
-    no_quorum(ends(redlatch.try_acquire("job", options)).await);
+    no_quorum(ends(redlatch.try_acquire("job", impatient())).await);
     nodes.servers[0].command(&["CLIENT", "UNPAUSE"]);
     nodes.servers[1].command(&["CLIENT", "UNPAUSE"]);
     nodes.freed("job").await;
@@ -351,8 +343,7 @@ async fn an_even_split_is_lost_and_ends() {
         let resource = unique_resource("tie");
         nodes.servers.iter().take(count / 2).for_each(RedisServer::kill);
         no_quorum(ends(redlatch.try_acquire(&resource, &options)).await);
-        settled(&redlatch).await;
-        assert!(nodes.is_free(&resource));
+        nodes.left_free(&redlatch, &resource).await;
     }
 }
 
@@ -484,8 +475,7 @@ fn replies_after_the_ttl_are_no_success() {
             let text = error.to_string();
             let says_what_to_do = text.contains("reachable") || text.contains("use a longer ttl");
             assert!(says_what_to_do && text.contains("127.0.0.1:"), "{text}");
-            settled(&redlatch).await;
-            assert!(nodes.is_free("job"));
+            nodes.left_free(&redlatch, "job").await;
         }
     });
 }
