@@ -123,9 +123,10 @@ export class Round {
     }
 
     #start(): void {
-        const steps = this.isRelease ? RELEASE_STEPS : 1;
+        if (this.#timer) return;
+        if (this.isRelease) this.#wait(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
         // Node's timers fire up to 1 ms early. At the end of a wait, that looks like an outage.
-        if (!this.#timer) this.#wait(steps, Math.ceil((this.timeout + 1) / steps));
+        else this.#wait(1, Math.ceil(this.timeout) + 1);
     }
 
     #wait(steps: number, ms: number): void {
