@@ -41,7 +41,7 @@ simulated("a free permit takes one round trip and one request to each node", asy
 simulated("a wait that ends during an attempt is no outage, although timers fire early as in Node", async (t) => {
     const client = worker(nodesOf({ cost: 0, fault: { kind: "hang", nodes: 3, from: 100, to: HOUR } }), { batch: false });
     await client.acquire("job", TTL);
-    t.mock.method(globalThis, "setTimeout", (wake, ms) => at(world.now + Math.max(ms - 0.99, 1), wake, world.invocation));
+    t.mock.method(globalThis, "setTimeout", (wake, ms) => at(world.now + Math.max(Math.floor(ms) - 0.99, 1), wake, world.invocation));
     await assert.rejects(client.acquire("job", TTL, { wait: 500, maxAttempts: 2, retryDelay: [200, 200] }), { name: "ContendedError" });
 });
 

@@ -125,8 +125,8 @@ export class Round {
     #start(): void {
         if (this.#timer) return;
         if (this.isRelease) this.#wait(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
-        // Node's timers fire up to 1 ms early. At the end of a wait, that looks like an outage.
-        else this.#wait(1, Math.ceil(this.timeout) + 1);
+        // Node rounds down the delay and its start. An early abort would end a wait as an outage.
+        else this.#wait(1, this.timeout + 2);
     }
 
     #wait(steps: number, ms: number): void {
