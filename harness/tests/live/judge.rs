@@ -336,10 +336,14 @@ fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
 #[test]
 fn two_reservations_for_one_client_are_not_one_long_one() {
     let reserved = |from, to| kept(1, from, to, Content::Reserved { client: 0 });
-    let seen_again =
-        |at| found(&Record { kept: vec![reserved(300, 700), reserved(at, 990)], ..calm() });
-    assert_eq!(seen_again(900), NOTHING);
-    assert_eq!(seen_again(705), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
+    let seen_again = |at, waiter, waits_until| {
+        let record = record_of(vec![refused(waiter, 100, waits_until, Why::Contended)]);
+        found(&Record { kept: vec![reserved(300, 700), reserved(at, 990)], ..record })
+    };
+    assert_eq!(seen_again(900, 0, 200), NOTHING);
+    assert_eq!(seen_again(705, 0, 800), NOTHING, "each attempt makes a new one");
+    assert_eq!(seen_again(705, 0, 200), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
+    assert_eq!(seen_again(705, 1, 800), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
 }
 
 #[test]

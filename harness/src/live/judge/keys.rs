@@ -24,9 +24,15 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     let mut latest: HashMap<(usize, usize), Kept> = HashMap::new();
     for piece in &record.kept {
         let kept = latest.entry((piece.node, piece.resource)).or_insert_with(|| piece.clone());
-        // Reservations for one client look alike, so after a long gap it may be another one.
+        // Reservations for one client look alike, so after a long gap it may be another one. While
+        // the client waits, any gap may hide an attempt, which ends with a new reservation.
+        let waits = |it: &Acquire| {
+            (Content::Reserved { client: it.client }, it.resource) == (kept.content, kept.resource)
+                && (it.asked..over(record, it).0).contains(&kept.during.end)
+        };
+        let is_long_gap = piece.during.start > kept.during.end + record.pipe();
         let may_be_new = matches!(piece.content, Content::Reserved { .. })
-            && piece.during.start > kept.during.end + record.pipe();
+            && (is_long_gap || record.acquires.iter().any(waits));
         if kept.content != piece.content || may_be_new {
             kept.clone_from(piece);
         }
