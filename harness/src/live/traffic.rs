@@ -302,15 +302,13 @@ impl<'a> Traffic<'a> {
             let (Some(at), Some(resource)) = (logged.at, self.resource_of(&logged.command)) else {
                 continue;
             };
-            let place = match self.taken_over {
-                Some(since) if logged.node == 0 && at >= since => self.plan.shape.nodes.into(),
-                Some(_) | None => logged.node,
-            };
-            let looks = self.looks.get(place).map_or(&[][..], Vec::as_slice);
             // An unanswered command was lost with its node or its connection.
             let over = logged.answered.unwrap_or(at);
-            let until = looks.get(looks.partition_point(|look| *look < over)).copied();
-            let gap = at..until.unwrap_or(Duration::MAX);
+            // If the first node has died before the next look, that look is at its replica.
+            let replica = self.taken_over.and(self.looks.last()).filter(|_| logged.node == 0);
+            let mut servers = self.looks.get(logged.node).into_iter().chain(replica);
+            let until = servers.find_map(|it| it.get(it.partition_point(|look| *look < over)));
+            let gap = at..until.copied().unwrap_or(Duration::MAX);
             gaps.entry((logged.node, resource)).or_default().push(gap);
         }
         gaps.values_mut().for_each(|gaps| gaps.sort_by_key(|gap| gap.start));
@@ -336,5 +334,25 @@ impl<'a> Traffic<'a> {
         };
         let count = self.log.iter().filter(is_met).count();
         (count > 0).then(|| format!("it struck {}", super::count(count, "command")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::live::scenario::{Pace, Scenario, Sizes};
+
+    #[test]
+    fn a_replica_is_seen_although_its_primary_died_right_after_a_command() {
+        let (ms, keys) = (Duration::from_millis, ["k".to_owned()]);
+        let sizes = Sizes { nodes: 1, clients: 2, pace: Pace::Quick };
+        let plan = Scenario::named("failover").expect("it is in the table").plan(1, sizes);
+        let (at, log) = (ms(9), [LoggedCommand::passed(ms(10), "SET k token")]);
+        let faults = [FaultRecord { ended: Some(ms(12)), ..FaultRecord::default() }];
+        let seen = [Sighting { node: 1, key: 0, at, until: at, since: at, seen: Seen::Nobody }];
+        let looks = [vec![at], vec![at, ms(13), ms(99)]];
+        let kept = Traffic::new(&plan, &keys, (&seen, &looks), &log, &[], &faults).kept();
+        let during = ms(13)..ms(99);
+        assert_eq!(kept, [Kept { node: 0, resource: 0, during, content: Content::Free }]);
     }
 }

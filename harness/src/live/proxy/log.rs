@@ -232,6 +232,17 @@ mod tests {
 
     use super::*;
 
+    impl LoggedCommand {
+        /// A command that node 0 has answered at once.
+        pub(in crate::live) fn passed(at: Duration, text: &str) -> Self {
+            let recorder = Recorder::new(Instant::now());
+            let command = Command::new(1, text.split(' ').map(Vec::from).collect());
+            recorder.note(0, 0, command, Fate::Passed);
+            let logged = recorder.log().commands.remove(0);
+            Self { seen: at, at: Some(at), answered: Some(at), delivered: Some(at), ..logged }
+        }
+    }
+
     fn command(name: &str) -> Command {
         Command::new(1, vec![name.into(), vec![0; 100]])
     }

@@ -273,7 +273,6 @@ fn tokens(sightings: &[Sighting]) -> Vec<Token<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::live::proxy::Fate;
 
     /// Judges commands that are 10 ms apart. After `>` stands the key's new value.
     fn is_broken(history: &str, harmed: Option<Duration>) -> Option<bool> {
@@ -281,19 +280,7 @@ mod tests {
         let (mut log, mut sightings) = (Vec::new(), Vec::new());
         for (step, text) in (1..).zip(history.split("; ")) {
             let (at, mut parts) = (ms(10 * step), text.split(" > "));
-            let args = parts.next()?.split(' ').map(Vec::from).collect();
-            log.push(LoggedCommand {
-                node: 0,
-                client: 0,
-                connection: 1,
-                seen: at,
-                at: Some(at),
-                answered: Some(at),
-                delivered: Some(at),
-                command: Command::new(1, args),
-                answer: None,
-                fate: Fate::Passed,
-            });
+            log.push(LoggedCommand::passed(at, parts.next()?));
             if let Some(value) = parts.next() {
                 let seen = Seen::Value { value: value.into(), remaining: Some(ms(35)) };
                 sightings.push(Sighting { node: 0, key: 0, at, until: at, since: at, seen });
