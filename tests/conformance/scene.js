@@ -31,6 +31,7 @@ const commands = {
     read: /MGET|@1\r\n\$1\r\n1\r\n/i,
     mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
+    overwrite: /\$7\r\nKEEPTTL/,
 };
 
 /** Replaces the scripts of commands by one that returns the error. */
@@ -175,6 +176,13 @@ export class Scene {
         // A program ends soon after a majority has the mark, so this node must not be the slowest.
         const untilMark = () => until("the node has got the mark", () => commands.mark.test(this.#received[node]));
         if (!OVER_HTTP.includes(this.who)) this.beforeCommand("mark", (node + 1) % 3, untilMark);
+    }
+
+    /** No node gets this command before all can: a program may end before it has sent it to the slowest. */
+    together(command) {
+        let sent = 0;
+        const untilAll = () => ++sent && until(`each node is about to get ${command}`, () => sent === NODES.length);
+        if (!OVER_HTTP.includes(this.who)) for (const node of NODES) this.beforeCommand(command, node, untilAll);
     }
 
     /** The client is a user with these rights. */

@@ -27,6 +27,7 @@ const fresh = (scene) => scene.declareFresh();
 const allow = (rights) => (scene) => scene.allow(rights);
 /** The work begins with a majority, so the last node may not have the key yet. */
 const onAllNodes = (scene) => scene.untilKey("NAME", 3);
+const inStep = (scene) => onAllNodes(scene).then(() => scene.together("overwrite"));
 const refusal = (status, error) => (scene) => scene.refuse(status, error);
 const loginInUrl = (login) => (scene) => scene.logInByUrl(login);
 const fail = () => "failed";
@@ -224,8 +225,8 @@ export const table = {
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
         "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },
-        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: HOUR },
-        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, work: [inStep], outcome: "ran", leaves: all("done"), lasts: HOUR },
+        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, work: [inStep], outcome: "ran", leaves: all("done"), lasts: DAY },
         "the lock has that time, and the mark has keep": { call: webhook, work: [onAllNodes, lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
         "keep may then exceed the restart guard": { given: [fresh], call: { ...webhook, restartGuard: HOUR }, outcome: "ran", lasts: DAY },
         "without it, keep may equal the guard, and the mark lasts no longer": { given: [fresh], call: { ...once, restartGuard: HOUR }, outcome: "ran", lasts: HOUR },
