@@ -1,6 +1,6 @@
 //! A set of independent servers, as a quorum needs them.
 
-use std::ops::Index;
+use std::ops::Deref;
 use std::panic;
 use std::slice;
 use std::thread;
@@ -23,20 +23,12 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts `count` plain servers at the same time.
-    ///
-    /// # Panics
-    ///
-    /// If one of them does not start.
     #[must_use]
     pub fn start(count: usize) -> Self {
         Self::start_with(count, |_, builder| builder)
     }
 
     /// Starts `count` servers at the same time, each configured by its index.
-    ///
-    /// # Panics
-    ///
-    /// If one of them does not start.
     #[must_use]
     pub fn start_with(
         count: usize,
@@ -58,23 +50,6 @@ impl Cluster {
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
         self.iter().map(RedisServer::url).collect()
-    }
-
-    /// The servers in order.
-    pub fn iter(&self) -> slice::Iter<'_, RedisServer> {
-        self.servers.iter()
-    }
-
-    /// How many servers there are, running or not.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.servers.len()
-    }
-
-    /// Whether there is no server at all.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.servers.is_empty()
     }
 
     /// Runs one command on each server, as [`RedisServer::command`].
@@ -150,11 +125,11 @@ impl Cluster {
     }
 }
 
-impl Index<usize> for Cluster {
-    type Output = RedisServer;
+impl Deref for Cluster {
+    type Target = [RedisServer];
 
-    fn index(&self, index: usize) -> &RedisServer {
-        &self.servers[index]
+    fn deref(&self) -> &[RedisServer] {
+        &self.servers
     }
 }
 

@@ -41,10 +41,6 @@ pub enum Owner {
 
 impl RedisServer {
     /// Starts a server without password, TLS or persistence.
-    ///
-    /// # Panics
-    ///
-    /// As [`RedisServerBuilder::start`].
     #[must_use]
     pub fn start() -> Self {
         Self::builder().start()
@@ -189,10 +185,6 @@ impl RedisServer {
     ///
     /// One that still runs is killed first. Without
     /// [`append_only`](RedisServerBuilder::append_only) the data is lost.
-    ///
-    /// # Panics
-    ///
-    /// As [`RedisServerBuilder::start`].
     pub fn restart(&self) {
         let mut process = self.process();
         process.kill();
@@ -209,10 +201,6 @@ impl RedisServer {
     }
 
     /// As [`command`](Self::command), with the reply as a type of choice.
-    ///
-    /// # Panics
-    ///
-    /// As [`command`](Self::command), or if the reply is of another type.
     #[must_use]
     pub fn query<T: FromRedisValue>(&self, args: &[&str]) -> T {
         self.try_query(args).unwrap_or_else(|error| panic!("oracle {args:?}: {error}"))
