@@ -302,6 +302,9 @@ def report(results: list[Result], just: str) -> None:
         log = (LOGS / f"{result.stage}.log").relative_to(ROOT)
         for test in result.failures() or [""]:
             print(f"\nFAILED {result.stage}: {test or STAGES[result.stage].about} (see {log})")
+            for line, reason in zip(result.lines, result.lines[1:], strict=False):
+                if test in line and FAILED.search(line) and not PASSED.search(reason):
+                    print("   ", reason.strip())
             chosen = [test] if test and result.stage in TEST else []
             print("   ", shlex.join([just, "test-stage", result.stage, *chosen]))
 
