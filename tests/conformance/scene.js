@@ -178,7 +178,7 @@ export class Scene {
         if (!OVER_HTTP.includes(this.who)) this.beforeCommand("mark", (node + 1) % 3, untilMark);
     }
 
-    /** No node gets this command before all can: a program may end before it has sent it to the slowest. */
+    /** All nodes get this command at once, because a program does not wait for the slowest. */
     together(command) {
         let sent = 0;
         const untilAll = () => ++sent && until(`each node is about to get ${command}`, () => sent === NODES.length);
