@@ -36,9 +36,12 @@ async fn the_life_of_a_lock_is_counted() {
     let guard = ends(redlatch.acquire(&resource, endless())).await.expect("three nodes");
     becomes(&recorder, "redlatch_held_locks", &[], 1.0).await;
     nodes.taken(&resource).await;
-    ends(guard.extend()).await.expect("three nodes");
     let owner = nodes.servers[0].owner_of(&resource);
-    ends(guard.release()).await.expect("three nodes");
+    // This node answers late. The release that the session repeats for it is not sent or counted.
+    nodes.servers[0].pause();
+    ends(guard.extend()).await.expect("two nodes");
+    ends(guard.release()).await.expect("two nodes");
+    nodes.servers[0].resume();
     settled(&redlatch).await;
 
     let seen = recorder.scrape();
@@ -290,18 +293,12 @@ fn commands_that_are_never_answered_are_silent() {
         let options = Options::new(Duration::from_millis(500));
         let guard = ends(redlatch.acquire(unique_resource("silent"), options)).await;
         ends(guard.expect("two nodes").release()).await.expect("two nodes");
-        let silent = [("node", &*node), ("command", "acquire"), ("outcome", "silent")];
-        becomes(&recorder, "redlatch_node_commands_total", &silent, 1.0).await;
+        let (node, silent) = (("node", &*node), ("outcome", "silent"));
+        let acquire = [node, ("command", "acquire"), silent];
+        becomes(&recorder, "redlatch_node_commands_total", &acquire, 1.0).await;
         let seen = recorder.scrape();
-        let others: f64 = nodes.proxies[1..]
-            .iter()
-            .map(|proxy| {
-                let node = proxy.addr().to_string();
-                let silent = [("node", &*node), ("outcome", "silent")];
-                seen.value("redlatch_node_commands_total", &silent)
-            })
-            .sum();
-        assert_eq!(others, 0.0);
+        let count = |labels: &[_]| seen.value("redlatch_node_commands_total", labels);
+        assert_eq!(count(&[silent]), count(&[node, silent]), "no other node is silent");
     });
 }
 
@@ -322,8 +319,7 @@ async fn a_node_that_may_have_forgotten_is_quarantined() {
 #[tokio::test]
 async fn nobody_needs_a_recorder() {
     let (_nodes, redlatch) = Nodes::with_client(3).await;
-    let guard = ends(redlatch.acquire(unique_resource("unseen"), endless())).await;
-    ends(guard.expect("three nodes").release()).await.expect("three nodes");
+    assert_granted(redlatch.acquire(unique_resource("unseen"), endless())).await;
     settled(&redlatch).await;
 }
 

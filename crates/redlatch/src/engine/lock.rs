@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redlatch_core::{
-    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, Op, Proposal, Released, Reply,
+    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, Proposal, Released, Reply,
     Response, Session, Tally, Ttl,
 };
 use redlatch_types::{Error, Options, Resources, Votes};
@@ -306,17 +306,17 @@ impl ManagedLock {
     ) {
         let Some((op, result, twin)) = self.requests.advance(id, progress, outbox) else { return };
         let (now, twin) = (clock::now(), twin.map(|twin| (twin, result.clone())));
-        self.handle_outcome(now, id, op, result);
+        self.metrics.answered(now, id, &op, result.as_ref().map_or(&Reply::Unknown, |it| &it.0));
+        self.handle_outcome(now, id, result);
         if let Some((twin, result)) = twin {
-            self.handle_outcome(now, &twin, op, result);
+            self.handle_outcome(now, &twin, result);
         }
     }
 
-    fn handle_outcome(&mut self, now: Instant, id: &CommandId, op: Op, result: Outcome) {
+    fn handle_outcome(&mut self, now: Instant, id: &CommandId, result: Outcome) {
         if let Some(due) = self.answer_due.get_mut(id.node().index()) {
             *due = None;
         }
-        self.metrics.answered(now, id, &op, result.as_ref().map_or(&Reply::Unknown, |it| &it.0));
         if self.is_acquiring() {
             let nodes = (0..).map_while(NodeId::new).zip(&*self.context.nodes);
             let silent = nodes.filter(|(_, node)| node.is_silent()).map(|(id, _)| id);
@@ -387,8 +387,9 @@ impl ManagedLock {
             if let Some(due) = self.answer_due.get_mut(command.id.node().index()) {
                 due.get_or_insert(command.deadline);
             }
-            self.metrics.sent(&command);
-            self.requests.start(command, outbox);
+            if self.requests.start(command, outbox) {
+                self.metrics.sent(&command);
+            }
         }
     }
 

@@ -81,10 +81,11 @@ impl Requests {
         Self { lock, pending: Vec::with_capacity(context.nodes.len()), context }
     }
 
-    pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) {
+    /// Returns whether the command goes to its node. If not, it shares the answer of a pending one.
+    pub(crate) fn start(&mut self, command: Command, outbox: &mut Outbox) -> bool {
         if let Some(first) = self.pending.iter_mut().find(|it| it.stands_for(&command)) {
             first.twin = Some(command.id);
-            return;
+            return false;
         }
         let request = Request {
             command,
@@ -99,6 +100,7 @@ impl Requests {
             task: None,
         };
         self.send(request, outbox);
+        true
     }
 
     /// Takes the next step of a command. After the last step, returns its result, and another
