@@ -92,13 +92,17 @@ pub(super) const MAX_LEN: usize = 16 * 1024;
 
 /// Returns the script of `source`, and its length.
 pub(super) const fn assemble(source: &'static [u8]) -> ([u8; MAX_LEN], usize) {
-    let mut script = Script { source, text: [0; _], len: 0, last: b' ', has_gap: false };
+    let words = definitions(source);
+    let mut script = Script { words, text: [0; _], len: 0, last: b' ', has_gap: false };
     script.add_lines(source);
     (script.text, script.len)
 }
 
+type Definitions<'a> = [(&'a str, &'a [u8]); 32];
+
 struct Script {
-    source: &'static [u8],
+    /// Read once, because searching the source for each word adds seconds to the build.
+    words: Definitions<'static>,
     text: [u8; MAX_LEN],
     len: usize,
     last: u8,
@@ -145,7 +149,7 @@ impl Script {
     }
 
     const fn add_value(&mut self, name: &[u8]) {
-        if let Some(code) = definition(self.source, name) {
+        if let Some(&code) = find(&self.words, name) {
             return self.add_code(code);
         }
         match find(CONSTANTS, name).expect("a word that the script or `CONSTANTS` defines") {
@@ -215,21 +219,25 @@ const fn is_of_word(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'_')
 }
 
-/// Returns the `CODE` of the line `--@ NAME CODE` in the comment with which `source` begins.
-const fn definition<'a>(mut source: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    while let [b'-', ..] = source {
-        let (line, rest) = split_at_first(source, b'\n');
-        if let Some(line) = strip_prefix(line, b"--@ ")
-            && let Some(code @ [b' ', ..]) = strip_prefix(line, name)
-        {
-            return Some(split_at_first(code.trim_ascii(), b' ').0);
+/// Lists the lines `--@ WORD CODE` of the comment with which `source` begins.
+const fn definitions(mut source: &[u8]) -> Definitions<'_> {
+    let (mut words, mut count) = ([("", "".as_bytes()); _], 0);
+    while let (line @ [b'-', ..], rest) = split_at_first(source, b'\n') {
+        if let Some(line) = strip_prefix(line, b"--@ ") {
+            let (word, code) = split_at_first(line, b' ');
+            words[count] = (utf8(word), split_at_first(code.trim_ascii(), b' ').0);
+            count += 1;
         }
         source = rest;
     }
-    None
+    words
 }
 
 // The standard library has the following functions, but not as `const fn`.
+
+pub(super) const fn utf8(bytes: &[u8]) -> &str {
+    if let Ok(text) = str::from_utf8(bytes) { text } else { panic!("the source is UTF-8") }
+}
 
 const fn find<'a, T>(mut table: &'a [(&str, T)], name: &[u8]) -> Option<&'a T> {
     while let [(key, value), rest @ ..] = table {

@@ -1,6 +1,6 @@
 //! The Lua texts and their SHA-1.
 
-use super::assemble::{MAX_LEN, assemble};
+use super::assemble::{MAX_LEN, assemble, utf8};
 
 /// A script that nodes run: each is one atomic step of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +17,10 @@ macro_rules! script {
     ($file:literal, $sha1:literal) => {{
         const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
         const PADDED: ([u8; MAX_LEN], usize) = assemble(SOURCE);
-        const TEXT: [u8; PADDED.1] = *PADDED.0.first_chunk().expect("the script fits");
-        Script {
-            text: match core::str::from_utf8(&TEXT) {
-                Ok(text) => text,
-                Err(_) => panic!("the source is UTF-8"),
-            },
-            sha1: $sha1,
-        }
+        const BYTES: [u8; PADDED.1] = *PADDED.0.first_chunk().expect("the script fits");
+        // A constant would be evaluated again for each crate that uses it, which takes seconds.
+        static TEXT: &str = utf8(&BYTES);
+        Script { text: TEXT, sha1: $sha1 }
     }};
 }
 

@@ -7,7 +7,7 @@ use std::string::String;
 use std::vec::Vec;
 use std::{format, fs, vec};
 
-use super::{PARTS, definition, find, token_len};
+use super::{PARTS, definitions, find, token_len};
 
 /// The globals of Lua, and the keywords that have no effect on scopes.
 const OF_LUA: &str = "and break false if in nil not or return true \
@@ -108,7 +108,7 @@ fn check(source: &str) -> Result<(), String> {
 
 /// Returns `source` with the parts that it includes, and with the code of the words of `script`.
 fn expand(script: &str, source: &str) -> String {
-    let code = |word| definition(script.as_bytes(), word).unwrap_or(word);
+    let code = |word| find(&definitions(script.as_bytes()), word).copied().unwrap_or(word);
     let lines = source.lines().map(str::trim).map(|line| match line.strip_prefix("--@include ") {
         Some(name) => expand(script, part(name)),
         None if line.starts_with("--") => String::new(),
