@@ -48,19 +48,11 @@ impl FaultProxy {
     }
 
     /// As [`Link::connections`].
-    ///
-    /// # Panics
-    ///
-    /// If the proxy's thread has ended.
     pub fn connections(&self, mode: Connections) {
         self.link.connections(mode).expect("the proxy obeys");
     }
 
     /// As [`Link::reset_all`].
-    ///
-    /// # Panics
-    ///
-    /// If the proxy's thread has ended.
     pub fn reset_all(&self) {
         self.link.reset_all().expect("the proxy obeys");
     }
@@ -72,10 +64,6 @@ impl FaultProxy {
     }
 
     /// As [`Link::heal`].
-    ///
-    /// # Panics
-    ///
-    /// If the proxy's thread has ended.
     pub fn heal(&self) {
         self.link.heal().expect("the proxy obeys");
     }
