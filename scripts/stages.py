@@ -73,8 +73,8 @@ TEST = {
     # Its runs are in real time, so it lets the busiest stages end first.
     "live": Stage("the native driver on real servers that fail", "setup build native simulator"),
 }
-# Each is the recipe of its name, unless `commands` knows it. There are two chains, one of them in
-# the background.
+# Each is the recipe of its name, unless `commands` knows it. `other-rust` and `test-faults` have
+# runs in real time, so only background stages run beside them.
 REST = {
     "prepare": making("downloads, the commands and the npm package"),
     "build-tests": making("the other test programs", "prepare", is_background=True),
@@ -82,17 +82,17 @@ REST = {
     "lint": checking("formats, and all languages but Rust", "prepare build-tools"),
     "prove": checking("the proof", "prepare lint"),
     "other-npm": Stage("the npm package in every runtime", "prepare"),
-    "other-rust": Stage("all other tests in Rust", "build-tools other-npm"),
+    "test-conformance": Stage("one table of behaviour with all clients", "build-tests"),
+    "other-rust": Stage("all other tests in Rust", "build-tools other-npm test-conformance"),
     "build-site": making("the website", "prepare prove", is_background=True),
     # It holds the lock of the build folder, for which other calls of cargo would wait.
     "check-rust": checking("clippy, rustdoc, and the core without std", "build-site other-npm"),
     "test-faults": Stage("all drivers on real servers that fail", "build-tools other-rust"),
     "build-promises": checking("the programs of earlier releases", "check-rust"),
     "simulate": checking("the simulator, the models and the planted bugs", "build-promises"),
-    "test-conformance": Stage("one table of behaviour with all clients", "prepare test-faults"),
-    "test-edge": Stage("edge Rust in Node and Chromium", "build-tools test-conformance"),
+    "test-edge": Stage("edge Rust in Node and Chromium", "build-tools test-faults"),
     "test-site": Stage("every page in Chromium", "build-site test-edge"),
-    "test-promises": Stage("earlier releases against today's", "prepare test-site"),
+    "test-promises": Stage("earlier releases against today's", "prepare test-faults"),
 }
 STAGES = TEST | REST
 
@@ -182,6 +182,9 @@ class Stages:
         elif stage == "other-npm":
             files = {it.name for it in REPORTER.parents[1].glob("*.test.js")} - {"edge.test.js"}
             yield ["node", NPM, "--prepared", f"--test-reporter={REPORTER}", *sorted(files)], ROOT
+        elif stage in ("test-conformance", "test-promises"):
+            # Packing again would replace the package that other stages are testing.
+            yield [self.just, "--no-deps", stage], ROOT
         elif stage in REST:
             yield [self.just, stage], ROOT
 

@@ -82,10 +82,9 @@ def build(source, tree):
     project = WORK / name
     project.mkdir(parents=True, exist_ok=True)
     shutil.copy(ROOT / "Cargo.lock", project)
-    others = set(re.findall(r"^use redlatch_(\w+)", source.read_text(), re.MULTILINE))
-    paths = "\n".join(
-        f'redlatch-{it}.path = "{tree}/crates/redlatch-{it}"' for it in sorted(others)
-    )
+    others = sorted(set(re.findall(r"^use redlatch_(\w+)", source.read_text(), re.MULTILINE)))
+    paths = "\n".join(f'redlatch-{it}.path = "{tree}/crates/redlatch-{it}"' for it in others)
+    client = f'redlatch = {{ path = "{tree}/crates/redlatch", default-features = false }}'
     (project / "Cargo.toml").write_text(f"""
         package = {{ name = "{name}", edition = "2024" }}
         bin = [{{ name = "{name}", path = "{source}" }}]
@@ -94,8 +93,8 @@ def build(source, tree):
         lints.rust.deprecated = "allow"
         [workspace]
         [dependencies]
-        redlatch = {{ path = "{tree}/crates/redlatch", default-features = false }}
         tokio = {{ version = "1", features = {TOKIO_FEATURES} }}
+        {client if "redlatch::" in source.read_text() else ""}
         {paths}
     """)
     run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)

@@ -6,7 +6,7 @@ use redlatch_simulator::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::model::Budget;
 
-/// The whole registry is run by `just simulate`; debug builds take the quick half.
+/// `just simulate` runs the whole registry, and these tests the bugs that are quick to judge.
 fn is_found(id: &str) {
     let row = run_one(id, Budget::default()).expect("there is such a bug");
     assert!(row.is_as_expected(), "{row}");
@@ -39,6 +39,7 @@ fn every_invariant_has_a_bug_that_no_other_sees() {
 #[test]
 fn bugs_of_time_and_of_telling_are_found_by_the_simulator() {
     let bugs = BUGS.iter().filter(|bug| matches!(bug.place, Place::Simulator(..)));
+    let bugs = bugs.filter(|bug| bug.seen != Seen::Once);
     assert!(bugs.clone().count() >= 8);
     bugs.for_each(|bug| is_found(bug.id));
 }
