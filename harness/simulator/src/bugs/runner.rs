@@ -148,6 +148,8 @@ fn simulate(system: &(impl System + Sync), campaign: &Campaign, profile: Profile
     };
     let elapsed = started.elapsed();
     let shrunk = found.shrunk(system, checked);
+    debug_assert!(shrunk.plan.checked().is_ok(), "the shrunk plan is valid");
+    debug_assert!(!shrunk.violation.story.is_empty() && !shrunk.history.events().is_empty());
     Verdict::Found(Box::new(Finding {
         by: shrunk.violation.invariant,
         sentence: shrunk.violation.story.clone(),

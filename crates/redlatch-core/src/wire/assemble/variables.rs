@@ -108,7 +108,8 @@ fn check(source: &str) -> Result<(), String> {
 
 /// Returns `source` with the parts that it includes, and with the code of the words of `script`.
 fn expand(script: &str, source: &str) -> String {
-    let code = |word| find(&definitions(script.as_bytes()), word).copied().unwrap_or(word);
+    let defined = definitions(script.as_bytes());
+    let code = |word| find(&defined, word).copied().unwrap_or(word);
     let lines = source.lines().map(str::trim).map(|line| match line.strip_prefix("--@include ") {
         Some(name) => expand(script, part(name)),
         None if line.starts_with("--") => String::new(),
