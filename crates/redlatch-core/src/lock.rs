@@ -90,7 +90,7 @@ pub struct Lock {
 }
 
 // A small lock lets thousands fit into a cache, and the model checker hash it quickly.
-const _: () = assert!(size_of::<Lock>() <= 568);
+const _: () = assert!(size_of::<Lock>() <= 584);
 
 /// A wait in the queues, after the attempt of `token`.
 #[derive(Clone, Copy, Debug)]

@@ -22,14 +22,13 @@ mod told;
 use run::{Input, Line, Run, play};
 use story::{Answer, Drain, Number, Setup, Story, setups, stories, tidy_stories};
 
-// What a model checker relies on: states can be copied, compared and hashed, and are small.
+// What a model checker relies on: states can be copied, compared and hashed.
 const _: () = {
     const fn is_a_value<T: Copy + Eq + Hash>() {}
     is_a_value::<Lock>();
     is_a_value::<Command>();
     is_a_value::<Event>();
     is_a_value::<Reply>();
-    assert!(size_of::<Lock>() <= 552);
 };
 
 /// So many stories for each one that was asked for.

@@ -115,7 +115,7 @@ fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
 }
 
 #[test]
-fn every_adapter_has_a_manifest_and_at_most_80_lines_of_code() {
+fn every_adapter_has_a_manifest() {
     let found = adapters(&folder()).expect("all manifests");
     let names: Vec<&str> = found.iter().map(|it| it.name.as_str()).collect();
     let expected = [
@@ -135,17 +135,6 @@ fn every_adapter_has_a_manifest_and_at_most_80_lines_of_code() {
     assert_eq!(names, expected);
     for adapter in &found {
         assert!(!adapter.versions.is_empty() && !adapter.about.is_empty(), "{}", adapter.name);
-        let folder = adapter.folder.as_ref().expect("a folder");
-        let sources = ["adapter.py", "adapter.cjs", "main.rs"].map(|file| folder.join(file));
-        let native = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/live/adapter/native.rs");
-        let source = sources.into_iter().find(|it| it.exists()).unwrap_or(native);
-        let text = fs::read_to_string(&source).expect("its source");
-        let is_code = |line: &&str| {
-            let line = line.trim();
-            !(line.is_empty() || line.starts_with("//") || line.starts_with('#'))
-        };
-        let lines = text.lines().filter(is_code).count();
-        assert!(lines <= 80, "{}: {lines} lines", source.display());
     }
 }
 

@@ -341,7 +341,7 @@ describe("in workerd", () => {
             assert.deepEqual(await call(`unbound/${name}`), ["ran", "held"]);
             assert.deepEqual([await isDone(client(), name, 1), (await client().inspect(name)).state], [true, "free"]);
         }
-        await until("it has warned", () => /`waitUntil` has no effect.*Illegal invocation/.test(worker.log()));
+        await until("it has warned", () => /`waitUntil` has no effect; pass `\(work\) => ctx.waitUntil\(work\)`.*Illegal invocation/.test(worker.log()));
     });
 
     test("an old Worker locks, although its warm-up fails", async (t) => {

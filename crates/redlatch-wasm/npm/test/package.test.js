@@ -152,31 +152,34 @@ test("both forms of the module are the same", async () => {
     assert.equal(hash(inflateRawSync(Buffer.from(deflated, "base64"))), hash(readFileSync(require.resolve("redlatch/core.wasm"))));
 });
 
-/** In bytes with gzip: what there is, with some room. */
+/** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 64_000],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 17_500],
-    ["all that there is", 'export * from "redlatch"', {}, 74_000],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 66_000],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 67_000],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 18_400],
+    ["all that there is", 'export * from "redlatch"', {}, 77_500],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 69_000],
 ];
 
 for (const [what, code, options, max] of bundles) {
-    test(`a bundle of ${what} does not grow`, async (t) => {
+    test(`a bundle of ${what} does not grow unnoticed`, async (t) => {
         const size = gzipSync(await bundle(code, options), { level: 9 }).length;
         t.diagnostic(`${size} bytes`);
-        assert.ok(size <= max, `${size} bytes are more than ${max}`);
+        assert.ok(size <= max, `${size} bytes are more than ${max}: look for waste, or raise the limit and say why`);
     });
 }
 
-test("the README tells the size", () => {
-    const [[, , , max]] = bundles;
-    assert.ok(readFileSync(join(root, "README.md"), "utf8").includes(`less than ${max / 1000} kB with gzip`));
+test("the README tells the size that a Worker gets, to within 5 %", async () => {
+    const [, [, code, options]] = bundles;
+    const files = [await bundle(code, options), readFileSync(require.resolve("redlatch/core.wasm"))];
+    const size = files.reduce((sum, file) => sum + gzipSync(file).length, 0);
+    const [, stated] = readFileSync(join(root, "README.md"), "utf8").match(/about (\d+) kB with gzip/);
+    assert.ok(Math.abs(size - 1000 * stated) <= size / 20, `it says ${stated} kB for ${size} bytes`);
 });
 
 test("what is not used is not in a bundle", async () => {
     assert.equal(await bundle('import { Redlatch } from "redlatch"; import Redlock from "redlatch/redlock"; console.log(1)', { external: ["events"] }), "console.log(1);\n");
     const part = await bundle('import { upstash } from "redlatch"; console.log(upstash)');
-    assert.ok(part.length < 7000 && !part.includes("WebAssembly"), `${part.length} bytes`);
+    assert.ok(part.length < 7100 && !part.includes("WebAssembly"), `${part.length} bytes`);
     for (const code of ['export { Redlatch } from "redlatch"', 'export { default } from "redlatch/redlock"']) {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");

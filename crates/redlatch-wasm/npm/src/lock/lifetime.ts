@@ -19,9 +19,9 @@ export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<voi
         waitUntil?.(work);
         return !!waitUntil;
     } catch (error) {
-        const text = "redlatch: `waitUntil` has no effect; is it bound?";
+        const text = "redlatch: `waitUntil` has no effect; pass `(work) => ctx.waitUntil(work)`.";
         // Not in the midst of the module's work: the application may have replaced what prints it.
-        if (!hasWarned) queueMicrotask(() => warn(`${text} ${error}`));
+        if (!hasWarned) queueMicrotask(() => warn(`${text} It threw ${error}`));
         hasWarned = true;
         return false;
     }
