@@ -109,7 +109,9 @@ export class Application {
         }
         for (const [name, balance] of balances)
             if (balance !== 0 && name.includes("job")) this.#find("the events do not add up", name);
-        if (this.#plan.call === "semaphore" && this.#plan.load !== "ending" && grants !== this.#works) this.#find("a call shows as several grants");
+        // These loads also take locks in which no work begins.
+        const hasIdleGrants = ["ending", "lists"].includes(this.#plan.load);
+        if (this.#plan.call === "semaphore" && !hasIdleGrants && grants !== this.#works) this.#find("a call shows as several grants");
     }
 
     rivals() {

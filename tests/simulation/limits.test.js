@@ -2,14 +2,13 @@
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
-import { test } from "node:test";
 import { createNodes } from "./node.js";
-import { all, at, createInvocation, imitate, run, sleep, world } from "./world.js";
+import { simulated } from "./simulated.js";
+import { all, at, createInvocation, imitate, sleep, world } from "./world.js";
 
 const { Redlatch, Semaphore, handOver, ioredis, isDone, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
 const [TTL, HOUR] = [60_000, 3_600_000];
 
-const simulated = (name, body) => test(name, async (t) => assert.ok(await run(1, () => body(t)), "a call hangs"));
 const hanging = (nodes, to = HOUR) => ({ fault: { kind: "hang", nodes, from: 0, to } });
 const nodesOf = (plan) => createNodes({ nodes: 3, trip: 10, cost: 0.02, ...hanging(0), ...plan });
 const outcomes = async (count, call) => new Set(await all(count, (id) => call(`job${id}`).then(() => "ok", (error) => error.name ?? error)));

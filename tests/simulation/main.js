@@ -1,21 +1,25 @@
 // Runs the packed npm package in virtual time, against the model of a node: `just simulate-npm`.
 //
 //   --seeds COUNT     how many situations to try
-//   --seed FIRST      where to begin; without --seeds, prints the commands of that one
+//   --seed FIRST      where to begin, instead of REDLATCH_BASE_SEED; without --seeds, prints the
+//                     commands of that one
 //   --package FOLDER  a project that has installed another version of the package
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { Application, draw } from "./application.js";
 import { bugs } from "./bugs.js";
+import { firstSeed, howToRepeat } from "./seed.js";
 import { run, world } from "./world.js";
 
 /** How many commands before its first finding a failure prints. */
 const CONTEXT = 60;
+/** How many seeds may pass before a planted bug is found. */
+const MAX_SEEDS_FOR_BUG = 10_000;
 
 const text = { type: "string" };
 const { values } = parseArgs({ options: { seeds: text, seed: text, package: text } });
-const [first, count] = [Number(values.seed ?? 1), Number(values.seeds ?? (values.seed ? 1 : 3000))];
+const [first, count] = [Number(values.seed ?? firstSeed), Number(values.seeds ?? (values.seed ? 1 : 3000))];
 if (!Number.isInteger(first + count) || count < 1) throw new Error("--seed and --seeds take whole numbers");
 const require = createRequire(resolve(values.package ?? `${import.meta.dirname}/../../target/npm/fresh`, "package.json"));
 const api = { ...require("redlatch"), Redlock: require("redlatch/redlock").default };
@@ -44,11 +48,18 @@ for (let seed = first; seed < first + count; seed += 1) {
     for (const finding of findings) failures.set(`${kind}: ${finding}`, [...(failures.get(`${kind}: ${finding}`) ?? []), seed]);
 }
 
+async function isFound(bug) {
+    for (let seed = firstSeed; seed < firstSeed + MAX_SEEDS_FOR_BUG; seed += 1) {
+        const { findings } = await play(seed, undefined, bug);
+        if (findings.includes(bug.finding)) return true;
+    }
+    return false;
+}
+
+const missed = [];
 for (const bug of count > 1 && !values.package ? bugs : []) {
-    let seed = 1;
-    while (seed <= 3000 && !(await play(seed, undefined, bug)).findings.includes(bug.finding)) seed += 1;
-    if (seed <= 3000) kinds.set(`it finds that ${bug.name}`, true);
-    else failures.set(`it does not find that ${bug.name}`, [1]);
+    if (await isFound(bug)) kinds.set(`it finds that ${bug.name}`, true);
+    else missed.push(bug);
 }
 
 const shown = count === 1 ? first : failures.values().next().value?.[0];
@@ -60,5 +71,6 @@ if (shown !== undefined) {
 for (const [kind, hasPassed] of [...kinds].sort()) if (hasPassed) console.log(`ok: ${kind}`);
 for (const [finding, seeds] of [...failures].sort())
     console.log(`FAILED seed ${seeds[0]}, and ${seeds.length - 1} more: ${finding}; replay: just simulate-npm --seed ${seeds[0]}`);
+for (const { name } of missed) console.log(`failed: it does not find that ${name}\n${howToRepeat("just simulate-npm")}`);
 console.log(`${count} seeds, ${new Set([...failures.values()].flat()).size} with findings`);
-process.exitCode = failures.size > 0 ? 1 : 0;
+process.exitCode = failures.size + missed.length > 0 ? 1 : 0;

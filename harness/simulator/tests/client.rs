@@ -5,18 +5,23 @@ use redlatch_simulator::client::{Bug, Native};
 use redlatch_simulator::plan::{Fault, FaultKind, Keep, Plan, Profile, Retries, Target};
 use redlatch_simulator::sim::{Campaign, check, replay};
 
+use crate::seed::{first_seed, seeds};
+
+#[path = "../../../tests/simulation/seed.rs"]
+mod seed;
+
 const CLIENT: Native = Native { bug: None };
 
 #[test]
 fn a_calm_world_grants_locks() {
-    let plan = Plan::calm(7, Profile::Synchronous);
+    let plan = Plan::calm(first_seed(), Profile::Synchronous);
     let outcome = check(&plan, &CLIENT).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(outcome.grants > 4, "{outcome:?}");
 }
 
 #[test]
 fn equal_seeds_give_equal_histories() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let plan = Plan::draw(seed, Profile::Asynchronous);
         let run = || replay(&plan, &CLIENT, Invariants::ALL).expect("a legal plan");
         let ((first, history), (second, again)) = (run(), run());
@@ -28,7 +33,8 @@ fn equal_seeds_give_equal_histories() {
 #[test]
 fn the_client_keeps_its_promises() {
     for profile in Profile::ALL {
-        let report = Campaign::new(profile, 40).run_native(&|_| {});
+        let campaign = Campaign { first: first_seed(), ..Campaign::new(profile, 40) };
+        let report = campaign.run_native(&|_| {});
         assert_eq!(report.failures, [], "{profile}");
     }
 }
@@ -47,7 +53,7 @@ fn a_released_lock_is_granted_at_once() {
     let worlds =
         [(5, vec![]), (4, vec![]), (5, vec![hung]), (5, (0..4).map(restart).collect::<Vec<_>>())];
     for (nodes, faults) in worlds {
-        let mut plan = Plan { faults, ..Plan::calm(6, Profile::Synchronous) };
+        let mut plan = Plan { faults, ..Plan::calm(first_seed(), Profile::Synchronous) };
         let shape = &mut plan.shape;
         (shape.nodes, shape.clients, shape.horizon_ms) = (nodes, 3, 4_000);
         (shape.ttl_ms, shape.node_timeout_ms, shape.network.latency_us) = (10_000, 500, 200);
@@ -67,8 +73,10 @@ fn a_released_lock_is_granted_at_once() {
 #[test]
 fn planted_bugs_are_found() {
     for bug in Bug::ALL {
-        let report =
-            Campaign::new(Profile::Synchronous, 100).run(&Native { bug: Some(bug) }, |_| {});
+        // A campaign ends with its first violation, so the spare seeds cost nothing.
+        let campaign =
+            Campaign { first: first_seed(), ..Campaign::new(Profile::Synchronous, 5_000) };
+        let report = campaign.run(&Native { bug: Some(bug) }, |_| {});
         assert_ne!(report.failures, [], "{bug:?}");
     }
 }

@@ -7,6 +7,11 @@ use redlatch_core::{
 };
 use redlatch_simulator::sim::{Schedule, dice::Dice};
 
+use crate::seed::seeds;
+
+#[path = "../../../tests/simulation/seed.rs"]
+mod seed;
+
 const MS: u64 = 1_000_000;
 const SEEDS: u64 = 2_000;
 
@@ -29,11 +34,11 @@ enum Due {
 
 #[test]
 fn a_lease_lasts_as_long_as_was_asked_and_no_longer_than_its_keys() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         assert_eq!(run(seed, None), Ok(()), "seed {seed}");
     }
     for bug in [Bug::IgnoresDuration, Bug::CreditsLatest, Bug::Shortens] {
-        assert!((0..SEEDS).any(|seed| run(seed, Some(bug)).is_err()));
+        assert!(seeds(SEEDS).any(|seed| run(seed, Some(bug)).is_err()));
     }
 }
 

@@ -9,5 +9,7 @@ mod embedded;
 mod judge;
 mod library;
 mod rehearse;
+#[path = "../../../tests/simulation/seed.rs"]
+mod seed;
 mod serve;
 mod simulated;

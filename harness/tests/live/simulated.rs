@@ -14,12 +14,14 @@ use redlatch_harness::live::scenario::{Breaks, Pace, SCENARIOS, Scenario, Sizes}
 use redlatch_harness::plan::FaultKind;
 use redlatch_harness::sim::{Sessions, check};
 
+use crate::seed::seeds;
+
 const ALL: &[Ability] = &[Extend, Fence, LostEvent, Guard, Cleanup];
 
 fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
     let (scenario, sizes) =
         (Scenario::named(scenario).unwrap(), Sizes { nodes: 5, clients: 3, pace: Pace::Quick });
-    (0..3).map(move |seed| scenario.plan(seed, sizes))
+    seeds(3).map(move |seed| scenario.plan(seed, sizes))
 }
 
 #[test]

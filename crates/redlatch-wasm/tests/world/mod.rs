@@ -14,6 +14,10 @@ use redlatch_core::Token;
 use redlatch_node::{Key, Value as Reply, no_listener};
 use redlatch_wasm::{Builder, Node, NodeError, Redlatch, Runtime, Task, Value};
 
+#[path = "../../../../tests/simulation/seed.rs"]
+#[expect(dead_code, reason = "this world takes only one seed")]
+mod seed;
+
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
 
@@ -225,9 +229,9 @@ impl Runtime for World {
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         // Nodes report a token that begins with eight zeros like a text that is no token.
-        bytes[..8].copy_from_slice(&(self.number() | 1 << 62).to_be_bytes());
+        bytes[..8].copy_from_slice(&((seed::first_seed() + self.number()) | 1 << 62).to_be_bytes());
         let end = bytes.len() - 8;
-        bytes[end..].copy_from_slice(&self.number().to_be_bytes());
+        bytes[end..].copy_from_slice(&(seed::first_seed() + self.number()).to_be_bytes());
         Ok(())
     }
 }

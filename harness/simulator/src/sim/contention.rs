@@ -75,11 +75,17 @@ impl Workers {
     /// # Errors
     /// [`ConfigError`] if the core refuses the lock's configuration.
     pub fn run(&self) -> Result<Measured, ConfigError> {
+        self.run_with_seed(0)
+    }
+
+    /// Runs the measurement with other delays and tokens, for this crate's tests.
+    #[doc(hidden)]
+    pub fn run_with_seed(&self, seed: u64) -> Result<Measured, ConfigError> {
         let Ok(quorum) = Quorum::of(NODES) else { return Ok(Measured::default()) };
         let Ok(ttl) = Ttl::from_millis(TTL_MS) else { return Ok(Measured::default()) };
         let wait = std::time::Duration::from_secs(60);
         let config = Config::new(quorum, ttl)?.with_retry(Retry::within(wait));
-        Ok(Simulation::new(*self, config).run())
+        Ok(Simulation::new(*self, config, seed).run())
     }
 }
 
@@ -138,6 +144,7 @@ struct Acquired {
 struct Simulation {
     options: Workers,
     config: Config,
+    seed: u64,
     nodes: [Cell<ROOM>; NODES],
     /// Each host's estimate of the nodes' clocks.
     clocks: [NodeClock; HOSTS],
@@ -151,10 +158,11 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(options: Workers, config: Config) -> Self {
+    fn new(options: Workers, config: Config, seed: u64) -> Self {
         Self {
             options,
             config,
+            seed,
             nodes: [Cell::default(); NODES],
             clocks: [NodeClock::new(config.quorum()); HOSTS],
             locks: Vec::new(),
@@ -168,7 +176,7 @@ impl Simulation {
 
     fn run(mut self) -> Measured {
         for worker in 0..self.workers.len() {
-            let begin = part(fate(1, worker as u64, 0), 0, 1_000_000);
+            let begin = part(fate(self.seed ^ 1, worker as u64, 0), 0, 1_000_000);
             self.schedule.add(begin, (worker, Due::Begin));
         }
         self.run_until(SECOND);
@@ -211,7 +219,7 @@ impl Simulation {
     fn send(&mut self, lock: usize, due: Due) {
         self.messages += 1;
         let Workers { one_way, delay, .. } = self.options;
-        let spread = part(fate(2, self.messages, 0), 0, one_way / 5 + delay);
+        let spread = part(fate(self.seed ^ 2, self.messages, 0), 0, one_way / 5 + delay);
         self.schedule.add(self.schedule.now() + one_way * 9 / 10 + spread, (lock, due));
     }
 
@@ -232,7 +240,8 @@ impl Simulation {
         (entry.since, entry.lock) = (now, self.locks.len());
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&(worker as u64).to_be_bytes());
-        nonce[8..].copy_from_slice(&fate(3, worker as u64, entry.acquires).to_be_bytes());
+        nonce[8..]
+            .copy_from_slice(&fate(self.seed ^ 3, worker as u64, entry.acquires).to_be_bytes());
         self.locks.push(Acquired { worker, nonce, lock, timer: u64::MAX });
         // A new lock is idle.
         self.input(self.locks.len() - 1, |lock, now| lock.acquire(now, nonce, None).unwrap_or(()));

@@ -11,6 +11,7 @@ use redlatch_simulator::sim::{Sessions, replay};
 use redlatch_simulator::system::Shared;
 
 use crate::folder;
+use crate::seed::seeds;
 use crate::stories::{C0, C1, MS, Story};
 
 #[test]
@@ -22,7 +23,7 @@ fn readers_that_overlap_are_not_two_holders() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         Case::of_run(&plan, &history, "sim", "")
     };
-    let cases: Vec<Case> = (0..16).map(run).collect();
+    let cases: Vec<Case> = seeds(16).map(run).collect();
     assert_eq!(with_two_holders("readers", &cases), "");
 
     let canaries: Vec<Case> = cases.iter().map(|case| without(What::Reader, case)).collect();

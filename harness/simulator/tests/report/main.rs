@@ -4,6 +4,8 @@ mod browser;
 mod files;
 mod holders;
 mod page;
+#[path = "../../../../tests/simulation/seed.rs"]
+mod seed;
 mod stories;
 
 use std::fs;

@@ -3,8 +3,10 @@
 
 use redlatch_simulator::sim::contention::{Measured, Workers};
 
+use crate::seed::first_seed;
+
 fn measured(crowd: Workers) -> Measured {
-    let measured = crowd.run().expect("a lock of ten seconds");
+    let measured = crowd.run_with_seed(first_seed()).expect("a lock of ten seconds");
     let Measured { sections, share, longest_wait, evenness, commands } = measured;
     let (workers, hung) = (crowd.workers, crowd.hung);
     let how = if crowd.queues { "queues" } else { "polls " };

@@ -5,13 +5,14 @@ use redlatch_simulator::check::Invariants;
 use redlatch_simulator::plan::{Plan, Profile, plans};
 use redlatch_simulator::sim::{Campaign, Sessions, check, replay};
 
-use crate::{passes, seeds};
+use crate::seed::{first_seed, seeds};
+use crate::{affordable, campaign, passes};
 
 #[test]
 fn the_same_seeds_give_the_same_hash_twice_and_with_any_number_of_jobs() {
     for profile in Profile::ALL {
         let hash = |jobs| {
-            let campaign = Campaign { jobs, ..Campaign::new(profile, seeds(4_000)) };
+            let campaign = Campaign { jobs, ..campaign(profile, affordable(4_000)) };
             let report = campaign.run(&Sessions::default(), |_| {});
             (report.hash, report.events, report.coverage)
         };
@@ -24,7 +25,7 @@ fn the_same_seeds_give_the_same_hash_twice_and_with_any_number_of_jobs() {
 
 #[test]
 fn recording_changes_nothing_but_that_there_is_a_history() {
-    for seed in 0..50 {
+    for seed in seeds(50) {
         let plan = Plan::draw(seed, Profile::Lossy);
         let outcome = passes(&plan);
         let (recorded, history) = replay(&plan, &Sessions::default(), Invariants::ALL).unwrap();
@@ -37,7 +38,7 @@ fn recording_changes_nothing_but_that_there_is_a_history() {
 
 #[test]
 fn a_history_is_written_as_one_object_a_line() {
-    let plan = Plan::calm(3, Profile::Synchronous);
+    let plan = Plan::calm(first_seed(), Profile::Synchronous);
     let (_, history) = replay(&plan, &Sessions::default(), Invariants::ALL).unwrap();
     let lines = history.to_json_lines();
     assert_eq!(lines.lines().count(), history.events().len());

@@ -15,12 +15,12 @@ use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::Campaign;
 use redlatch_simulator::system::{Client, Environment, Input, Node, Outbox, Request, System};
 
-use crate::seeds;
+use crate::{affordable, campaign};
 
 #[test]
 fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
     for profile in Profile::ALL {
-        let report = Campaign::new(profile, seeds(1_000)).run(&Embedded { shifts: false }, |_| {});
+        let report = campaign(profile, affordable(1_000)).run(&Embedded { shifts: false }, |_| {});
         assert_eq!(report.failures, [], "{profile}");
     }
 }
@@ -28,7 +28,7 @@ fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
 #[test]
 fn an_answer_that_is_taken_for_that_of_another_command_is_found() {
     let checked = Invariants::NONE.with(Invariant::Witness);
-    let campaign = Campaign { checked, ..Campaign::new(Profile::Synchronous, 100) };
+    let campaign = Campaign { checked, ..campaign(Profile::Synchronous, 100) };
     assert_ne!(campaign.run(&Embedded { shifts: true }, |_| {}).failures, []);
 }
 

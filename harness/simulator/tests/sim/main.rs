@@ -6,16 +6,23 @@ mod determinism;
 mod embed;
 mod model;
 mod planted;
+#[path = "../../../../tests/simulation/seed.rs"]
+mod seed;
 mod shipped;
 mod stories;
 mod toy;
 
-use redlatch_simulator::plan::Plan;
-use redlatch_simulator::sim::{Outcome, Sessions, check};
+use redlatch_simulator::plan::{Plan, Profile};
+use redlatch_simulator::sim::{Campaign, Outcome, Sessions, check};
 
 /// Seeds that fit into a test run: debug builds are a dozen times slower.
-const fn seeds(release: u64) -> u64 {
+const fn affordable(release: u64) -> u64 {
     if cfg!(debug_assertions) { release / 20 } else { release }
+}
+
+/// Creates a campaign of the seeds that follow from the base seed.
+fn campaign(profile: Profile, seeds: u64) -> Campaign {
+    Campaign { first: seed::first_seed(), ..Campaign::new(profile, seeds) }
 }
 
 /// Runs a plan of the shipped lock, which must pass.

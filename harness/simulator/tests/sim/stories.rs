@@ -8,6 +8,7 @@ use redlatch_simulator::plan::{
 };
 
 use crate::passes;
+use crate::seed::{first_seed, seeds};
 
 fn fault(at_ms: u64, for_ms: u64, target: Target, kind: FaultKind) -> Fault {
     Fault { at_us: at_ms * 1_000, for_us: for_ms * 1_000, target, kind }
@@ -16,7 +17,7 @@ fn fault(at_ms: u64, for_ms: u64, target: Target, kind: FaultKind) -> Fault {
 /// Asserts that the story passes with many seeds, and that some of them meet each situation.
 #[track_caller]
 fn shows(profile: Profile, situations: &[Situation], story: impl Fn(&mut Plan)) -> Coverage {
-    let coverage = (0..200).fold(Coverage::default(), |coverage, seed| {
+    let coverage = seeds(200).fold(Coverage::default(), |coverage, seed| {
         let mut plan = Plan::calm(seed, profile);
         story(&mut plan);
         coverage.union(passes(&plan).coverage)
@@ -181,7 +182,7 @@ fn nodes_have_to_be_added_one_at_a_time() {
 #[test]
 fn a_plan_that_breaks_more_than_its_profile_says_is_refused() {
     let refused = |kind, who| {
-        let mut plan = Plan::calm(1, Synchronous);
+        let mut plan = Plan::calm(first_seed(), Synchronous);
         plan.faults.push(fault(1, 1, who, kind));
         plan.checked().unwrap_err().to_string()
     };

@@ -8,6 +8,7 @@ use redlatch_core::{Config, Event, Instant, Lease, Renewal, Retry, Ttl};
 use redlatch_node::{Node, Value, no_listener, resp};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel, MS};
+use crate::seed::first_seed;
 
 /// The first node has its fault during this time.
 const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
@@ -121,7 +122,7 @@ impl World {
         let urls: Vec<_> = (0..load.nodes).map(|it| format!("n{it}:1")).collect();
         let mut world = Self {
             load,
-            kernel: Kernel::new(load.trip),
+            kernel: Kernel::new(first_seed()),
             endpoints: [(); 2].map(|()| Endpoint::new(&urls).expect("nodes")),
             nodes: urls.iter().map(|_| (Node::new(1), 0)).collect(),
             connections: BTreeMap::new(),

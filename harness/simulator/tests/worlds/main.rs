@@ -6,4 +6,6 @@ mod kernel;
 mod lists;
 mod once;
 mod queues;
+#[path = "../../../../tests/simulation/seed.rs"]
+mod seed;
 mod semaphore;

@@ -7,6 +7,8 @@ mod world;
 
 use world::{Bug, Fault, Figures, Group, Kind, Scenario};
 
+use crate::seed::seeds;
+
 const fn near(nodes: &'static str) -> Group {
     Group { nodes, domain: "", round_trips_ms: [1; 4], kind: Kind::Service }
 }
@@ -98,7 +100,7 @@ const SEEDS: u64 = 20;
 #[test]
 fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     let mut all = Figures::default();
-    for seed in 0..10_000 {
+    for seed in seeds(10_000) {
         ONE_LIST.run(seed, None, &mut all);
         let Figures { vetoes, warnings, refusals, lost, .. } = all;
         assert_eq!([vetoes, warnings, refusals, lost], [0; 4], "seed {seed}: {all:?}");
@@ -110,7 +112,7 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     // the first wait, during which a new client has the keys already.
     let [on, no_wait, off] = [None, Some(Bug::NoFirstWait), Some(Bug::RuleOff)].map(|bug| {
         let mut figures = Figures::default();
-        (0..1_000).for_each(|seed| ONE_LIST.run(seed, bug, &mut figures));
+        seeds(1_000).for_each(|seed| ONE_LIST.run(seed, bug, &mut figures));
         percent(figures.failed, figures.acquires)
     });
     println!("one list: {on:.2} % fail; no first wait: {no_wait:.2} %; rule off: {off:.2} %");
@@ -180,7 +182,7 @@ fn is_spared((name, scenario, max): &Check, bug: Option<Bug>) -> bool {
 
 fn measure(scenario: &Scenario, bug: Option<Bug>) -> Figures {
     let mut figures = Figures::default();
-    (0..SEEDS).for_each(|seed| scenario.run(seed, bug, &mut figures));
+    seeds(SEEDS).for_each(|seed| scenario.run(seed, bug, &mut figures));
     figures
 }
 

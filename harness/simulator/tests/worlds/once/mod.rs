@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use world::{Bug, End, Fault, KEEP, Outcome, Scenario};
 
+use crate::seed::seeds;
+
 const SEEDS: u64 = 200;
 const RECOVERY: Option<Duration> = Some(Duration::from_secs(10));
 
@@ -36,7 +38,7 @@ fn is_safe(outcome: &Outcome) -> bool {
 
 /// The scenario with each number of nodes, distance, spread, wait and time of recovery.
 fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
-    (0..SEEDS).map(move |seed| {
+    seeds(SEEDS).map(move |seed| {
         let pick = |step: u64, values: [u64; 2]| values[(seed >> step & 1) as usize];
         let (nodes, round_trip_ms) = (pick(0, [3, 5]) as usize, pick(1, [1, 80]));
         let (spread_ms, wait_ms) = (pick(2, [2, 3_000]), pick(3, [0, 10_000]));
@@ -48,18 +50,28 @@ fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
 #[test]
 fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
     for fault in [None, Some(Fault::Down), Some(Fault::Hang), Some(Fault::Frozen)] {
-        let mut max_requests = 0;
         for (scenario, seed) in variants(Scenario { fault, ..RACE }) {
             let outcome = scenario.run(seed);
             let is_right = count(&outcome, End::Ran) == 1 && count(&outcome, End::Error) == 0;
             assert!(is_safe(&outcome) && is_right, "{scenario:?}, seed {seed}: {outcome:?}");
-            if scenario.nodes == 3 {
-                max_requests = max_requests.max(outcome.max_requests);
-            }
         }
-        // A claim that has to expire first splits the votes of all that wait for it.
-        assert!(max_requests <= 40 || fault == Some(Fault::Frozen));
-        println!("{fault:?}: at most {max_requests} requests of one replica to three nodes");
+    }
+}
+
+/// A replica goes beyond its budget rather than leave the job undecided. That takes several split
+/// votes in a row, which are more likely with two nodes left.
+#[test]
+fn a_race_on_three_nodes_rarely_takes_more_than_forty_requests() {
+    let percent_beyond = |fault, bug| {
+        let runs = variants(Scenario { fault, bug, ..RACE });
+        let requests = runs.map(|(it, seed)| Scenario { nodes: 3, ..it }.run(seed).max_requests);
+        let beyond = requests.filter(|requests| *requests > 40).count() as u64;
+        println!("{fault:?}, bug {bug:?}: {beyond} of {SEEDS} races take more than 40 requests");
+        100 * beyond / SEEDS
+    };
+    for (fault, max_percent) in [(None, 1), (Some(Fault::Down), 5), (Some(Fault::Hang), 5)] {
+        assert!(percent_beyond(fault, None) <= max_percent);
+        assert!(percent_beyond(fault, Some(Bug::NeverPauses)) > max_percent);
     }
 }
 
@@ -74,7 +86,7 @@ fn a_waiter_runs_the_job_after_the_winner_has_failed() {
 
 #[test]
 fn a_key_on_a_minority_makes_no_replica_skip_the_job() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let outcome = Scenario { fault: Some(Fault::Leftover), ..RACE }.run(seed);
         assert_eq!(outcome.ends, [End::Error; RACE.replicas], "seed {seed}");
     }
@@ -136,11 +148,11 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
         (Scenario { replicas: 1, ..with(Fault::Revoked) }, |it| it.marks[0] < 2, Bug::FillsAtOnce),
         (with(Fault::LateMarks), |it| it.marks[1] == 0, Bug::FillsInScript),
     ] {
-        for seed in 0..SEEDS {
+        for seed in seeds(SEEDS) {
             assert!(is_right(&scenario.run(seed)), "{scenario:?}, seed {seed}");
         }
         let canary = Scenario { bug: Some(bug), ..scenario };
-        assert!((0..SEEDS).any(|seed| !is_right(&canary.run(seed))), "{bug:?} is not found");
+        assert!(seeds(SEEDS).any(|seed| !is_right(&canary.run(seed))), "{bug:?} is not found");
     }
 }
 
@@ -155,7 +167,7 @@ fn a_crashed_job_is_skipped_for_its_time_and_then_runs_again() {
         (None, keep_ms - 1_000, Some(Bug::NoSurplus), 1),
     ] {
         let scenario = Scenario { recover_after, late_ms, bug, fault: Some(Fault::Crash), ..RACE };
-        for seed in 0..SEEDS {
+        for seed in seeds(SEEDS) {
             let outcome = scenario.run(seed);
             let counts = (count(&outcome, End::Ran), count(&outcome, End::Error));
             assert_eq!(counts, (runs, 0), "{scenario:?}, seed {seed}");

@@ -78,6 +78,8 @@ pub(crate) enum Bug {
     OneNodeIsEvidence,
     /// The winner releases its lock when it is done.
     ForgetsRun,
+    /// A replica ignores the pauses between its attempts and looks.
+    NeverPauses,
     /// The winner sends its mark only once.
     MarksOnce,
     /// The keys of a winner expire with `keep`.
@@ -313,12 +315,14 @@ impl World {
         let Replica { contest, look, .. } = &mut self.replicas[replica];
         *look += 1;
         let look = *look;
+        let pauses = self.scenario.bug != Some(Bug::NeverPauses);
+        let due = |after| if pauses { now + nanos(after) } else { now };
         match contest.next(Instant::from_nanos(now), random) {
-            Step::Attempt { after } => self.kernel.at(now + nanos(after), replica, Own::Attempt),
+            Step::Attempt { after } => self.kernel.at(due(after), replica, Own::Attempt),
             Step::Look { after, nodes } => {
-                let mut end = now + nanos(after);
+                let mut end = due(after);
                 for node in nodes {
-                    let at = self.arrival(now + nanos(after));
+                    let at = self.arrival(due(after));
                     self.count(replica);
                     self.kernel.at(at, replica, Own::Look(node, look));
                     // A driver goes on when all have answered, or after a second.

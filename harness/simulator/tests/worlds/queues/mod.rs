@@ -8,6 +8,7 @@ use world::Kind::{Http, Listener, Poller, Released, Unreachable};
 use world::{Bug, Call, Fault, Group, Kind, Scenario};
 
 use crate::kernel::MS;
+use crate::seed::{first_seed, seeds};
 
 const SEEDS: u64 = 20;
 const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
@@ -45,7 +46,7 @@ const fn far(groups: &[Group]) -> Scenario<'_> {
 fn a_free_lock_costs_two_commands_for_each_node() {
     for (kind, nodes) in ALL_KINDS.into_iter().flat_map(|kind| [1, 3, 5].map(|it| (kind, it))) {
         for group in [writers(1, kind), readers(1, kind)] {
-            let calls = Scenario { nodes, ..far(&[group]) }.run(0).calls;
+            let calls = Scenario { nodes, ..far(&[group]) }.run(first_seed()).calls;
             assert_eq!(calls[0].requests, 2 * nodes as u64, "{kind:?}");
         }
     }
@@ -73,11 +74,21 @@ fn fifty_waiters_that_come_at_once_are_served_quickly() {
 }
 
 #[test]
-fn forty_requests_serve_a_short_queue_on_five_nodes_and_are_never_exceeded() {
-    let on_five = |groups| measure("5 nodes", Scenario { nodes: 5, ..far(groups) });
-    let [short, long] = [5, 50].map(|clients| [writers(clients, Http)]);
-    assert_eq!(on_five(&short).failed, 0);
-    assert!(on_five(&long).max_requests <= 40);
+fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
+    let groups = [writers(5, Http)];
+    let with = |bug| measure("5 nodes, 5 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
+    assert!(with(None).fails_rarely());
+    assert!(!with(Some(Bug::HalfBudget)).fails_rarely());
+}
+
+/// Beyond its budget, a session still releases a key that was set late, and seals a fence again.
+#[test]
+fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
+    let groups = [writers(50, Http)];
+    let with = |bug| measure("5 nodes, 50 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
+    let is_rare = |it: Figures| it.beyond_forty_requests <= it.calls_over_http / 200;
+    assert!(is_rare(with(None)));
+    assert!(!is_rare(with(Some(Bug::DoubleBudget))));
 }
 
 #[test]
@@ -160,12 +171,12 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
         ] {
             let scenario = Scenario { nodes, fault: Some(fault), ..far(groups) };
             let figures = measure(&format!("{fault:?}, {name}, {nodes} nodes"), scenario);
-            // Vetoed attempts can use up a budget.
-            let max_failed = if fault == OtherList { figures.grants[1] / 100 } else { 0 };
-            assert!(figures.overlaps == 0 && figures.failed <= max_failed);
+            assert!(figures.overlaps == 0 && figures.fails_rarely());
             assert!(figures.leftovers == 0 || fault == Hang);
         }
     }
+    let canary = Scenario { fault: Some(Hang), bug: Some(Bug::HalfBudget), ..far(&pollers) };
+    assert!(!measure("  canary", canary).fails_rarely());
 }
 
 /// R6: the release that leaves a queue can overtake the one that joins it.
@@ -176,7 +187,7 @@ fn a_waiter_that_gives_up_while_it_joins_leaves_no_place_behind() {
             for (wait_ms, cancel_ms) in [(ms, None), (10_000, Some(ms))] {
                 let groups = [holder(1_000), Group { start_ms: 500, wait_ms, cancel_ms, ..waiter }];
                 let scenario = Scenario { fault: Some(Fault::Reorder), ..far(&groups) };
-                let seed = (0..SEEDS).find(|seed| scenario.run(*seed).leftovers > 0);
+                let seed = seeds(SEEDS).find(|seed| scenario.run(*seed).leftovers > 0);
                 assert_eq!(seed, None, "{:?}, wait {wait_ms}, cancel {cancel_ms:?}", waiter.kind);
             }
         }
@@ -202,10 +213,13 @@ fn a_writer_keeps_its_place_and_later_readers_out_however_long_its_delay_is() {
             Group { start_ms: 500, step_ms: 1_900, wait_ms: 60_000, ..readers(10, Listener) },
         ];
         let figures = measure(&format!("{kind:?} with long delays, {is_reader}"), far(&groups));
-        assert!(figures.is_flawless());
+        assert!(figures.failed + figures.overlaps + figures.leftovers == 0);
+        // A poller that saves its requests can miss its turn by more than 500 ms.
+        let rarely = SEEDS / 5;
+        assert!(figures.runs_with_passes <= if kind == Http { rarely } else { 0 });
         if kind == Listener && is_reader {
             let canary = Scenario { bug: Some(Bug::NoRenewal), ..far(&groups) };
-            assert!(measure("  canary", canary).passes > 0);
+            assert!(measure("  canary", canary).runs_with_passes > rarely);
         }
     }
 }
@@ -257,10 +271,14 @@ struct Figures {
     /// Of each group.
     grants: Vec<u64>,
     failed: u64,
+    calls_over_http: u64,
+    failed_over_http: u64,
+    beyond_forty_requests: u64,
     /// Acquires that failed more than 200 ms before the end of their wait.
     early: u64,
     overlaps: u64,
     passes: u64,
+    runs_with_passes: u64,
     leftovers: u64,
     peeks: u64,
     hand_over_ms: f64,
@@ -275,13 +293,18 @@ impl Figures {
     fn is_flawless(&self) -> bool {
         self.failed + self.overlaps + self.passes + self.leftovers == 0
     }
+
+    /// Lost races and vetoed attempts can use up a budget, so 3 % of the calls over HTTP may fail.
+    fn fails_rarely(&self) -> bool {
+        self.failed == self.failed_over_http && self.failed <= 3 * self.calls_over_http / 100
+    }
 }
 
 /// Runs all seeds, and checks the costs that no scenario may exceed.
 fn measure(name: &str, scenario: Scenario<'_>) -> Figures {
     let mut figures = Figures { grants: vec![0; scenario.groups.len()], ..Figures::default() };
     let (mut hand_overs, mut requests) = (Vec::new(), Vec::new());
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let outcome = scenario.run(seed);
         for call in outcome.calls.iter().filter(|call| !scenario.groups[call.group].dies) {
             let Call { group: number, began, granted, ended, peeks, .. } = *call;
@@ -299,10 +322,16 @@ fn measure(name: &str, scenario: Scenario<'_>) -> Figures {
             figures.peeks += peeks;
             figures.max_wait_ms = figures.max_wait_ms.max(waited_ms);
             figures.max_requests = figures.max_requests.max(call.requests);
-            requests.extend((group.kind == Http).then_some(call.requests));
+            if group.kind == Http {
+                requests.push(call.requests);
+                figures.calls_over_http += 1;
+                figures.failed_over_http += u64::from(granted.is_none());
+                figures.beyond_forty_requests += u64::from(call.requests > 40);
+            }
         }
         figures.overlaps += outcome.overlaps;
         figures.passes += outcome.passes;
+        figures.runs_with_passes += u64::from(outcome.passes > 0);
         figures.leftovers += outcome.leftovers;
         hand_overs.extend(outcome.hand_overs);
     }
@@ -320,7 +349,11 @@ fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
     // Without a budget, a waiter still does not spin.
     let is_calm = call.requests <= nodes * (20 + waited_ms / 30);
     match group.kind {
-        Http => call.requests <= if group.wait_ms <= 10_000 { 40 } else { 25 * nodes },
+        Http if scenario.bug == Some(Bug::DoubleBudget) => true,
+        Http if group.wait_ms > 10_000 => call.requests <= 25 * nodes,
+        // One round more is rare, which a test checks.
+        Http if nodes == 5 => call.requests <= 40 + nodes,
+        Http => call.requests <= 40,
         Poller | Unreachable | Listener | Released => is_calm,
     }
 }

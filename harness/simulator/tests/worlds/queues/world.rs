@@ -87,6 +87,10 @@ pub(crate) enum Bug {
     NeverLeaves,
     /// Nodes forget the key before each acquire.
     AlwaysFree,
+    /// Over HTTP, the driver allows half of the requests.
+    HalfBudget,
+    /// It allows twice as many.
+    DoubleBudget,
 }
 
 /// One acquire, the work under the lock, and the release. Times are in ns.
@@ -249,7 +253,7 @@ impl World<'_> {
             requests: 0,
             peeks: 0,
             client,
-            session: session(self.quorum, &self.scenario.groups[group]),
+            session: session(self.quorum, &self.scenario.groups[group], self.scenario.bug),
             joins: [None; MAX_NODES],
             queued: None,
         });
@@ -436,7 +440,7 @@ fn list(quorum: Quorum, name: &str) -> NodeList {
     NodeList::new(quorum, addresses.iter().map(String::as_bytes))
 }
 
-fn session(quorum: Quorum, group: &Group) -> Session {
+fn session(quorum: Quorum, group: &Group, bug: Option<Bug>) -> Session {
     let (wait, nodes) = (Duration::from_millis(group.wait_ms), quorum.nodes().len() as u32);
     let (mut retry, mut max_commands) = (Retry::within(wait), u32::MAX);
     if wait.is_zero() {
@@ -454,6 +458,11 @@ fn session(quorum: Quorum, group: &Group) -> Session {
     let config = Config::new(quorum, Ttl::from_millis(120_000).expect("a ttl"));
     let config = config.expect("a long ttl").with_retry(retry);
     let mut session = Session::new(if group.is_reader { config.shared() } else { config });
+    if bug == Some(Bug::HalfBudget) {
+        max_commands /= 2;
+    } else if bug == Some(Bug::DoubleBudget) {
+        max_commands = max_commands.saturating_mul(2);
+    }
     session.set_max_commands(max_commands);
     session
 }

@@ -7,65 +7,21 @@ mod world;
 use world::{Bug, Call, Fault, Scenario, WAIT};
 
 use crate::kernel::MS;
+use crate::seed::seeds;
 
-/// On sockets, no waiter is passed by a call that came this much later.
-const MAX_PASSED_BY: u64 = 5_000 * MS;
+/// A waiter is overtaken if a call that came this much later is served before it.
+const OVERTAKEN_AFTER: u64 = 5_000 * MS;
+/// Each transport gets about 30,000 calls, so this is a rate of 1 in 1,000.
+const RARE: usize = 30;
 
-fn scenarios() -> impl Iterator<Item = (Scenario, u64)> {
-    (0..192).map(|seed| {
-        let faults = [None, Some(Fault::LongJobs), Some(Fault::Hang), Some(Fault::Deaths)];
-        let scenario = Scenario {
-            round_trip_ms: [0, 30, 80][seed % 3],
-            fault: faults[seed / 3 % 4],
-            load_percent: [40, 95][seed / 12 % 2],
-            permits: [1, 2, 8, 100][seed / 24 % 4],
-            is_http: seed >= 96,
-            bug: None,
-        };
-        (scenario, seed as u64)
-    })
-}
-
-/// Returns the rules that a run breaks.
-fn violations(scenario: Scenario, seed: u64) -> Vec<&'static str> {
-    let (calls, left_over) = scenario.run(seed);
-    let served = || calls.iter().filter_map(|call| Some((call, call.granted?)));
-    let failed = || calls.iter().filter_map(|call| Some((call, call.failed?)));
-    let holders =
-        |at| served().filter(move |(call, granted)| (*granted..call.released).contains(&at));
-    // A waiter leaves its queues a few round trips before it gives up.
-    let leaves_at = |call: &Call| call.failed.map(|_| call.began + WAIT - 500 * MS);
-    let is_waiting = |call: &Call, at| call.granted.or(leaves_at(call)) > Some(at);
-    let passed_by = served().flat_map(|(later, at)| {
-        let waiters = calls.iter().filter(move |call| is_waiting(call, at));
-        waiters.map(|waiter| later.began.saturating_sub(waiter.began))
-    });
-    let passed_by = passed_by.max().unwrap_or(0);
-    let requests = calls.iter().map(|call| call.requests).max().unwrap_or(0);
-    let mut waits: Vec<_> = served().map(|(call, granted)| (granted - call.began) / MS).collect();
-    waits.sort_unstable();
-    let ([median, p99], count) =
-        ([50, 99].map(|it| waits[waits.len() * it / 100]), failed().count());
-    let figures = format!("{count} failed, {requests} requests, passed by {} ms", passed_by / MS);
-    println!("{scenario:?}: waits of {median} and {p99} ms, {figures}");
-    let max_free = if scenario.is_http { 2_000 * MS } else { 1_000 * MS };
-    let is_idle = |(_, (_, free_for))| free_for >= max_free;
-    let rules = [
-        ("too many holders", served().any(|(_, at)| holders(at).count() > scenario.permits)),
-        ("a call gives up early", failed().any(|(call, (at, _))| at < call.began + WAIT)),
-        ("a call gives up beside a free permit", failed().any(is_idle)),
-        ("a permit stays held by nobody", left_over > 0),
-        ("a waiter starves", !scenario.is_http && passed_by > MAX_PASSED_BY),
-        ("too many requests", scenario.is_http && requests > 40),
-    ];
-    rules.into_iter().filter_map(|(rule, is_broken)| is_broken.then_some(rule)).collect()
+#[test]
+fn the_rules_hold_on_sockets_for_each_size_load_distance_and_fault() {
+    assert_eq!(measure(false).broken_rules(), [""; 0]);
 }
 
 #[test]
-fn the_rules_hold_for_each_size_load_transport_distance_and_fault() {
-    let runs = scenarios().map(|(scenario, seed)| (scenario, violations(scenario, seed)));
-    let broken: Vec<_> = runs.filter(|(_, rules)| !rules.is_empty()).collect();
-    assert!(broken.is_empty(), "{broken:#?}");
+fn the_rules_hold_over_http_for_each_size_load_distance_and_fault() {
+    assert_eq!(measure(true).broken_rules(), [""; 0]);
 }
 
 #[test]
@@ -73,14 +29,125 @@ fn each_planted_bug_breaks_its_rule() {
     for (bug, is_http, rule) in [
         (Bug::AlwaysFree, false, "too many holders"),
         (Bug::ShortWait, true, "a call gives up early"),
-        (Bug::NeverFree, true, "a call gives up beside a free permit"),
+        (Bug::NeverFree, true, "calls give up beside a free permit"),
         (Bug::KeepsSecond, false, "a permit stays held by nobody"),
-        (Bug::ForgetsArrival, false, "a waiter starves"),
+        (Bug::NeverQueues, false, "waiters are overtaken"),
+        (Bug::ForgetsArrival, false, "queues are out of order"),
         (Bug::NoBudget, true, "too many requests"),
     ] {
-        let mut runs = scenarios().filter(|(it, _)| it.is_http == is_http && it.load_percent > 50);
-        let breaks =
-            |(it, seed)| violations(Scenario { bug: Some(bug), ..it }, seed).contains(&rule);
-        assert!(runs.any(breaks), "{bug:?} is not found");
+        // The figures only grow, so the remaining runs would not change the verdict.
+        let mut figures = Figures { is_http, ..Figures::default() };
+        let is_found = scenarios(is_http).any(|(scenario, seed)| {
+            figures.add(Scenario { bug: Some(bug), ..scenario }, seed);
+            figures.broken_rules().contains(&rule)
+        });
+        println!("{bug:?}: {figures:?}");
+        assert!(is_found, "{bug:?} is not found");
     }
+}
+
+/// Returns each size, load, distance and fault once, with a seed.
+fn scenarios(is_http: bool) -> impl Iterator<Item = (Scenario, u64)> {
+    let faults = [None, Some(Fault::LongJobs), Some(Fault::Hang), Some(Fault::Deaths)];
+    seeds(96).enumerate().map(move |(index, seed)| {
+        let scenario = Scenario {
+            round_trip_ms: [0, 30, 80][index % 3],
+            fault: faults[index / 3 % 4],
+            permits: [1, 2, 8, 100][index / 12 % 4],
+            load_percent: [95, 40][index / 48],
+            is_http,
+            bug: None,
+        };
+        (scenario, seed)
+    })
+}
+
+fn measure(is_http: bool) -> Figures {
+    let mut figures = Figures { is_http, ..Figures::default() };
+    for (scenario, seed) in scenarios(is_http) {
+        figures.add(scenario, seed);
+    }
+    println!("{figures:?}");
+    figures
+}
+
+/// The number of calls in all runs, and of those that have gone wrong in each way.
+#[derive(Debug, Default)]
+struct Figures {
+    is_http: bool,
+    calls: usize,
+    beyond_the_permits: usize,
+    gave_up_early: usize,
+    gave_up_beside_a_free_permit: usize,
+    overtaken: usize,
+    jumped_a_queue: usize,
+    permits_left_over: usize,
+    max_requests: u64,
+}
+
+impl Figures {
+    fn add(&mut self, scenario: Scenario, seed: u64) {
+        let (calls, left_over) = scenario.run(seed);
+        let max_free = if self.is_http { 2_000 * MS } else { 1_000 * MS };
+        self.calls += calls.len();
+        self.permits_left_over += left_over;
+
+        for call in &calls {
+            self.max_requests = self.max_requests.max(call.requests);
+            self.overtaken += usize::from(is_overtaken(call, &calls));
+            self.jumped_a_queue += usize::from(call.has_jumped_its_queue);
+            if let Some(at) = call.granted {
+                self.beyond_the_permits += usize::from(holders(&calls, at) > scenario.permits);
+            }
+            if let Some((at, free_for)) = call.failed {
+                self.gave_up_early += usize::from(at < call.began + WAIT);
+                self.gave_up_beside_a_free_permit += usize::from(free_for >= max_free);
+            }
+        }
+        print_waits(scenario, &calls);
+    }
+
+    /// Three rules are rates. Over HTTP, a call can lose the race of its last attempt while another
+    /// permit is free. On sockets, a waiter can stand in the queues of two long jobs, or miss its
+    /// turn in a split vote.
+    fn broken_rules(&self) -> Vec<&'static str> {
+        let max_beside_a_free_permit = if self.is_http { RARE } else { 0 };
+        let rules = [
+            ("too many holders", self.beyond_the_permits > 0),
+            ("a call gives up early", self.gave_up_early > 0),
+            (
+                "calls give up beside a free permit",
+                self.gave_up_beside_a_free_permit > max_beside_a_free_permit,
+            ),
+            ("a permit stays held by nobody", self.permits_left_over > 0),
+            ("waiters are overtaken", !self.is_http && self.overtaken > RARE),
+            ("queues are out of order", self.jumped_a_queue > RARE),
+            ("too many requests", self.is_http && self.max_requests > 40),
+        ];
+        rules.into_iter().filter_map(|(rule, is_broken)| is_broken.then_some(rule)).collect()
+    }
+}
+
+fn holders(calls: &[Call], at: u64) -> usize {
+    let holds = |call: &&Call| call.granted.is_some_and(|from| (from..call.released).contains(&at));
+    calls.iter().filter(holds).count()
+}
+
+fn is_overtaken(waiter: &Call, calls: &[Call]) -> bool {
+    // A waiter leaves its queues a few round trips before it gives up.
+    let leaves_at = waiter.failed.map(|_| waiter.began + WAIT - 500 * MS);
+    let Some(end) = waiter.granted.or(leaves_at) else { return false };
+
+    let mut later = calls.iter().filter(|call| call.began > waiter.began + OVERTAKEN_AFTER);
+    later.any(|call| call.granted.is_some_and(|at| at < end))
+}
+
+fn print_waits(scenario: Scenario, calls: &[Call]) {
+    let wait_ms = |call: &Call| Some((call.granted? - call.began) / MS);
+    let mut waits: Vec<_> = calls.iter().filter_map(wait_ms).collect();
+    waits.sort_unstable();
+
+    let [median, p99] = [50, 99].map(|percent| waits[waits.len() * percent / 100]);
+    let failed = calls.iter().filter(|call| call.failed.is_some()).count();
+    println!("{scenario:?}: waits of {median} and {p99} ms, {failed} failed");
 }

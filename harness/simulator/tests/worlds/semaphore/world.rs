@@ -47,6 +47,8 @@ pub(crate) enum Bug {
     NeverFree,
     /// The waits of a call go on after its first grant.
     KeepsSecond,
+    /// Calls on sockets only poll, as those over HTTP do.
+    NeverQueues,
     /// A call queues as the latest arrival whenever it changes its queue.
     ForgetsArrival,
     /// Attempts ignore their limit on requests.
@@ -62,6 +64,8 @@ pub(crate) struct Call {
     /// When it gave up, and for how long a permit had been free then.
     pub(crate) failed: Option<(u64, u64)>,
     pub(crate) requests: u64,
+    /// Whether it got a permit for which a clearly earlier call was queueing.
+    pub(crate) has_jumped_its_queue: bool,
     is_dead: bool,
 }
 
@@ -129,7 +133,8 @@ impl<'a> Caller<'a> {
             // The comparison of the number of permits takes a round.
             (calls[self.call].began, calls[self.call].requests) = (kernel.now(), NODES as u64);
             let dice = &mut kernel.dice;
-            let link = if scenario.is_http { Link::Requests } else { Link::Sockets };
+            let only_polls = scenario.is_http || scenario.bug == Some(Bug::NeverQueues);
+            let link = if only_polls { Link::Requests } else { Link::Sockets };
             let wait = if scenario.bug == Some(Bug::ShortWait) { WAIT / 2 } else { WAIT };
             let (wait, seed) = (Duration::from_nanos(wait), dice.next() as u32);
             let is_long = scenario.fault == Some(Fault::LongJobs) && dice.chance(30);
@@ -191,6 +196,7 @@ struct Guard<'a> {
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         let world = &mut *self.world.borrow_mut();
+        world.locks[self.lock].waits_since = None;
         let is_second = world.calls[world.locks[self.lock].call].released == 0;
         if !(is_second && world.scenario.bug == Some(Bug::KeepsSecond)) {
             world.input(self.lock, |session, now| _ = session.release(now));
@@ -202,6 +208,8 @@ impl Drop for Guard<'_> {
 struct Lock {
     call: usize,
     permit: usize,
+    /// When it began to wait, until its call gives it up.
+    waits_since: Option<u64>,
     session: Session<&'static str>,
     result: Option<Result<(), Error>>,
 }
@@ -249,6 +257,7 @@ impl World {
 
     fn acquire(&mut self, call: usize, permit: usize, options: Options, max: u32) -> usize {
         let (Scenario { is_http, bug, .. }, waited) = (self.scenario, options.waited());
+        let waits_since = options.can_wait().then_some(self.kernel.now());
         let timeout = Duration::from_millis(if is_http { 1_500 } else { 500 });
         let config = options.after(waited).node_timeout(timeout).config(self.quorum);
         let mut session = Session::new(config.expect("legal options"));
@@ -256,7 +265,7 @@ impl World {
             session.set_max_commands(max);
         }
         let (lock, quorum) = (self.locks.len(), self.quorum);
-        self.locks.push(Lock { call, permit, session, result: None });
+        self.locks.push(Lock { call, permit, waits_since, session, result: None });
         // On sockets, clients remember a node that hangs.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
         // The delays of a lock follow from its nonce.
@@ -275,7 +284,24 @@ impl World {
 
     fn keep(&mut self, lock: usize, max_requests: u32) {
         self.locks[lock].session.set_max_commands(max_requests);
-        self.calls[self.locks[lock].call].granted = Some(self.kernel.now());
+        let call = self.locks[lock].call;
+        self.calls[call].granted = Some(self.kernel.now());
+        self.calls[call].has_jumped_its_queue = self.has_earlier_waiter(&self.locks[lock]);
+    }
+
+    fn has_earlier_waiter(&self, winner: &Lock) -> bool {
+        // Joining a queue, leaving it and taking a permit each need a few round trips.
+        let margin = (10 + 4 * self.scenario.round_trip_ms) * MS;
+        let now = self.kernel.now();
+
+        self.locks.iter().filter(|it| it.permit == winner.permit).any(|other| {
+            let call = &self.calls[other.call];
+            let has_joined = other.waits_since.is_some_and(|since| since + margin < now);
+            let is_waiting = call.granted.is_none() && !call.is_dead;
+            let has_time = now + margin < call.began + WAIT;
+            let is_earlier = call.began + margin < self.calls[winner.call].began;
+            has_joined && is_waiting && has_time && is_earlier
+        })
     }
 
     fn give_up(&mut self, call: usize) {
