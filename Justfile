@@ -7,6 +7,11 @@ stages := "python3 scripts/stages.py " + quote(just_executable())
 npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
 
+transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
+fred_adapter := "target/debug/examples/fred_adapter"
+tokio_adapter := "target/debug/examples/tokio_adapter"
+plugin_adapter := "target/tools/python/bin/python -B examples/plugin/adapter.py target/wasm32-unknown-unknown/wasm/redlatch_plugin.wasm"
+
 [private]
 default:
     @"{{ just_executable() }}" --list --unsorted
@@ -53,14 +58,15 @@ test-promises *ARGS: build-commands pack
 test-servers:
     @scripts/compat.sh
 
+# Run the simulated tests with other seeds, e.g. `REDLATCH_BASE_SEED=7 just test-seeds`
+test-seeds: simulate-npm
+    {{ node_test }} tests/simulation/*.test.js
+    cargo test --locked --quiet --workspace --all-features --test worlds --test sim --test client --test extensions
+    cargo test --locked --quiet --workspace --all-features --test live --test report -- simulated:: holders::
+
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release
-test-nightly: check-crates fuzz test-release accuracy (simulate-npm "--seeds 100000") \
-    (harness "sim --seeds 1000000") (harness "model --nightly") \
-    (harness "live --random 200") (harness "live --random 200 --adapter wasm") \
-    (harness "live --random 10 --backend containers") (harness "live --smoke --backend containers") \
-    (harness "live --smoke --backend containers --adapter wasm")
-    PROPTEST_CASES=25600 cargo test --locked --quiet --release -p redlatch-core --test properties
-    scripts/sim-npm-canary.sh
+test-nightly: test setup check-crates fuzz test-release test-all-releases test-seeds simulate-more \
+    test-more-faults test-containers accuracy
 
 # Run the npm package in virtual time, e.g. `just simulate-npm --seed 7`
 simulate-npm *ARGS: pack
@@ -187,17 +193,21 @@ check-crates:
 prove:
     target/tools/proof/bin/python harness/proof.py
 
+# `just test` has the first 500 seeds.
 [private]
-simulate: (harness "sim --seeds 20000") (harness "sim --native --profile synchronous --seeds 150") \
-    (harness "sim --shared --seeds 5000") (harness "model") (harness "model --shared") (harness "bugs")
+simulate: (harness "sim --first $(($(first_seed) + 500)) --seeds 10000") \
+    (harness "sim --native --profile synchronous --seeds 150") \
+    (harness "sim --shared --first $(first_seed) --seeds 5000") (harness "model") (harness "model --shared") (harness "bugs")
 
+# The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So one
+# of each kind gets the whole smoke run here, and the others get it at night.
 [private]
 test-faults: (harness "stress --for 1m --seed 1 --clients 40") \
     (harness "live --smoke --seed 1 --adapter wasm") \
-    (harness "live --smoke --seed 1 -- target/debug/examples/fred_adapter") \
-    (test-driver "target/debug/examples/blocking_adapter") \
-    (test-driver "target/debug/examples/tokio_adapter") build-plugin \
-    (test-driver "target/tools/python/bin/python -B examples/plugin/adapter.py target/wasm32-unknown-unknown/wasm/redlatch_plugin.wasm") \
+    (harness "live" transport_faults "--seed 1 --" fred_adapter) \
+    (test-driver "--smoke" "target/debug/examples/blocking_adapter") \
+    (test-driver transport_faults tokio_adapter) \
+    build-plugin (test-driver transport_faults plugin_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
     (harness "live --random 10 --seed 1") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
@@ -210,7 +220,7 @@ test-faults: (harness "stress --for 1m --seed 1 --clients 40") \
     (accuracy "--sample")
 
 [private]
-test-driver ADAPTER: (harness "live --smoke --seed 1 --" ADAPTER) \
+test-driver SCENARIOS ADAPTER: (harness "live" SCENARIOS "--seed 1 --" ADAPTER) \
     (harness "scripted renewal-silent --" ADAPTER) (harness "scripted renewal-taken --" ADAPTER)
 
 [private]
@@ -220,6 +230,26 @@ test-edge *FILTER:
 [private]
 test-site:
     {{ node_test }} docs/site/test.js
+
+[private]
+test-all-releases: build-commands pack
+    REDLATCH_ALL_RELEASES=1 python3 -B -m unittest discover --verbose --start-directory tests/promises -k old_and_new_clients
+
+[private]
+simulate-more: (simulate-npm "--seeds 100000") (harness "sim --first $(first_seed) --seeds 1000000") \
+    (harness "sim --native --first $(first_seed) --seeds 2000") (harness "model --nightly")
+    PROPTEST_CASES=25600 cargo test --locked --quiet --workspace --all-features --test properties
+    scripts/sim-npm-canary.sh
+
+[private]
+test-more-faults: build-plugin \
+    (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
+    (harness "live --smoke --" plugin_adapter) \
+    (harness "live --random 200") (harness "live --random 200 --adapter wasm")
+
+[private]
+test-containers: (harness "live --random 10 --backend containers") (harness "live --smoke --backend containers") \
+    (harness "live --smoke --backend containers --adapter wasm")
 
 # Builds each crate as crates.io gets it, and runs a release for this machine in an empty container.
 [private]

@@ -165,6 +165,12 @@ def rehearse(has_bug: bool) -> bool:
     return not wrong
 
 
+def is_in_sample(traits: str, words: tuple[str, ...]) -> bool:
+    """Whether the commands themselves show the bug, however busy the machine is."""
+    # `canaries.rs` looks for this one.
+    return words[0].startswith(SURE) and traits != "delete-any"
+
+
 def find_bugs(seeds: range, is_sample: bool) -> bool:
     def is_found(run: tuple[int, int]) -> bool:
         traits, scenarios, words, _ = BUGS[run[0]]
@@ -174,8 +180,7 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
             print(f"missed: {traits}, in {scenarios} with seed {run[1]}:", *verdicts, *failures)
         return found
 
-    # In a sample, the commands themselves show the bug, however busy the machine is.
-    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or bug[2][0].startswith(SURE)]
+    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or is_in_sample(bug[0], bug[2])]
     with ThreadPoolExecutor(JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
     print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")

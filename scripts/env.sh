@@ -24,6 +24,9 @@ debian_cargo=/usr/bin/cargo
 debian_rustc=/usr/bin/rustc
 debian_packages="rustc-web cargo-web rust-web-src"
 
+# The first seed of the base seed, as in tests/simulation/seed.rs.
+first_seed() { echo "$((10#${REDLATCH_BASE_SEED:-0} * 1000000))"; }
+
 say() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
 

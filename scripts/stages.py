@@ -18,7 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -40,23 +40,26 @@ CARGO_TESTS = {
 @dataclass
 class Stage:
     about: str
-    # It begins when these have ended. Several run at once, because most tests wait for servers.
-    after: str = ""
-    # It makes what others need, so they do not run if it fails.
+    # It uses what these make, so it begins after them, and not at all if one has failed.
+    needs: str = ""
+    # It never runs at the same time as these. Whichever is ready first goes first.
+    not_beside: str = ""
+    # Others wait for it, so its output is shown.
     is_needed: bool = False
     # It only computes, so it yields the processors to servers and to tests that wait for them.
     is_background: bool = False
     has_tests: bool = True
 
 
-def making(about: str, after: str = "", is_background: bool = False) -> Stage:
-    return Stage(about, after, is_needed=True, is_background=is_background, has_tests=False)
+def making(about: str, needs: str = "", is_background: bool = False) -> Stage:
+    return Stage(about, needs, is_needed=True, is_background=is_background, has_tests=False)
 
 
-def checking(about: str, after: str) -> Stage:
-    return Stage(about, after, is_background=True, has_tests=False)
+def checking(about: str, needs: str, not_beside: str = "") -> Stage:
+    return Stage(about, needs, not_beside, is_background=True, has_tests=False)
 
 
+# Several stages run at once, because most tests wait for servers.
 TEST = {
     "setup": making("servers and packages"),
     # Setup may have to install the C compiler.
@@ -67,32 +70,37 @@ TEST = {
     "core": Stage("the rules and properties of the protocol, and `embed`", "setup build"),
     "native": Stage("the native driver on real servers", "setup build"),
     "command": Stage("the command on real servers", "setup build"),
-    "simulator": Stage("the protocol in virtual time, 500 seeds of each profile", "build command"),
+    "simulator": Stage(
+        "the protocol in virtual time, 500 seeds of each profile", "build", not_beside="command"
+    ),
     "edge": Stage("the edge driver in Node and workerd", "setup build package"),
     "npm": Stage("the npm package in virtual time, 3,000 seeds", "setup package"),
-    # Its runs are in real time, so it lets the busiest stages end first.
-    "live": Stage("the native driver on real servers that fail", "setup build native simulator"),
+    # Its runs are in real time, which the busiest stages would disturb.
+    "live": Stage(
+        "the native driver on real servers that fail", "setup build", not_beside="native simulator"
+    ),
 }
-# Each is the recipe of its name, unless `commands` knows it. `other-rust` and `test-faults` have
-# runs in real time, so only background stages run beside them.
+# These have runs in real time, so only background stages run beside them.
+REAL_TIME = "other-rust test-faults"
+# Each is the recipe of its name, unless `commands` knows it.
 REST = {
     "prepare": making("downloads, the commands and the npm package"),
     "build-tests": making("the other test programs", "prepare", is_background=True),
-    "build-tools": making("adapters and a test runner", "build-tests", is_background=True),
-    "lint": checking("formats, and all languages but Rust", "prepare build-tools"),
-    "prove": checking("the proof", "prepare lint"),
-    "other-npm": Stage("the npm package in every runtime", "prepare"),
-    "test-conformance": Stage("one table of behaviour with all clients", "build-tests"),
-    "other-rust": Stage("all other tests in Rust", "build-tools other-npm test-conformance"),
-    "build-site": making("the website", "prepare prove", is_background=True),
+    "build-tools": making("adapters and a test runner", "prepare", is_background=True),
+    "other-npm": Stage("the npm package in every runtime", "prepare", REAL_TIME),
+    "test-conformance": Stage("one table of behaviour with all clients", "prepare", REAL_TIME),
+    "other-rust": Stage("all other tests in Rust", "build-tests build-tools", REAL_TIME),
+    "test-faults": Stage("all drivers on real servers that fail", "build-tools", REAL_TIME),
+    "build-site": making("the website", "prepare", is_background=True),
+    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
     # It holds the lock of the build folder, for which other calls of cargo would wait.
-    "check-rust": checking("clippy, rustdoc, and the core without std", "build-site other-npm"),
-    "test-faults": Stage("all drivers on real servers that fail", "build-tools other-rust"),
-    "build-promises": checking("the programs of earlier releases", "check-rust"),
-    "simulate": checking("the simulator, the models and the planted bugs", "build-promises"),
-    "test-edge": Stage("edge Rust in Node and Chromium", "build-tools test-faults"),
-    "test-site": Stage("every page in Chromium", "build-site test-edge"),
-    "test-promises": Stage("earlier releases against today's", "prepare test-faults"),
+    "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "other-npm"),
+    "simulate": checking("the simulator, the models and the planted bugs", "prepare"),
+    "lint": checking("formats, and all languages but Rust", "prepare"),
+    "prove": checking("the proof", "prepare"),
+    "test-promises": Stage("earlier releases against today's", "build-promises", REAL_TIME),
+    "test-edge": Stage("edge Rust in Node and Chromium", "build-tools", REAL_TIME),
+    "test-site": Stage("every page in Chromium", "build-site", f"{REAL_TIME} test-edge"),
 }
 STAGES = TEST | REST
 
@@ -237,19 +245,22 @@ def main() -> None:
 
 
 def with_needs(stage: str) -> set[str]:
-    needs = (name for name in STAGES[stage].after.split() if STAGES[name].is_needed)
-    return {stage}.union(*map(with_needs, needs))
+    return {stage}.union(*map(with_needs, STAGES[stage].needs.split()))
 
 
 def build_command() -> list[str]:
     """One call for all programs, so that they share their dependencies."""
     command = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics"]
+    command += ["--bin=redlatch-harness", *(f"--test={name}" for name in sorted(tests()))]
+    # If `just test-rest` follows, one build with its features serves both.
+    if os.environ.get("REDLATCH_ALL_FEATURES"):
+        return [*command, "--workspace", "--all-features"]
+
     # These few seeds and calls save less time than the optimizer takes.
     for name in "redlatch", "redlatch-simulator":
         command.append(f"--config=profile.dev.package.{name}.opt-level=0")
     packages = {name for packages in CARGO_TESTS.values() for name in packages}
-    command += [f"--package={name}" for name in sorted(packages | {"redlatch-harness"})]
-    return [*command, "--bin=redlatch-harness", *(f"--test={name}" for name in sorted(tests()))]
+    return command + [f"--package={name}" for name in sorted(packages | {"redlatch-harness"})]
 
 
 def tests() -> set[str]:
@@ -272,18 +283,33 @@ def other_tests() -> Iterable[str]:
 
 def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
     """Runs each stage as soon as it may, unless a stage that it needs has failed."""
-    futures: dict[str, Future[Result | None]] = {}
+    waiting = list(stages)
+    running: dict[Future[Result], str] = {}
+    results: dict[str, Result] = {}
 
-    def run_in_turn(stage: str) -> Result | None:
-        earlier = [futures[it].result() for it in STAGES[stage].after.split() if it in stages]
-        if any(it is None or it.has_failed and STAGES[it.stage].is_needed for it in earlier):
-            return None
-        return run(stage)
+    def may_begin(stage: str) -> bool:
+        needs = STAGES[stage].needs.split()
+        has_needs = all(it in results and not results[it].has_failed for it in needs)
+        return has_needs and all(may_overlap(stage, other) for other in running.values())
 
     with ThreadPoolExecutor(len(stages)) as pool:
-        for stage in stages:
-            futures[stage] = pool.submit(run_in_turn, stage)
-    return [result for future in futures.values() if (result := future.result())]
+        while True:
+            while stage := next(filter(may_begin, waiting), None):
+                waiting.remove(stage)
+                running[pool.submit(run, stage)] = stage
+            if not running:
+                return [results[it] for it in stages if it in results]
+
+            for future in wait(running, return_when=FIRST_COMPLETED).done:
+                results[running.pop(future)] = future.result()
+
+
+def may_overlap(one: str, other: str) -> bool:
+    # Background stages take turns, so that those that others need end first.
+    if STAGES[one].is_background and STAGES[other].is_background:
+        return False
+    is_excluded = other in STAGES[one].not_beside.split() or one in STAGES[other].not_beside.split()
+    return not is_excluded
 
 
 def report(results: list[Result], just: str) -> None:

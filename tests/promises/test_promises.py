@@ -101,9 +101,17 @@ def build(source, tree):
     return WORK / "target/debug" / name
 
 
+def competing_releases():
+    """The first release, the first with shared locks, and the newest. At night, all of them."""
+    if os.environ.get("REDLATCH_ALL_RELEASES"):
+        return RELEASES
+    newest = max(RELEASES, key=lambda it: len(history("--format=%h", it.name)))
+    return [HERE / "released/45a02a2", HERE / "released/7a7df3d", newest]
+
+
 def prebuild():
     """Builds most programs ahead of their tests, which the gate does while other tests wait."""
-    for tree in [ROOT, *(checkout(release.name) for release in RELEASES)]:
+    for tree in [ROOT, *(checkout(release.name) for release in competing_releases())]:
         build(HERE / "worker.rs", tree)
     for program in released("*.rs"):
         build(program, ROOT)
@@ -292,7 +300,8 @@ class Together(unittest.TestCase):
         return servers, more
 
     def test_old_and_new_clients_take_turns_while_servers_hang_and_restart(self):
-        for releases in [PRERELEASE], [it for it in RELEASES if it != PRERELEASE]:
+        chosen = set(competing_releases())
+        for releases in filter(None, [chosen & {PRERELEASE}, chosen - {PRERELEASE}]):
             trees = {it.name: checkout(it.name) for it in releases} | {"today": ROOT}
             workers = [[build(HERE / "worker.rs", tree), name] for name, tree in trees.items()]
             servers, more = self.compete(workers * 2)
