@@ -61,7 +61,7 @@ test-servers:
 # Run the simulated tests with other seeds, e.g. `REDLATCH_BASE_SEED=7 just test-seeds`
 test-seeds: simulate-npm
     {{ node_test }} tests/simulation/*.test.js
-    cargo test --locked --quiet --workspace --all-features --test worlds --test sim --test client --test extensions
+    cargo test --locked --quiet --workspace --all-features --test worlds --test sim --test client --test extensions --test endings
     cargo test --locked --quiet --workspace --all-features --test live --test report -- simulated:: holders::
 
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release

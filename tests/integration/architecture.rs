@@ -300,7 +300,7 @@ const LIVE: &str = "host process workspace node proxy network observe problem ad
     scorecard scripted stress";
 /// Those of the native driver.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
-    recorder node notify holder engine lease health inspect setup guard client recipes \
+    recorder node notify holder ending engine lease health inspect setup guard client shutdown recipes \
     builder blocking fake deprecated";
 
 /// The first statement in `file` that uses a module above its own. `root` is the Rust path of the

@@ -524,6 +524,12 @@ impl Lock {
         matches!(self.phase, Phase::Idle)
     }
 
+    pub(crate) const fn stop_renewing(&mut self) {
+        if let Phase::Held(hold) = &mut self.phase {
+            hold.stop_renewing();
+        }
+    }
+
     /// Sets what follows when the attempt of `token` has its majority. Any other phase stays as it
     /// is: a lock that was granted is never ended by this (R20).
     pub(crate) fn set_grant(&mut self, token: Token, grant: Grant) {

@@ -239,6 +239,12 @@ impl<E> Session<E> {
         extended
     }
 
+    /// Lets the lease run out, unless it is released or extended before.
+    #[doc(hidden)]
+    pub const fn stop_renewing(&mut self) {
+        self.lock.stop_renewing();
+    }
+
     /// Gives the lock up, or gives up to acquire it, as [`Lock::release`].
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use redlatch_types::{Error, InvalidInput, Options, settings_key};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
+use crate::ending::Closing;
 use crate::engine::{ClientDialect, Engine};
 use crate::holder::{self, ClientNames};
 use crate::node::{
@@ -381,7 +382,7 @@ impl Builder {
             names: Arc::new(ClientNames::new(key_prefix.clone(), self.client_name)),
             key_prefix,
             clock: Arc::new(Mutex::new(NodeClock::new(quorum))),
-            is_closed: AtomicBool::new(false),
+            closing: Closing::default(),
             is_cold: AtomicBool::new(!self.accepts_other_nodes),
             metrics,
             defaults,

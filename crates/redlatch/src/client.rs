@@ -13,6 +13,7 @@ use redlatch_types::{Error, Holder, Inspection, Options, Resources};
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
+use crate::ending::{Closing, HolderState, PendingCleanup};
 use crate::engine::{
     Acquire, Caller, ClientDialect, Engine, LockContext, LockSession, ManagedLock, Status,
 };
@@ -47,7 +48,7 @@ pub(crate) struct Inner {
     pub(crate) key_prefix: Arc<[u8]>,
     /// The wall clocks of the nodes.
     pub(crate) clock: Arc<Mutex<NodeClock>>,
-    pub(crate) is_closed: AtomicBool,
+    pub(crate) closing: Closing,
     /// Whether the next lock waits for connections before its first attempt.
     pub(crate) is_cold: AtomicBool,
     pub(crate) metrics: Arc<ClientMetrics>,
@@ -67,9 +68,6 @@ const MAX_COLD_WAIT: Duration = Duration::from_secs(2);
 pub(crate) type AdjustOptions = Box<dyn Fn(&Resources, Options) -> Options + Send + Sync>;
 
 impl Redlatch {
-    /// How long [`shutdown`](Self::shutdown) waits by default: 5 s.
-    pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
     /// Acquires the lock on `resources`. If another client holds it, waits for up to
     /// [`Options::wait`].
     ///
@@ -82,7 +80,7 @@ impl Redlatch {
     ) -> Result<Guard, Error> {
         let options = self.options(options);
         let is_ready_to_wait = options.can_wait();
-        match self.start(resources.into(), options)?.await {
+        match self.start(resources.into(), options, None)?.await {
             Err(error) if is_ready_to_wait => Err(self.with_holder(error).await),
             result => result.map_err(|error| self.with_own_lock(error, QUICK_SEARCH)),
         }
@@ -129,7 +127,7 @@ impl Redlatch {
         if left.is_zero() {
             return Err(Error::DeadlineExceeded { resources, votes: None });
         }
-        let acquire = self.start(resources, self.options(options).within(left))?;
+        let acquire = self.start(resources, self.options(options).within(left), None)?;
         acquire.await.map_err(|error| self.with_own_lock(error, usize::MAX))
     }
 
@@ -150,7 +148,9 @@ impl Redlatch {
         W: AsyncFnOnce(LeaseView) -> T,
     {
         let options = self.options(options).renewed_up_to(Options::MAX_HOLD);
-        self.acquire(resources, options).await?.run_and_release(work).await
+        let guard = self.acquire(resources, options).await?;
+        let lease = guard.view();
+        guard.run_and_release(async { work(lease).await }).await
     }
 
     /// Takes over a lock that was [taken out of its guard](Guard::into_parts), here or in another
@@ -175,7 +175,7 @@ impl Redlatch {
     /// expired.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lock had expired; its keys are released in the background anyway.
+    /// [`Error::Lost`] if the lock had expired; its keys are released anyway.
     /// [`Error::Unconfirmed`] as for [`Guard::release`]. [`Error::Invalid`] if `parts` are not from
     /// these nodes.
     pub async fn release(&self, parts: &LeaseParts) -> Result<(), Error> {
@@ -228,31 +228,6 @@ impl Redlatch {
         nodes.iter().map(|node| node.name().clone()).zip(results).collect()
     }
 
-    /// Closes the client. Takes no new locks, and waits up to 5 s until all locks are released.
-    /// Then it releases those that are still held, and returns their resources, with those whose
-    /// release no majority has confirmed.
-    pub async fn shutdown(&self) -> Vec<Resources> {
-        self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
-    }
-
-    /// Like [`shutdown`](Self::shutdown), but waits only for `within`, and as long again if locks
-    /// are still held then.
-    pub async fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
-        let Inner { engine, notifications, key_prefix, is_closed, .. } = &*self.inner;
-        is_closed.store(true, Ordering::Relaxed);
-        engine.drain(within).await;
-        let mut held = engine.abandon_all();
-        if !held.is_empty() {
-            engine.drain(within).await;
-        }
-        engine.spawn(self.inner.settings.clone().flush()).await;
-        notifications.close();
-        held.extend(engine.unreleased());
-        held.sort_by(|one, other| one.names().cmp(other.names()));
-        held.dedup();
-        held.iter().map(|resources| resources.without_prefix(key_prefix)).collect()
-    }
-
     /// Whether the client has released all its locks, except on nodes that do not answer.
     #[doc(hidden)]
     #[must_use]
@@ -265,17 +240,19 @@ impl Redlatch {
         &self,
         resources: Resources,
         options: Options,
+        cleanup: Option<PendingCleanup>,
     ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
         // Only a single attempt is repeated here. A waiting acquire retries by itself.
         let has_one_attempt = !options.can_wait() && options.deadline().is_none();
         let again = has_one_attempt.then(|| (self.clone(), resources.clone(), options.clone()));
-        let (begun, acquire) = (clock::now(), self.start_session(resources, options)?);
+        let begun = clock::now();
+        let acquire = self.start_session(resources, options, cleanup.clone())?;
         Ok(async move {
             match (acquire.await, again) {
                 (Err(Error::NoQuorum { .. }), Some((this, resources, options)))
                     if is_worth_repeating(&this.inner.nodes, begun).await =>
                 {
-                    Box::pin(this.start_session(resources, options)?).await
+                    Box::pin(this.start_session(resources, options, cleanup)?).await
                 }
                 (result, _) => result,
             }
@@ -286,12 +263,11 @@ impl Redlatch {
         &self,
         resources: Resources,
         options: Options,
+        cleanup: Option<PendingCleanup>,
     ) -> Result<impl Future<Output = Result<Guard, Error>> + use<>, Error> {
-        let Inner { is_closed, notifications, metrics, dialect, .. } = &*self.inner;
+        let Inner { closing, notifications, metrics, dialect, .. } = &*self.inner;
         self.inner.engine.check_process()?;
-        if is_closed.load(Ordering::Relaxed) {
-            return Err(Error::Closed);
-        }
+        closing.check()?;
         let options = self.adjusted(&resources, options);
         settings::check_ttl(dialect.with(Compare::Script), Ttl::new(options.ttl)?)
             .map_err(Error::refused)?;
@@ -313,22 +289,34 @@ impl Redlatch {
             context,
             session,
             metrics: LockMetrics::acquiring(metrics, now, options.is_internal()),
-            acquirer: Some((Acquire { options, nonce, has_fence, since }, caller, waiter)),
+            acquirer: Some((Acquire { options, nonce, has_fence, since, cleanup }, caller, waiter)),
         };
         let this = self.clone();
         Ok(async move {
+            let closing = &this.inner.closing;
             if this.inner.is_cold.load(Ordering::Relaxed) {
-                this.connect_within(deadline.unwrap_or(Duration::MAX).min(MAX_COLD_WAIT)).await;
-                if this.inner.is_closed.load(Ordering::Relaxed) {
-                    return Err(Error::Closed);
-                }
+                let within = deadline.unwrap_or(Duration::MAX).min(MAX_COLD_WAIT);
+                closing.interrupt(this.connect_within(within)).await?;
             }
             this.check_servers(node_timeout).await?;
+
             // The guard is part of this future, so dropping the future releases the lock.
             let guard = this.drive(new)?;
-            let lease = granted.await.unwrap_or(Err(Error::Closed));
-            this.check_servers(node_timeout).await?;
-            Ok(guard.with_fence(lease?.fence))
+            let lease = async {
+                // `shutdown` may have cancelled all acquires just before this one was added.
+                closing.check()?;
+                let lease = granted.await.unwrap_or(Err(Error::Closed));
+                this.check_servers(node_timeout).await?;
+                // A grant that has crossed with `shutdown` must not begin any work.
+                closing.check()?;
+                lease
+            };
+            match lease.await {
+                Ok(lease) => Ok(guard.with_fence(lease.fence)),
+                Err(error @ (Error::Closed | Error::Lost { .. })) => Err(guard.fail(error).await),
+                // A refusal does not wait for its releases, which would take another round trip.
+                Err(error) => Err(error),
+            }
         })
     }
 
@@ -344,18 +332,19 @@ impl Redlatch {
         }
     }
 
-    /// Sleeps on any executor. Fails if the client is closed afterwards.
+    /// Sleeps on any executor. Fails as soon as the client closes.
     pub(crate) async fn pause(&self, time: Duration) -> Result<(), Error> {
-        if !time.is_zero() {
-            self.spawn(async move { clock::sleep(time).await }).await?;
+        if time.is_zero() {
+            return self.inner.closing.check();
         }
-        if self.inner.is_closed.load(Ordering::Relaxed) { Err(Error::Closed) } else { Ok(()) }
+        self.inner.closing.interrupt(self.spawn(async move { clock::sleep(time).await })).await?
     }
 
     /// Changes the options of a held lock, for example to a longer ttl for its next extension.
-    pub(crate) fn with_options(&self, guard: Guard, options: &Options) -> Result<Guard, Error> {
+    pub(crate) fn with_options(&self, mut guard: Guard, options: &Options) -> Result<Guard, Error> {
         let (config, resources) = (options.config(self.inner.quorum)?, guard.resources().clone());
-        let (lease, now) = (guard.into_lease(End::Continued)?, clock::now());
+        let _detached = self.inner.engine.detach_lease();
+        let (lease, now) = (guard.take_lease(End::Continued)?, clock::now());
         self.drive(NewLock {
             context: self.context(&resources),
             resources,
@@ -442,11 +431,10 @@ impl Redlatch {
     fn drive(&self, new: NewLock) -> Result<Guard, Error> {
         let NewLock { resources, ttl, fence, context, session, metrics, acquirer } = new;
         let (status, seen) = watch::channel(Status::of(&session));
-        let was_seen_over = Arc::new(AtomicBool::new(false));
-        let view = LeaseView::new(fence, seen, was_seen_over.clone());
+        let holder = Arc::new(HolderState::default());
+        let view = LeaseView::new(fence, seen, holder.clone());
         let lock = |id| {
-            let lock =
-                ManagedLock::new(id, context.clone(), session, status, was_seen_over, metrics);
+            let lock = ManagedLock::new(id, context.clone(), session, status, holder, metrics);
             match acquirer {
                 Some((call, caller, waiter)) => lock.with_acquirer(call, caller, waiter),
                 None => lock,

@@ -27,6 +27,7 @@ pub(crate) use self::lock::{Acquire, LockSession, ManagedLock, Status};
 pub(crate) use self::request::Caller;
 use self::request::Outbox;
 use self::scheduler::Scheduler;
+use crate::ending::Work;
 use crate::node::{Inbox, LockId, Messages, Socket};
 use crate::recorder::End;
 use crate::{clock, sync};
@@ -113,7 +114,8 @@ impl Engine {
         result
     }
 
-    /// Releases the lock. The channel closes if the lock is gone.
+    /// Releases the lock. If it is lost or not granted yet, the answer waits for its cleanup. The
+    /// channel closes if the lock is gone.
     pub(crate) fn release(&self, id: LockId) -> oneshot::Receiver<Result<(), Error>> {
         let (caller, result) = oneshot::channel();
         self.change_lock(id, |lock| lock.release(Some(caller)));
@@ -125,18 +127,30 @@ impl Engine {
         self.change_lock(id, |lock| lock.release(None));
     }
 
-    /// Releases all locks in the background. Returns the resources of those that were held or
-    /// being acquired.
-    pub(crate) fn abandon_all(&self) -> Vec<Resources> {
-        let mut abandoned = Vec::new();
-        self.runner.change(|locks| {
-            locks.change_all(|lock| {
-                let is_abandoned = lock.release(None);
-                abandoned.extend(is_abandoned.then(|| lock.resources().clone()));
-                is_abandoned
-            });
-        });
-        abandoned
+    /// Cancels all acquires, and returns their resources.
+    pub(crate) fn cancel_acquires(&self) -> Vec<Resources> {
+        self.change_all(|lock| lock.is_acquiring() && lock.release(None))
+    }
+
+    /// As [`ManagedLock::dismiss_holder`], for all locks. Returns the resources of those that were
+    /// held.
+    pub(crate) fn dismiss_holders(&self) -> Vec<Resources> {
+        self.change_all(ManagedLock::dismiss_holder)
+    }
+
+    /// Releases the locks of dismissed holders whose work is in this state.
+    pub(crate) fn release_dismissed(&self, work: Work) {
+        self.change_all(|lock| lock.dismissed_work() == Some(work) && lock.release(None));
+    }
+
+    /// Keeps the engine from looking idle while a call goes on with a lease that it takes out.
+    pub(crate) fn detach_lease(&self) -> DetachedLease {
+        self.runner.change(|locks| locks.detached_leases += 1);
+        DetachedLease(self.runner.clone())
+    }
+
+    pub(crate) fn has_detached_leases(&self) -> bool {
+        self.runner.change(|locks| locks.detached_leases > 0).unwrap_or_default()
     }
 
     /// Returns the resources of the locks whose release no majority has confirmed.
@@ -179,10 +193,22 @@ impl Engine {
     }
 
     /// Waits until all locks are released and all nodes have answered or missed their deadlines,
-    /// but not longer than `within`.
+    /// but not longer than `within`. Must run on the runtime of the engine.
     pub(crate) async fn drain(&self, within: Duration) {
-        let runner = self.runner.clone();
-        self.spawn(async move { runner.drain(within).await }).await;
+        self.runner.drain(within).await;
+    }
+
+    /// Changes each lock, and returns the resources of those for which `change` returns `true`.
+    fn change_all(&self, mut change: impl FnMut(&mut ManagedLock) -> bool) -> Vec<Resources> {
+        let mut changed = Vec::new();
+        self.runner.change(|locks| {
+            locks.change_all(|lock| {
+                let is_changed = change(lock);
+                changed.extend(is_changed.then(|| lock.resources().clone()));
+                is_changed
+            });
+        });
+        changed
     }
 
     /// Changes one lock. Returns `None` if it is gone.
@@ -194,6 +220,15 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.runner.disown();
+    }
+}
+
+/// Counts as an active lock until it is dropped.
+pub(crate) struct DetachedLease(Arc<Runner>);
+
+impl Drop for DetachedLease {
+    fn drop(&mut self) {
+        self.0.change(|locks| locks.detached_leases -= 1);
     }
 }
 

@@ -1,19 +1,23 @@
 //! A lock that is held.
 
 use std::fmt;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use redlatch_core::wire::Compare;
 use redlatch_core::{Fence, Lease, Loss, Op, Token, Ttl, settings};
 use redlatch_types::{Error, Resources};
 use tokio::sync::watch;
 
 use crate::clock;
+use crate::ending::{HolderState, Work};
 use crate::engine::{ClientDialect, Engine, LockContext, Status};
 use crate::inspect::ask;
 use crate::lease::LeaseParts;
@@ -151,7 +155,8 @@ impl Guard {
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
-    /// reached. The client keeps asking silent nodes in the background.
+    /// reached. The client keeps asking silent nodes in the background. If the lock was lost,
+    /// returns when its remaining keys are released, so the program may exit in either case.
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
@@ -175,9 +180,9 @@ impl Guard {
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
-    pub fn into_parts(self) -> Result<LeaseParts, Error> {
+    pub fn into_parts(mut self) -> Result<LeaseParts, Error> {
         let (resources, ttl) = (self.resources.clone(), self.ttl);
-        let Lease { token, fence, valid_until } = self.into_lease(End::HandedOver)?;
+        let Lease { token, fence, valid_until } = self.take_lease(End::HandedOver)?;
         let left = clock::until(valid_until);
         // The next owner trusts a lease for at most its ttl, which `extend_for` may have exceeded.
         let ttl = ttl.max(Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000));
@@ -190,44 +195,73 @@ impl Guard {
         self.lock.inspect(|lock| self.engine.reveal(*lock, since));
     }
 
-    pub(crate) fn into_lease(mut self, end: End) -> Result<Lease, Error> {
-        let lease = self.lock.take().and_then(|lock| self.engine.hand_over(lock, end));
-        lease.ok_or_else(|| self.lost_error())
+    /// Takes the lease out. The guard then neither renews nor releases it.
+    pub(crate) fn take_lease(&mut self, end: End) -> Result<Lease, Error> {
+        let lease = self.lock.and_then(|lock| self.engine.hand_over(lock, end));
+        let lease = lease.ok_or_else(|| self.lost_error())?;
+        self.lock = None;
+        Ok(lease)
     }
 
-    /// Runs `work` until it is done or the lock is lost.
-    pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
-        let lost = self.lost();
-        // Check the lease at each poll: the work may wake before the loss is reported.
-        let is_over = std::future::poll_fn(|_| match self.is_valid() {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
-        });
-        let loss = tokio::select! {
-            biased;
-            loss = lost => loss,
-            () = is_over => self.lost().await,
-            output = work => {
-                if self.is_valid() {
-                    return Ok(output);
-                }
-                // The work blocked its thread, or saw the loss and stopped.
-                self.lost().await
+    /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost or
+    /// the work panics, drops the work at once, and passes that on after the releases.
+    ///
+    /// Call the application's closure inside `work`: it may block before it returns a future.
+    pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> Result<(Self, T), Error> {
+        match AssertUnwindSafe(self.poll_while_held(work)).catch_unwind().await {
+            Ok(Some(output)) => Ok((self, output)),
+            Ok(None) => {
+                let loss = self.lost().await;
+                let resources = self.resources.clone();
+                Err(self.fail(Error::Lost { resources, loss }).await)
             }
-        };
-        Err(Error::Lost { resources: self.resources.clone(), loss })
+            Err(panic) => resume_unwind(self.fail(panic).await),
+        }
     }
 
+    /// Returns `None` if the lock is lost before `work` is done.
+    async fn poll_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let mut lost = pin!(self.lost());
+        poll_fn(|context| {
+            // Before the check: either `shutdown` sees this, or the check sees the loss.
+            self.view.holder.set_work(Work::Running);
+            // Read the clock too, because the work may wake before the loss is reported.
+            if lost.as_mut().poll(context).is_ready() || !self.is_valid() {
+                return Poll::Ready(None);
+            }
+
+            let progress = work.as_mut().poll(context);
+            // The work may have blocked its thread, or seen the loss and stopped.
+            if !self.is_valid() {
+                return Poll::Ready(None);
+            }
+            if progress.is_pending() {
+                self.view.holder.set_work(Work::Suspended);
+            }
+            progress.map(Some)
+        })
+        .await
+    }
+
+    /// Like [`run`](Self::run), and also fails if the release shows that the lock was lost.
     pub(crate) async fn run_and_release<T>(
         self,
-        work: impl AsyncFnOnce(LeaseView) -> T,
+        work: impl Future<Output = T>,
     ) -> Result<T, Error> {
-        let output = self.run(work(self.view())).await?;
-        match self.release().await {
+        let (guard, output) = self.run(work).await?;
+        match guard.release().await {
             Err(error @ Error::Lost { loss: Loss::Rejected, .. }) => Err(error),
             // The work is done, whether or not a majority confirms the release.
             Ok(()) | Err(_) => Ok(output),
         }
+    }
+
+    /// Returns the `failure` of a call after its releases, because its program may exit next.
+    pub(crate) async fn fail<E>(self, failure: E) -> E {
+        // Boxed, so that a rare path does not make the future of each call larger.
+        drop(Box::pin(self.release()).await);
+        failure
     }
 
     fn lost_error(&self) -> Error {
@@ -259,17 +293,16 @@ impl fmt::Debug for Guard {
 pub struct LeaseView {
     fence: Option<Fence>,
     status: watch::Receiver<Status>,
-    /// Set once a view has reported the lease as over, so that no view reports it as held later.
-    was_seen_over: Arc<AtomicBool>,
+    holder: Arc<HolderState>,
 }
 
 impl LeaseView {
     pub(crate) const fn new(
         fence: Option<Fence>,
         status: watch::Receiver<Status>,
-        was_seen_over: Arc<AtomicBool>,
+        holder: Arc<HolderState>,
     ) -> Self {
-        Self { fence, status, was_seen_over }
+        Self { fence, status, holder }
     }
 
     /// The fencing token, as of [`Guard::fence`].
@@ -292,9 +325,9 @@ impl LeaseView {
         let Status::Held { lease, .. } = *status else { return Duration::ZERO };
         let remaining = clock::until(lease.valid_until);
         if remaining.is_zero() {
-            self.was_seen_over.store(true, Ordering::SeqCst);
+            self.holder.has_seen_end.store(true, Ordering::SeqCst);
         }
-        if self.was_seen_over.load(Ordering::SeqCst) { Duration::ZERO } else { remaining }
+        if self.holder.has_seen_end.load(Ordering::SeqCst) { Duration::ZERO } else { remaining }
     }
 
     /// Completes when the lock is lost. Never completes after a release.

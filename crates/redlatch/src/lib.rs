@@ -80,6 +80,7 @@ mod clock;
 pub mod clock_faults;
 mod deprecated;
 mod diagnostic;
+mod ending;
 mod engine;
 pub mod environment;
 #[cfg(feature = "test-util")]
@@ -96,6 +97,7 @@ mod notify;
 mod recipes;
 mod recorder;
 mod setup;
+mod shutdown;
 mod stream;
 mod sync;
 mod trace;

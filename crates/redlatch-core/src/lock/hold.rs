@@ -200,6 +200,11 @@ impl Hold {
         self.long.filter(|long| long.is_pending).map_or(config.ttl(), |long| long.ttl)
     }
 
+    /// Abandons the extension that is running or due. Only its end would schedule another one.
+    pub(crate) const fn stop_renewing(&mut self) {
+        self.extension = Extension::Resting;
+    }
+
     /// Whether the next extension is due.
     pub(crate) fn extension_due(&self, now: Instant) -> bool {
         matches!(self.extension, Extension::Due(at) if now >= at)

@@ -1,7 +1,7 @@
 //! One lock in the engine: its session, its pending requests, and the callers that wait for it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use redlatch_core::{
@@ -15,6 +15,7 @@ use super::context::LockContext;
 use super::request::{Caller, Outbox, Outcome, Requests, Results, respond};
 use super::scheduler::{self, Load};
 use crate::clock;
+use crate::ending::{HolderState, PendingCleanup, Work};
 use crate::node::{LockId, NodeError, NodeErrorKind, Progress};
 use crate::notify::Waiter;
 use crate::recorder::{End, LockMetrics};
@@ -51,6 +52,9 @@ impl Status {
     }
 }
 
+/// The loss that `shutdown` causes. Programs match on `Loss`, so it cannot get another variant.
+const DISMISSED: Loss = Loss::Expired;
+
 /// The state machine that makes all decisions for a lock. It stores node errors as text.
 pub(crate) type LockSession = Session<Arc<str>>;
 
@@ -64,8 +68,10 @@ pub(crate) struct ManagedLock {
     /// Receives notifications while the lock is being acquired, if it may wait.
     waiter: Option<Waiter>,
     status: watch::Sender<Status>,
-    /// Set once a guard has reported that its lease is over.
-    was_seen_over: Arc<AtomicBool>,
+    holder: Arc<HolderState>,
+    /// Whether `shutdown` has ended the lease for its guard. The session may still hold it.
+    is_dismissed: bool,
+    cleanup: Option<PendingCleanup>,
     /// The call that waits for its turn.
     call: Option<Call>,
     /// Whether the session was asked to release its lease.
@@ -101,6 +107,7 @@ pub(crate) struct Acquire {
     pub(crate) nonce: [u8; 16],
     pub(crate) has_fence: bool,
     pub(crate) since: Instant,
+    pub(crate) cleanup: Option<PendingCleanup>,
 }
 
 impl ManagedLock {
@@ -109,7 +116,7 @@ impl ManagedLock {
         context: Arc<LockContext>,
         session: LockSession,
         status: watch::Sender<Status>,
-        was_seen_over: Arc<AtomicBool>,
+        holder: Arc<HolderState>,
         metrics: LockMetrics,
     ) -> Self {
         let nodes = context.nodes.len();
@@ -127,7 +134,9 @@ impl ManagedLock {
             releaser: None,
             waiter: None,
             status,
-            was_seen_over,
+            holder,
+            is_dismissed: false,
+            cleanup: None,
             answer_due: vec![None; nodes],
             renew_at: None,
             is_lingering: false,
@@ -181,13 +190,16 @@ impl ManagedLock {
     /// Whether a release was requested that no majority has confirmed.
     pub(crate) fn is_unreleased(&self) -> bool {
         let confirmed = || self.session.responses().filter(|it| *it == Response::Accepted).count();
-        matches!(self.call, Some(Call::Release))
+        self.is_release_due()
             || self.is_released && confirmed() < self.session.config().quorum().majority()
     }
 
     // Calls of the owner.
 
     pub(crate) fn extend(&mut self, caller: Caller<()>, ttl: Option<Ttl>) {
+        if self.is_dismissed {
+            return respond([caller], Err(self.lost(DISMISSED)));
+        }
         self.extenders.push(caller);
         if let Call::Extend(longest) = self.call.get_or_insert(Call::Extend(ttl)) {
             *longest = ttl.max(*longest);
@@ -234,12 +246,49 @@ impl ManagedLock {
         };
         if is_refused {
             let error = self.lost_error();
-            respond(self.extenders.drain(..).chain(self.releaser.take()), Err(error));
+            respond(self.extenders.drain(..), Err(error));
         }
     }
 
+    /// Answers the calls that wait until each node has answered the releases, or timed out. Their
+    /// program may exit next.
+    pub(crate) fn report_cleanup(&mut self) {
+        self.cleanup = None;
+        // The release of a held lock was answered at its majority.
+        if let Some(caller) = self.releaser.take() {
+            respond([caller], Err(self.lost_error()));
+        }
+    }
+
+    /// Tells the holder that the lock is lost, and stops renewing it, but leaves its keys. Returns
+    /// `false` if there is no holder.
+    pub(crate) fn dismiss_holder(&mut self) -> bool {
+        if self.session.lease().is_none() || self.is_release_due() {
+            return false;
+        }
+        self.is_dismissed = true;
+        self.update_status();
+
+        self.session.stop_renewing();
+        self.renew_at = None;
+        self.call = None;
+        respond(std::mem::take(&mut self.extenders), Err(self.lost(DISMISSED)));
+        true
+    }
+
+    /// Returns the state of a dismissed holder's work. Work that is not running cannot resume: it
+    /// announces that first, and then reads the status.
+    pub(crate) fn dismissed_work(&self) -> Option<Work> {
+        self.is_dismissed.then(|| self.holder.work())
+    }
+
+    const fn is_release_due(&self) -> bool {
+        matches!(self.call, Some(Call::Release))
+    }
+
     fn start_acquire(&mut self, now: Instant, call: Acquire) -> Result<(), Error> {
-        let Acquire { options, nonce, has_fence, since } = call;
+        let Acquire { options, nonce, has_fence, since, cleanup } = call;
+        self.cleanup = cleanup;
         // The time in the backlog counts towards the caller's wait.
         let options = options.after(now.saturating_duration_since(since));
         let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));
@@ -281,6 +330,9 @@ impl ManagedLock {
 
     /// Takes the lease out of the engine. Its next owner extends and releases it.
     pub(crate) fn hand_over(&mut self, now: Instant, end: End) -> Option<Lease> {
+        if self.is_release_due() {
+            return None;
+        }
         let lease = self.session.hand_over(now);
         self.handle_events(0, &mut Results::default());
         if lease.is_some() {
@@ -407,13 +459,14 @@ impl ManagedLock {
 
     /// Publishes the session's status to the guard.
     fn update_status(&mut self) {
-        let current = Status::of(&self.session);
+        let current =
+            if self.is_dismissed { Status::Lost(DISMISSED) } else { Status::of(&self.session) };
         let is_held = matches!(current, Status::Held { .. });
         let mut is_over = false;
         self.status.send_if_modified(|status| {
             // Guards set the flag while they borrow the status, and this closure locks them out. So
             // none can see the old lease end between this check and the update.
-            is_over = is_held && self.was_seen_over.load(Ordering::SeqCst);
+            is_over = is_held && self.holder.has_seen_end.load(Ordering::SeqCst);
             !is_over && std::mem::replace(status, current) != current
         });
         if is_over {
@@ -489,6 +542,7 @@ impl ManagedLock {
             // Check this before `Confirmed`: nodes without the key confirm a release too, but
             // another client may then have held the lock.
             _ if self.session.was_lost_before_release() => self.lost(Loss::Rejected),
+            _ if self.is_dismissed => self.lost(DISMISSED),
             Released::Confirmed => return results.released.push(caller),
             Released::Unconfirmed { expires_at } => Error::Unconfirmed {
                 resources: self.resource_names(),

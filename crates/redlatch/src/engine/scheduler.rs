@@ -30,6 +30,8 @@ pub(super) struct Scheduler {
     /// Locks that are not lingering.
     active: usize,
     lingering: usize,
+    /// Leases that a call has taken out, to mark a job or to go on with other options.
+    pub(super) detached_leases: usize,
     backlog: Backlog,
     /// The number of locks that the latest non-empty turn settled.
     last_turn: usize,
@@ -45,6 +47,7 @@ impl Scheduler {
             outbox,
             active: 0,
             lingering: 0,
+            detached_leases: 0,
             backlog: Backlog::default(),
             last_turn: 0,
         }
@@ -60,7 +63,7 @@ impl Scheduler {
 
     /// Whether all locks are over, or only wait for late replies.
     pub(super) const fn is_idle(&self) -> bool {
-        self.active == 0
+        self.active == 0 && self.detached_leases == 0
     }
 
     /// Whether more calls are likely to follow at once, so that a write should wait for them.
@@ -108,6 +111,7 @@ impl Scheduler {
     /// Drops all locks, which tells their callers and guards that the client is closed.
     pub(super) fn clear(&mut self) {
         self.active = 0;
+        self.detached_leases = 0;
         self.locks.clear();
         drop(self.take_output());
     }
@@ -199,6 +203,9 @@ impl Scheduler {
             is_over |= self.lingering >= MAX_LINGERING && !lock.is_unreleased();
             self.lingering += 1;
             self.active -= 1;
+        }
+        if lock.is_lingering {
+            lock.report_cleanup();
         }
         let (timer, load) =
             if is_over { (None, Load::None) } else { (lock.timeout(), lock.load()) };

@@ -3,10 +3,12 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{FusedFuture, FutureExt};
 use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
 use crate::client::Redlatch;
+use crate::ending::Cleanups;
 use crate::guard::{Guard, LeaseView};
 
 impl Redlatch {
@@ -16,7 +18,8 @@ impl Redlatch {
     ///
     /// The [fence](LeaseView::fence) is the term: it grows with each election. A leader that loses
     /// the lock stops before another is elected: the future of `work` is dropped at its next await,
-    /// and the client is a candidate again. After `stop`, and when `work` returns, the next
+    /// and the client is a candidate again. That also happens if `work` has returned, but the
+    /// release shows that the lock was gone. After `stop`, and when `work` returns, the next
     /// candidate leads at once.
     ///
     /// ```no_run
@@ -48,25 +51,34 @@ impl Redlatch {
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
         let (role, options) = (role.into(), options.into());
-        let (mut stop, mut has_led) = (pin!(stop), false);
+        let mut stop = pin!(stop.fuse());
+        let mut has_led = false;
         loop {
-            let guard = tokio::select! {
-                biased;
-                () = &mut stop => return Ok(None),
-                elected = self.elect(&role, &options, has_led, drop) => elected?,
-            };
-            has_led = true;
-            let output = tokio::select! {
+            let cleanups = Cleanups::default();
+            let elected = tokio::select! {
                 biased;
                 () = &mut stop => None,
-                result = guard.run(work(guard.view())) => match result {
-                    Ok(output) => Some(output),
-                    Err(_) => continue,
-                },
+                elected = self.campaign(&role, &options, has_led, &cleanups, drop) => Some(elected),
             };
-            // Ignore an unconfirmed release: the keys expire anyway.
-            drop(guard.release().await);
-            return Ok(output);
+            let Some(guard) = elected.transpose()? else {
+                cleanups.finished().await;
+                return Ok(None);
+            };
+            has_led = true;
+
+            let lease = guard.view();
+            let term = guard.run_and_release(async {
+                tokio::select! {
+                    biased;
+                    () = &mut stop => None,
+                    output = async { work(lease).await } => Some(output),
+                }
+            });
+            match term.await {
+                Ok(output) => return Ok(output),
+                Err(_lost) if stop.is_terminated() => return Ok(None),
+                Err(_lost) => {}
+            }
         }
     }
 
@@ -80,11 +92,23 @@ impl Redlatch {
         has_led: bool,
         on_error: impl Fn(Error),
     ) -> Result<Guard, Error> {
+        self.campaign(role, options, has_led, &Cleanups::default(), on_error).await
+    }
+
+    async fn campaign(
+        &self,
+        role: &Resources,
+        options: &Options,
+        has_led: bool,
+        cleanups: &Cleanups,
+        on_error: impl Fn(Error),
+    ) -> Result<Guard, Error> {
+        let options = self.options(options.clone().for_term());
         let mut pause = if has_led { lead::SHORT_PAUSE } else { Duration::ZERO };
         let mut candidacy = Candidacy::default();
         loop {
             self.pause(pause).await?;
-            match self.start(role.clone(), self.options(options.clone().for_term()))?.await {
+            match self.start(role.clone(), options.clone(), Some(cleanups.add()))?.await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => {
                     let Some(next) = candidacy.handle_failure(error.failure()) else {

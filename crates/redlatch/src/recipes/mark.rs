@@ -1,6 +1,5 @@
 //! Notes on the nodes that a job is done.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -30,11 +29,16 @@ impl Redlatch {
     #[doc(hidden)]
     pub async fn mark_done(
         &self,
-        guard: Guard,
+        mut guard: Guard,
         keep: Duration,
     ) -> Result<Option<Diagnostic>, Error> {
         let resources = guard.resources().clone();
-        let lease = guard.into_lease(End::Released)?;
+        let detached = self.inner.engine.detach_lease();
+        let lease = match guard.take_lease(End::Released) {
+            Ok(lease) => lease,
+            Err(error) => return Err(guard.fail(error).await),
+        };
+
         let mut mark = Mark {
             client: Arc::downgrade(&self.inner),
             keys: self.keys(&resources).into(),
@@ -49,6 +53,7 @@ impl Redlatch {
             metrics.marked(end);
             // Wait a little for slower nodes, in case the process exits next.
             let _late = clock::timeout(once::PAUSE, mark.collect(true)).await;
+            drop(detached);
             tokio::spawn(async move {
                 mark.run(false).await;
                 mark.collect(true).await;
@@ -89,7 +94,7 @@ impl Mark {
             if !round.after.is_zero() {
                 clock::sleep(round.after).await;
             }
-            let is_closed = |client: Arc<Inner>| client.is_closed.load(Ordering::Relaxed);
+            let is_closed = |client: Arc<Inner>| client.closing.has_begun();
             if !is_awaited && self.client.upgrade().is_none_or(is_closed) {
                 return MarkEnd::Unconfirmed;
             }

@@ -12,6 +12,7 @@ use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
 
 use crate::client::Redlatch;
+use crate::ending::Cleanups;
 use crate::guard::{Guard, LeaseView};
 use crate::{clock, inspect};
 
@@ -86,9 +87,16 @@ impl Redlatch {
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
-        let output = guard.run(work(guard.view())).await??;
-        self.mark_done(guard, keep.ttl).await?;
-        Ok(Outcome::Ran(output))
+
+        let lease = guard.view();
+        let (guard, result) = guard.run(async { work(lease).await }).await?;
+        match result {
+            Ok(output) => {
+                self.mark_done(guard, keep.ttl).await?;
+                Ok(Outcome::Ran(output))
+            }
+            Err(error) => Err(guard.fail(error).await),
+        }
     }
 
     /// Whether a client has finished `job` for this `run`. It is also `false` if too few nodes
@@ -110,6 +118,16 @@ impl Redlatch {
     /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
     #[doc(hidden)]
     pub async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
+        let cleanups = Cleanups::default();
+        cleanups.conclude(self.contest(name, keep, &cleanups).await).await
+    }
+
+    async fn contest(
+        &self,
+        name: Resources,
+        keep: Options,
+        cleanups: &Cleanups,
+    ) -> Result<Outcome<Guard>, Error> {
         let dialect = self.inner.dialect.with(Compare::Script);
         let options = self.adjusted(&name, keep.clone().for_run(&self.inner.defaults, dialect)?);
         let wait = self.adjusted(&name, keep.clone()).job_wait();
@@ -119,7 +137,8 @@ impl Redlatch {
             match contest.next(clock::now(), self.nonce()?[15]) {
                 Step::Attempt { after } => {
                     self.pause(after).await?;
-                    match self.start(name.clone(), options.for_claim())?.await {
+                    match self.start(name.clone(), options.for_claim(), Some(cleanups.add()))?.await
+                    {
                         Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
                         Err(error) => last_error = error,
                     }
@@ -127,8 +146,9 @@ impl Redlatch {
                 }
                 Step::Look { after, nodes } => {
                     self.pause(after).await?;
-                    self.read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
-                        .await?;
+                    let look = self
+                        .read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen));
+                    self.inner.closing.interrupt(look).await??;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
                 Step::Running => return Ok(Outcome::RunningElsewhere),
@@ -144,14 +164,19 @@ impl Redlatch {
             return Ok(claim);
         }
         let guard = self.with_options(claim, options)?;
-        while let Err(error) = guard.extend().await {
-            if guard.remaining() <= once::LAST_EXTENSION {
-                drop(guard.release().await);
-                return Err(error.not_prolonged());
+        let extension = async {
+            while let Err(error) = guard.extend().await {
+                if guard.remaining() <= once::LAST_EXTENSION {
+                    return Err(error.not_prolonged());
+                }
+                self.pause(once::PAUSE).await?;
             }
-            self.pause(once::PAUSE).await?;
+            Ok(())
+        };
+        match self.inner.closing.interrupt(extension).await.flatten() {
+            Ok(()) => Ok(guard),
+            Err(error) => Err(guard.fail(error).await),
         }
-        Ok(guard)
     }
 
     /// Inspects a lock on these nodes, until an answer `is_enough` or all have answered or timed

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore as Line;
 
 use crate::client::Redlatch;
 use crate::diagnostic::Problem;
+use crate::ending::Cleanups;
 use crate::guard::{Guard, LeaseView};
 use crate::node::lookup;
 use crate::{clock, inspect};
@@ -74,13 +75,18 @@ impl Semaphore {
         if _place.is_none() && !wait.is_zero() {
             let entry = line.clone().acquire_owned();
             let entry = redlatch.spawn(async move { clock::timeout(wait, entry).await });
-            _place = entry.await?.ok().and_then(Result::ok);
+            _place = redlatch.inner.closing.interrupt(entry).await??.ok().and_then(Result::ok);
         }
         let search = Search::new(redlatch.inner.quorum, Link::Sockets, permits.count, wait, seed);
         let elapsed = || clock::now().saturating_duration_since(since);
-        let lock = |it, options, _| async move { redlatch.start(permits.lock(it), options)?.await };
+        let cleanups = &Cleanups::default();
+        let lock = |it, options, _| async move {
+            redlatch.start(permits.lock(it), options, Some(cleanups.add()))?.await
+        };
         let found = find_permit(search, &options, elapsed, lock, |it, at| self.read(it, at));
-        let (guard, _) = found.await.map_err(|error| error.of_semaphore(&permits.name))?;
+        let found = redlatch.inner.closing.interrupt(found).await.flatten();
+        let found = cleanups.conclude(found).await;
+        let (guard, _) = found.map_err(|error| error.of_semaphore(&permits.name))?;
         guard.record(since);
         Ok(guard)
     }
@@ -103,7 +109,8 @@ impl Semaphore {
     {
         let guard =
             self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
-        guard.run_and_release(work).await
+        let lease = guard.view();
+        guard.run_and_release(async { work(lease).await }).await
     }
 
     /// Compares the number of permits with that of other clients, once and in the background.

@@ -16,4 +16,5 @@ mod resources;
 mod runtime;
 mod secrets;
 mod shared;
+mod shutdown;
 mod using;

@@ -1,0 +1,99 @@
+//! The signals with which calls end: the client closes, work stops, and cleanups finish.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use redlatch_types::Error;
+use tokio::sync::{Notify, watch};
+
+use crate::sync;
+
+/// Tells calls that `shutdown` has begun.
+#[derive(Default)]
+pub(crate) struct Closing {
+    has_begun: AtomicBool,
+    begins: Notify,
+}
+
+impl Closing {
+    pub(crate) fn begin(&self) {
+        self.has_begun.store(true, Ordering::SeqCst);
+        self.begins.notify_waiters();
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        if self.has_begun() { Err(Error::Closed) } else { Ok(()) }
+    }
+
+    /// Waits for `step`, unless the client closes first.
+    pub(crate) async fn interrupt<T>(&self, step: impl Future<Output = T>) -> Result<T, Error> {
+        // Created before the check, so that no signal is missed in between.
+        let begins = self.begins.notified();
+        self.check()?;
+        tokio::select! {
+            biased;
+            () = begins => Err(Error::Closed),
+            output = step => Ok(output),
+        }
+    }
+}
+
+/// The state of a lock's holder, which its guard shares with the engine.
+#[derive(Default)]
+pub(crate) struct HolderState {
+    /// Set once a view has reported the lease as over, so that no view reports it as held later.
+    pub(crate) has_seen_end: AtomicBool,
+    work: Mutex<Work>,
+}
+
+/// The work under a lock, as far as the client can see it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Work {
+    /// The application has the guard, or the work has not begun.
+    #[default]
+    Unseen,
+    /// A thread is inside the work, and cannot be stopped.
+    Running,
+    /// The work is at an `await`, and goes on only if its lease is still valid.
+    Suspended,
+}
+
+impl HolderState {
+    pub(crate) fn work(&self) -> Work {
+        *sync::lock(&self.work)
+    }
+
+    pub(crate) fn set_work(&self, work: Work) {
+        *sync::lock(&self.work) = work;
+    }
+}
+
+/// Lets a call that makes several acquires wait for their releases, and for no other call's.
+#[derive(Default)]
+pub(crate) struct Cleanups(watch::Sender<()>);
+
+/// A lock keeps this until each node has answered its releases, or timed out.
+pub(crate) type PendingCleanup = watch::Receiver<()>;
+
+impl Cleanups {
+    pub(crate) fn add(&self) -> PendingCleanup {
+        self.0.subscribe()
+    }
+
+    /// Waits for all of them. The call must have dropped its guards and acquires.
+    pub(crate) async fn finished(&self) {
+        self.0.closed().await;
+    }
+
+    /// Returns the result of the call, but after its cleanups if `shutdown` has stopped it.
+    pub(crate) async fn conclude<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        if let Err(Error::Closed) = result {
+            self.finished().await;
+        }
+        result
+    }
+}

@@ -1,0 +1,68 @@
+//! Closes a client without taking a lock from work that still runs.
+
+use std::time::Duration;
+
+use redlatch_types::Resources;
+
+use crate::client::{Inner, Redlatch};
+use crate::ending::Work;
+
+/// How long a call has to drop its suspended work, before its future counts as not polled any more.
+/// A mistake is harmless, because the work cannot resume in either case.
+const POLL_GRACE: Duration = Duration::from_millis(100);
+
+impl Redlatch {
+    /// How long [`shutdown`](Self::shutdown) waits by default: 5 s.
+    pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Closes the client, so that the program can exit. You can call this at any moment.
+    ///
+    /// 1. Calls that wait for a lock, and all later ones, fail with
+    ///    [`Error::Closed`](crate::Error::Closed) and begin no work.
+    /// 2. Holders get up to 5 s to finish, to release their locks, and to mark their jobs as done.
+    /// 3. Those that remain lose their locks, with [`Loss::Expired`](crate::Loss::Expired). The
+    ///    client then releases these, unless a thread is still inside the work of a call such as
+    ///    [`using`](Self::using). Such a lock is released when its work returns, or else expires.
+    ///
+    /// Returns the resources of the acquires that it has cancelled, of the locks of the last step,
+    /// and of those whose release no majority has confirmed.
+    pub async fn shutdown(&self) -> Vec<Resources> {
+        self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
+    }
+
+    /// Like [`shutdown`](Self::shutdown), but waits only for `within`. If locks are still held or
+    /// jobs unmarked then, it waits as long again, and up to 100 ms more.
+    pub async fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
+        let Inner { engine, closing, key_prefix, .. } = &*self.inner;
+        closing.begin();
+        let mut unfinished = engine.cancel_acquires();
+
+        // A task, because work that calls this is dropped when it loses its own lock.
+        let inner = self.inner.clone();
+        let rest = engine.spawn(async move { end_locks(&inner, within).await });
+        unfinished.extend(rest.await.unwrap_or_default());
+
+        unfinished.sort_by(|one, other| one.names().cmp(other.names()));
+        unfinished.dedup();
+        unfinished.iter().map(|resources| resources.without_prefix(key_prefix)).collect()
+    }
+}
+
+/// Returns the resources of the locks that their holders have not released in time.
+async fn end_locks(client: &Inner, within: Duration) -> Vec<Resources> {
+    let Inner { engine, notifications, settings, .. } = client;
+    engine.drain(within).await;
+
+    let mut held = engine.dismiss_holders();
+    if !held.is_empty() || engine.has_detached_leases() {
+        engine.release_dismissed(Work::Unseen);
+        engine.drain(POLL_GRACE).await;
+        engine.release_dismissed(Work::Suspended);
+        engine.drain(within).await;
+    }
+
+    settings.clone().flush().await;
+    notifications.close();
+    held.extend(engine.unreleased());
+    held
+}
