@@ -27,6 +27,14 @@ pub(crate) const AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// The longest lease: eight resources of 1024 escaped bytes fit.
 const MAX_LEASE_BYTES: u64 = 256 * 1024;
 
+/// Returns how long to wait for the release of a lock that was held, or whose acquire was stopped.
+pub(crate) fn max_release(settings: &Settings) -> Duration {
+    // Replacing a connection that has died silently takes a node timeout. The limit keeps slow
+    // nodes from delaying the result of the command.
+    let node_timeout = settings.node_timeout.unwrap_or(AFTER_FAILURE);
+    Duration::from_secs(1) + node_timeout.min(Duration::from_secs(5))
+}
+
 /// Acquires a lock and prints its lease.
 pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.common.nodes)?.with(&args.acquire);
@@ -51,7 +59,10 @@ pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure
             }
         },
         Ok(Err(failure)) => Err(failure),
-        Err(signal) => Ok(signals::exit(signal)),
+        Err(signal) => {
+            redlatch.shutdown_within(max_release(&settings)).await;
+            return Ok(signals::exit(signal));
+        }
     };
     let within = if matches!(result, Ok(Exit::Done)) { AFTER_SUCCESS } else { AFTER_FAILURE };
     redlatch.shutdown_within(within).await;

@@ -6,20 +6,17 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use redlatch::{Guard, Loss, Options, Outcome, Redlatch, Resources};
+use rustix::process::Signal;
 use tokio::time::{Instant, timeout};
 
 use crate::acquire;
 use crate::args::{LeadArgs, ProgramFlags, RunArgs};
 use crate::config::{NODES, RESOURCE, Settings};
 use crate::exit::{Exit, Failure};
-use crate::lease::{AFTER_FAILURE, AFTER_SUCCESS};
+use crate::lease::{AFTER_FAILURE, AFTER_SUCCESS, max_release};
 use crate::output::{Log, human};
 use crate::signals;
 use crate::supervisor::{Ended, Limits, Supervisor};
-
-/// How much longer than a node timeout to wait for a majority to confirm the release, so that slow
-/// nodes do not delay the result of the command.
-const MAX_RELEASE: Duration = Duration::from_secs(1);
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
@@ -77,9 +74,7 @@ impl Runner {
             resources,
             // The supervisor stops the command once only `lead` is left of the lease.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
-            // Replacing a connection that has died silently takes a node timeout.
-            max_release: MAX_RELEASE
-                + settings.node_timeout.unwrap_or(MAX_RELEASE / 2).min(5 * MAX_RELEASE),
+            max_release: max_release(&settings),
             keeps_nodes: program.keep_nodes,
             supervisor: Supervisor::new(program, limits, log)?,
             has_run: false,
@@ -93,7 +88,7 @@ impl Runner {
         let acquire = acquire::acquire(&self.redlatch, &self.resources, permits, options, self.log);
         let guard = match self.supervisor.unless_stopped(acquire).await {
             Ok(guard) => guard?,
-            Err(signal) => return Ok(signals::exit(signal)),
+            Err(signal) => return Ok(self.stop_waiting(signal).await),
         };
         let ended = self.run_command(&guard, begun).await;
         let released = self.release(guard).await;
@@ -122,7 +117,7 @@ impl Runner {
             Ok(Ok(Outcome::DoneElsewhere)) => return skip("has run", if_done),
             Ok(Ok(Outcome::RunningElsewhere)) => return skip("is running", if_running),
             Ok(Err(failure)) => return Err(failure),
-            Err(signal) => return Ok(signals::exit(signal)),
+            Err(signal) => return Ok(self.stop_waiting(signal).await),
         };
         let result = match self.run_command(&guard, begun).await {
             Ok(Ended { exit: Exit::Command(0), stopped_by: None }) => {
@@ -159,13 +154,11 @@ impl Runner {
             let elect = acquire::elect(&self.redlatch, &self.resources, options, self.has_run, log);
             let guard = match self.supervisor.unless_stopped(elect).await {
                 Ok(guard) => guard?,
-                Err(signal) => return Ok(signals::exit(signal)),
+                Err(signal) => return Ok(self.stop_waiting(signal).await),
             };
             let ended = self.run_command(&guard, begun).await;
-            if let Err(failure) = self.release(guard).await {
-                log.fail(&failure);
-            }
-            match ended {
+            let released = self.release(guard).await;
+            match ended.and_then(|ended| released.map(|()| ended)) {
                 Err(failure) if self.supervisor.has_survivors() => return Err(failure),
                 Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
                     log.fail(&failure);
@@ -196,6 +189,12 @@ impl Runner {
         self.supervisor.run(guard, &environment).await
     }
 
+    /// Releases what an acquire has taken by the time that a signal cancels it.
+    async fn stop_waiting(&self, signal: Signal) -> Exit {
+        self.redlatch.shutdown_within(self.max_release).await;
+        signals::exit(signal)
+    }
+
     /// Waits for releases, for a limited time.
     async fn end(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
         let within = if self.has_run { AFTER_SUCCESS } else { AFTER_FAILURE };
@@ -206,15 +205,16 @@ impl Runner {
     /// Releases the lock, without waiting long for slow nodes. Fails if it turns out to be lost.
     async fn release(&self, guard: Guard) -> Result<(), Failure> {
         let (resources, log) = (guard.resources().clone(), self.log);
-        if guard.is_valid() {
-            match timeout(self.max_release, guard.release()).await {
-                Ok(Ok(())) => log.info(format_args!("released {resources}")),
-                Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
-                Ok(Err(error)) => log.warn(error),
-                Err(_) => log.warn(format_args!(
-                    "too few nodes confirmed the release of {resources}; it is free when its ttl ends",
-                )),
-            }
+        let is_held = guard.is_valid();
+        match timeout(self.max_release, guard.release()).await {
+            // The supervisor has reported this loss.
+            _ if !is_held => {}
+            Ok(Ok(())) => log.info(format_args!("released {resources}")),
+            Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
+            Ok(Err(error)) => log.warn(error),
+            Err(_) => log.warn(format_args!(
+                "too few nodes confirmed the release of {resources}; it is free when its ttl ends",
+            )),
         }
         Ok(())
     }
