@@ -27,7 +27,7 @@ LOGS = ROOT / "target/test-logs"
 NPM = "crates/redlatch-wasm/npm/scripts/test.js"
 REPORTER = ROOT / "crates/redlatch-wasm/npm/test/lib/reporter.js"
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace", "--all-features", "--no-fail-fast"]
-LIMITS = "tests/simulation/limits.test.js"
+SIMULATED = ["tests/simulation/limits.test.js", "tests/simulation/endings.test.js"]
 
 # The test programs of each stage, by their packages. `just test-rest` runs all others.
 CARGO_TESTS = {
@@ -176,7 +176,8 @@ class Stages:
             if not test or test.isdigit():
                 yield ["scripts/sim-npm.sh", *(["--seed", test] if test else [])], ROOT
             if not test or not test.isdigit():
-                yield ["node", f"--test-reporter={REPORTER}", LIMITS], ROOT
+                for file in SIMULATED:
+                    yield ["node", f"--test-reporter={REPORTER}", file], ROOT
         elif stage == "simulator":
             yield [self.programs["redlatch-harness"][0], "sim", "--seeds", "500"], ROOT
         elif stage == "live":

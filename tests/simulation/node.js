@@ -1,4 +1,5 @@
 // A simulated node, and the two ways to it: a socket, and an HTTP proxy.
+import { createHash } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { readFileSync } from "node:fs";
 import { at, note, random, wallClock, world } from "./world.js";
@@ -21,8 +22,17 @@ class Node {
         this.#plan = plan;
     }
 
-    /** Returns the reply, or an object with an `error`. */
-    execute(args) {
+    flush() {
+        model.flush(this.index);
+    }
+
+    /**
+     * Returns the reply, or an object with an `error`. With `scripts`, the node has only the
+     * scripts whose hashes are in this set, and adds those that it gets.
+     */
+    execute(args, scripts) {
+        if (args[0] === "EVAL") scripts?.add(createHash("sha1").update(args[1]).digest("hex"));
+        if (args[0] === "EVALSHA" && scripts?.has(args[1]) === false) return { error: "NOSCRIPT No matching script." };
         const text = `${[...this.#channels.keys()]}\0${args.join("\0")}`;
         bytes(text.length).latin1Write(text);
         const [reply, ...notified] = JSON.parse(bytes(model.execute(this.index, wallClock())).latin1Slice());
@@ -32,7 +42,7 @@ class Node {
     }
 
     /** Returns a connection that keeps the order of commands, with the methods of ioredis. */
-    connect() {
+    connect(scripts) {
         const latest = { there: 0, back: 0 };
         const hop = (way, time) => (latest[way] = Math.max(latest[way], this.#arrival(time)));
         const send = (action, cost) => new Promise((resolve, reject) =>
@@ -42,7 +52,7 @@ class Node {
         const client = Object.assign(new EventEmitter(), {
             options: { host: `n${this.index}`, port: 6379 },
             // A batch costs the client as much as its commands.
-            call: (name, ...args) => send(() => this.execute([name.toUpperCase(), ...args]), Math.ceil(args.length / 12)),
+            call: (name, ...args) => send(() => this.execute([name.toUpperCase(), ...args], scripts), Math.ceil(args.length / 12)),
             duplicate: () => this.connect(),
             connect: () => send(() => "OK", 1),
             subscribe: (name) => send(() => isClosed || this.#channels.set((channel = name), listener), 1),
@@ -52,7 +62,7 @@ class Node {
     }
 
     /** Answers as the REST interface of Upstash does, within the connections of the invocation. */
-    fetch = (url, { body, signal }) => new Promise((resolve, reject) => {
+    fetch = (url, { body, signal }, scripts) => new Promise((resolve, reject) => {
         const { invocation } = world;
         const isPipeline = url.endsWith("/pipeline");
         const commands = isPipeline ? JSON.parse(body) : [JSON.parse(body)];
@@ -63,7 +73,7 @@ class Node {
         const begin = () => {
             invocation.waiting.delete(begin);
             invocation.open.add(begin);
-            const action = () => commands.map((args) => this.execute(args)).map((result) => (result?.error ? result : { result }));
+            const action = () => commands.map((args) => this.execute(args, scripts)).map((result) => (result?.error ? result : { result }));
             this.#exchange((_, time) => this.#arrival(time), commands.length, action, (answers) => {
                 end();
                 if (answers.error) return reject(new Error(answers.error));

@@ -9,7 +9,8 @@ let epoch = 1_800_000_000_000;
 /** A run that takes longer hangs. */
 const MAX_MS = 3_600_000;
 
-export const world = { now: 0, invocation: undefined, trace: undefined };
+/** The program's clocks are behind by `lag`, until the next event. */
+export const world = { now: 0, lag: 0, invocation: undefined, trace: undefined };
 let state = 0;
 /** The latest comes first. */
 let events = [];
@@ -17,6 +18,7 @@ let events = [];
 /** Runs `main` from time zero, and resolves to whether it has ended. */
 export async function run(seed, main) {
     [world.now, world.invocation, state, events] = [0, undefined, Math.imul(seed, 0x9e3779b1), []];
+    world.lag = 0;
     epoch -= 1000;
     let isOver = false;
     const ended = main();
@@ -26,6 +28,7 @@ export async function run(seed, main) {
         while (event && (!event.wake || event.invocation?.hasEnded)) event = events.pop();
         if (!event || event.time > MAX_MS) return false;
         [world.now, world.invocation] = [Math.max(world.now, event.time), event.invocation];
+        world.lag = 0;
         event.wake(event.time);
     }
     return ended.then(() => true);
@@ -47,6 +50,12 @@ export function at(time, wake, invocation = null) {
     return event;
 }
 
+/** Blocks the event loop. A Worker's clocks, from which its timers count, stand still meanwhile. */
+export function compute(ms) {
+    world.now += ms;
+    if ("WebSocketPair" in globalThis) world.lag += ms;
+}
+
 export function random() {
     state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
     return (Math.imul(state ^ (state >>> 15), 0x85ebca6b) >>> 0) / 2 ** 32;
@@ -57,6 +66,7 @@ export const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 export const all = (count, task) => Promise.all(Array.from({ length: count }, (_, index) => task(index)));
 /** It has as many connections as one on Cloudflare. */
 export const createInvocation = () => ({ connections: 6, open: new Set(), waiting: new Set(), background: [], requests: 0 });
+export const pendingEvents = () => events.filter((event) => event.wake).length;
 export const wallClock = () => epoch + Math.floor(world.now);
 export const note = (text) => world.trace?.push(`${world.now.toFixed(1).padStart(9)} ${text()}`);
 
@@ -100,7 +110,7 @@ class AbortSignal {
 }
 
 globalThis.AbortController = AbortController;
-globalThis.setTimeout = (wake, ms) => at(world.now + Math.max(ms || 0, 1), () => wake(), world.invocation);
+globalThis.setTimeout = (wake, ms) => at(world.now - world.lag + Math.max(ms || 0, 1), () => wake(), world.invocation);
 globalThis.clearTimeout = (timer) => timer && (timer.wake = undefined);
-[Date.now, performance.now, Math.random] = [wallClock, () => world.now, random];
+[Date.now, performance.now, Math.random] = [() => wallClock() - world.lag, () => world.now - world.lag, random];
 crypto.randomFillSync = (bytes) => (bytes.set(bytes.map(() => random() * 256)), bytes);

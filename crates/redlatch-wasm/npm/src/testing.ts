@@ -26,6 +26,8 @@ export class FakeRedlatch extends Redlatch {
         this.platform = {
             ...systemPlatform,
             sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
+            // The end of an outage deletes all keys anyway.
+            skipsLateReleases: true,
         };
     }
 

@@ -357,6 +357,26 @@ describe("in workerd", () => {
         assert.equal(await (await ask(old.url)).text(), "locked");
     });
 
+    test("the work's signal aborts in a Worker from before 2022", async (t) => {
+        writeFileSync("older-worker.js", `
+            import { Redlatch, upstash } from "redlatch";
+            const redlatch = new Redlatch(${JSON.stringify(access)}.map((node) => upstash(node)), { nodeTimeout: ${DAY} });
+            export default {
+                fetch() {
+                    const stopping = new AbortController();
+                    return redlatch.using("older", ${DAY}, { signal: stopping.signal }, (signal) => {
+                        const seen = [signal.aborted];
+                        signal.addEventListener("abort", () => seen.push(signal.aborted));
+                        stopping.abort();
+                        return Response.json([...seen, signal.aborted]);
+                    });
+                },
+            };`);
+        const old = await startWorkerd("older-worker.js", [], "2021-11-02");
+        t.after(old.close);
+        assert.deepEqual(JSON.parse(await (await ask(old.url)).text()), [false, true, true]);
+    });
+
     test("a wait over sockets keeps to the budget of requests", async () => {
         await all("SET", "sockets", "another");
         const { name, connections } = await call("sockets");

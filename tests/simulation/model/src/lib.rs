@@ -25,6 +25,12 @@ extern "C" fn reset() {
     NODES.take();
 }
 
+/// Deletes all keys of a node.
+#[unsafe(no_mangle)]
+extern "C" fn flush(node: u32) {
+    NODES.with_borrow_mut(|nodes| nodes.get_mut(&node).map(Node::flush));
+}
+
 /// Runs a command. The buffer has the subscribed channels and then each argument, with a zero byte
 /// between them. It gets the reply and then each notified waiter, in JSON. Returns its length.
 #[unsafe(no_mangle)]

@@ -9,6 +9,8 @@ export interface Platform {
     sleep(ms: number, isAwaited: boolean): Promise<void>;
     random(length: number): Uint8Array;
     newController(): AbortController;
+    /** Whether a release that has failed is not repeated, so that no timer outlives its call. */
+    readonly skipsLateReleases?: boolean;
 }
 
 export const systemPlatform: Platform = {

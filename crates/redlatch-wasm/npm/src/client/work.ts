@@ -46,18 +46,30 @@ export async function runWork<T>(
     signal: Signal | undefined,
     work: Work<T>,
 ): Promise<T> {
+    // The stop may have crossed with the grant.
+    if (signal?.aborted) throw signal.reason;
+
     const controller = lock.hold.context.platform.newController();
     const own = controller.signal;
-    const done = onAbort(signal, () => controller.abort(signal?.reason));
-    if (signal?.aborted) controller.abort(signal.reason);
-    lock.hold.onLost((loss) => controller.abort(loss));
-    // A process that was paused beyond the lease may read the signal before any timer fires.
-    // Use the signal's own prototype, because the global class may differ, as in the edge
-    // runtime of Next.js.
-    const prototype: object = Object.getPrototypeOf(own);
+    // The signal's own getter is out of reach once it is replaced: old Workers have it on the
+    // instance, not on its prototype.
+    let isAborted = false;
+    const abort = (reason: unknown): void => {
+        // Some runtimes ignore this call if `aborted` is already true.
+        controller.abort(reason);
+        isAborted = true;
+    };
+    const done = onAbort(signal, () => abort(signal?.reason));
+    lock.hold.onLost(abort);
     Object.defineProperty(own, "aborted", {
-        get: () => Reflect.get(prototype, "aborted", (lock.remaining(), own)),
+        get() {
+            // A process that was paused beyond the lease may get here before any timer fires.
+            lock.remaining();
+            // Listeners run before the flag is set, but after the reason is.
+            return isAborted || own.reason !== undefined;
+        },
     });
+
     try {
         const output = await work(own as Signal, lock);
         // The work may have blocked the thread, so that no timer could fire.

@@ -13,6 +13,7 @@ import {
 import { type EventName, publish } from "../base/events.js";
 import type { Signal } from "../base/node.js";
 import { check } from "../base/problem.js";
+import { hasIsolatedRequests } from "../base/runtime.js";
 import { encode } from "../base/text.js";
 import type { Context } from "../quorum/context.js";
 import { registerIfDue } from "../quorum/lists.js";
@@ -63,6 +64,8 @@ export class Hold {
     #releasing: Promised | undefined;
     /** The first commands of the application's release. */
     #releaseRound: Round | undefined;
+    /** The end of the released lease, where the clock may have stood still during the work. */
+    #validUntil: number | undefined;
 
     constructor({ context, names, options, extras, settings }: Call) {
         this.ttl = this.longestTtl = settings[Setting.Ttl] as number;
@@ -88,7 +91,7 @@ export class Hold {
         const isBusy = this.isHeld
             ? this.isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
             : !this.lifetime.isBackground;
-        return isBusy || this.lifetime.onSettled.length > 0;
+        return isBusy || this.lifetime.isAwaited;
     }
 
     /**
@@ -160,7 +163,13 @@ export class Hold {
     /** Releases the lock; further calls return the same promise. */
     release(): Promise<void> {
         this.#release ??= new Promise((resolve, reject) => {
-            if (this.remaining() === 0) return reject(this.notHeld());
+            const remaining = this.remaining();
+            if (this.#loss) return this.#rejectAfterCleanup(reject);
+            if (remaining === 0) return reject(this.notHeld());
+            if (hasIsolatedRequests()) {
+                this.#validUntil = this.context.clock.performance() + remaining;
+            }
+
             // Before the first release is sent: from then on, another client can get the lock.
             this.#end();
             this.#releasing = { resolve, reject };
@@ -227,6 +236,15 @@ export class Hold {
         registerIfDue(this.context, this.ttl, () => !this.lifetime.isBackground);
     }
 
+    /** Lets the module do what is due. */
+    wake(): void {
+        const { sender } = this;
+        // After the clock has stood still, the module repeats a release at once. The repetition
+        // must not overtake the first, whose answers show whether the keys were still there.
+        if (this.#validUntil && !this.lifetime.isBackground) sender.after = [...sender.latest];
+        sender.input(Input.Wake);
+    }
+
     noteSent(): void {
         if (this.#releasing) this.#releaseRound ??= this.sender.round;
     }
@@ -257,8 +275,11 @@ export class Hold {
                 return this.#lose("maxHold", votes);
             case EventKind.Released:
             case EventKind.Unconfirmed:
-                this.publishEvent("released");
                 this.lifetime.enterBackground();
+                if (this.#validUntil && this.context.clock.performance() >= this.#validUntil) {
+                    return this.#judgeOverdueRelease();
+                }
+                this.publishEvent("released");
                 if (kind === EventKind.Released) this.#releasing?.resolve();
                 else if (this.#releasing) this.#confirmLate(this.#releasing, votes, time);
         }
@@ -294,12 +315,35 @@ export class Hold {
      * answers. A majority that has deleted the key still confirms it, and rules out a loss.
      */
     #confirmLate({ resolve, reject }: Promised, votes: readonly Vote[], expiresIn: number): void {
-        const settle = (isConfirmed: boolean): void =>
-            isConfirmed
-                ? resolve()
-                : reject(new UnconfirmedError(quoted(this.label), votes, expiresIn));
-        if (!this.#releaseRound) return settle(false);
-        this.#releaseRound.onVerdict(Math.floor(votes.length / 2) + 1, settle);
+        this.#onVerdict((isDeleted) => {
+            if (isDeleted) resolve();
+            else reject(new UnconfirmedError(quoted(this.label), votes, expiresIn));
+        });
+    }
+
+    /**
+     * A Worker's clock stands still during computation, and has only now shown that the lease is
+     * over. The work has ended in time only if a majority still had the key.
+     */
+    #judgeOverdueRelease(): void {
+        this.#onVerdict((isDeleted) => {
+            if (!isDeleted) return this.#lose("expired", []);
+            this.publishEvent("released");
+            this.#releasing?.resolve();
+        });
+    }
+
+    /** Calls back with whether a majority has deleted the key in the release's first round. */
+    #onVerdict(callback: (isDeleted: boolean) => void): void {
+        if (!this.#releaseRound) return callback(false);
+        this.#releaseRound.onVerdict(Math.floor(this.context.nodes.length / 2) + 1, callback);
+    }
+
+    /** Reports the loss to a caller that may exit next. */
+    #rejectAfterCleanup(reject: Promised["reject"]): void {
+        // A release that has found the loss already has the answers of a majority.
+        if (this.#releaseRound && this.#loss?.loss === "gone") reject(this.#loss);
+        else this.lifetime.afterCleanup(() => reject(this.#loss));
     }
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {
@@ -310,7 +354,7 @@ export class Hold {
         this.#loss ??= new LostError(quoted(this.label), this.#isAtRisk ? votes : [], why);
         this.publishEvent("lost", { loss: why });
         this.#rejectExtensions();
-        this.#releasing?.reject(this.#loss);
+        if (this.#releasing) this.#rejectAfterCleanup(this.#releasing.reject);
         for (const listener of this.#onLost.splice(0)) listener(this.#loss);
     }
 }

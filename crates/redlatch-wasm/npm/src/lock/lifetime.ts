@@ -2,7 +2,7 @@
 // edge runtime cancels what `waitUntil` does not have, and the keys would stay until they expire.
 import { onAbort } from "../base/abort.js";
 import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
-import { MAX_RETRY_DELAY } from "../base/constants.js";
+import { Input, MAX_RETRY_DELAY } from "../base/constants.js";
 import { warn } from "../base/events.js";
 import type { Signal } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
@@ -33,9 +33,12 @@ export class Lifetime {
     /** The timer that wakes the module. */
     timer: Timer | undefined;
     /** The callbacks that wait until nothing is left to be done. */
-    readonly onSettled: (() => void)[] = [];
+    readonly #onSettled: (() => void)[] = [];
     readonly #sender: Sender;
     readonly #waitUntil: LockOptions["waitUntil"];
+    /** Whether the lock has ended, and each node has answered its releases or timed out. */
+    #isCleanedUp = false;
+    #afterCleanup: (() => void) | undefined;
     #isKeptAlive: boolean | undefined;
     #stopWatching: (() => void) | undefined;
     #afterHold: (() => void) | undefined;
@@ -45,11 +48,31 @@ export class Lifetime {
         this.#waitUntil = waitUntil;
     }
 
+    /** Whether the application waits for the lock's remaining work. */
+    get isAwaited(): boolean {
+        return this.#onSettled.length > 0 || this.#afterCleanup !== undefined;
+    }
+
+    /** Calls back when the process may exit without leaving the keys of a lost lock behind. */
+    afterCleanup(callback: () => void): void {
+        if (this.#isCleanedUp || this.#sender.lock === undefined) return callback();
+        this.#afterCleanup = callback;
+        // Sets the timer anew, because it may belong to a request that has ended. In a microtask,
+        // because the module may still be reporting the loss.
+        queueMicrotask(() => this.#sender.input(Input.Wake));
+    }
+
+    endCleanup(): void {
+        this.#isCleanedUp = true;
+        this.#afterCleanup?.();
+        this.#afterCleanup = undefined;
+    }
+
     /** Resolves when nothing is left to be done. */
     whenSettled(): Promise<void> {
         return new Promise((resolve) => {
             if (this.#sender.lock === undefined) return resolve();
-            this.onSettled.push(resolve);
+            this.#onSettled.push(resolve);
             keepProcess(this.timer, true);
         });
     }
@@ -92,6 +115,6 @@ export class Lifetime {
         clearTimeout(this.timer);
         this.timer = undefined;
         this.#stopWatching?.();
-        for (const listener of this.onSettled.splice(0)) listener();
+        for (const listener of this.#onSettled.splice(0)) listener();
     }
 }

@@ -103,7 +103,7 @@ export class Lock {
      * again in the background. Further calls do nothing and have the same result.
      *
      * Rejects with `UnconfirmedError` if too few nodes answered, and with `LostError` if the lock
-     * was lost before. The lock is not held any more in either case.
+     * was lost before. The lock is not held any more in either case, and the process may exit.
      */
     release(): Promise<void> {
         return traced(this.#hold.release());

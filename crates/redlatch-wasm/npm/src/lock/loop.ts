@@ -63,9 +63,9 @@ export class LockLoop implements Output {
     }
 
     wakeAfter(ms: number): void {
-        const { context, sender, lifetime } = this.hold;
+        const { context, lifetime } = this.hold;
         clearTimeout(lifetime.timer);
-        const wake = (): void => sender.input(Input.Wake);
+        const wake = (): void => this.hold.wake();
         lifetime.timer = context.platform.wakeAfter(ms, () =>
             this.acquisition ? this.acquisition.attempts.pace(wake) : wake(),
         );
@@ -76,8 +76,16 @@ export class LockLoop implements Output {
     afterInput(isQuiet: boolean, isOver: boolean): void {
         const { hold } = this;
         hold.sender.round = undefined;
-        if (isQuiet) this.acquisition?.endCleanup();
-        if (!isOver) return keepProcess(hold.lifetime.timer, hold.isAwaited);
+        if (isQuiet || isOver) {
+            this.acquisition?.endCleanup();
+            hold.lifetime.endCleanup();
+        }
+
+        if (!isOver) {
+            const givesUp = isQuiet && hold.context.platform.skipsLateReleases;
+            if (!givesUp) return keepProcess(hold.lifetime.timer, hold.isAwaited);
+            hold.sender.input(Input.Forget);
+        }
         hold.dropState();
         unwatchTimer(hold);
         hold.lifetime.settle();

@@ -135,7 +135,10 @@ async function prolong(entry: Entry, { resources, hold: claim }: Lock): Promise<
     const { redlatch, context, keep, ttl, options } = entry;
     const { token, fence } = claim;
     const remaining = claim.remaining();
-    if (remaining === 0) throw claim.notHeld();
+    if (remaining === 0) {
+        await finish(claim.release(), options);
+        throw claim.notHeld();
+    }
     // An extension that overtook the acquire would leave its node with the claim alone.
     const lease: Adopted = {
         token,
@@ -152,8 +155,9 @@ async function prolong(entry: Entry, { resources, hold: claim }: Lock): Promise<
             await hold.extend();
             return new Lock(resources, hold, options);
         } catch (error) {
-            if (hold.remaining() <= LAST_EXTENSION) {
+            if (hold.remaining() <= LAST_EXTENSION || options.signal?.aborted) {
                 await finish(hold.release(), options);
+                if (options.signal?.aborted) throw options.signal.reason;
                 if (!(error instanceof AtRiskError)) throw error;
                 throw noQuorum(context.core, quoted(resources), error.votes);
             }

@@ -1,6 +1,15 @@
 // Notes on the nodes that a job is done. `Marking` of the core decides.
 import { ignore } from "../base/abort.js";
-import { ASK_TIMEOUT, DONE_MARK, EXTEND, MARK, MarkEnd, NOT_MARKED } from "../base/constants.js";
+import {
+    ASK_TIMEOUT,
+    DONE_MARK,
+    EXTEND,
+    LATE_TIMER,
+    MARK,
+    MarkEnd,
+    NOT_MARKED,
+    PAUSE,
+} from "../base/constants.js";
 import { LostError, quoted } from "../base/error.js";
 import { warn } from "../base/events.js";
 import { nodeError } from "../base/node-error.js";
@@ -23,16 +32,22 @@ export async function markDone(lock: Lock, keep: number, options: LockOptions): 
     const { hold, resources } = lock;
     const remaining = lock.remaining();
     if (remaining > 0) hold.detach();
-    if (lock.hold.loss) throw lock.hold.loss;
+    // This rejects with the loss, after the releases.
+    if (hold.loss) return hold.release();
+
     const mark = new Mark(lock, keep, remaining, options.nodeTimeout);
     if (remaining === 0) {
         if (!(await mark.afterRelease())) reportUnmarked(lock);
         return;
     }
-    const awaited = mark.run(true);
+
+    const awaited = mark.begin().then(() => mark.run(true));
     const rest = awaited.then(() => mark.run(false)).then(() => mark.settled());
-    keepAlive(options.waitUntil, rest);
+    const isKeptAlive = keepAlive(options.waitUntil, rest);
     const end = await awaited;
+    // The process may exit next, and the mark has to survive the failure of a node.
+    if (!isKeptAlive) await mark.waitForSlowerNodes();
+
     if (end === MarkEnd.Lost) {
         hold.publishEvent("lost", { loss: "gone" });
         // In the background, no caller gets the error.
@@ -52,9 +67,9 @@ class Mark {
     readonly #context: Context;
     readonly #lock: Lock;
     readonly #keep: number;
-    readonly #validity: number;
+    #validity: number;
     readonly #timeout: number;
-    readonly #since: number;
+    #since: number;
     /** At least the sum of the pauses, so that the rounds end even if the clock stands still. */
     #elapsed = 0;
     #rounds = 0;
@@ -75,6 +90,24 @@ class Mark {
         this.#since = this.#context.clock.performance();
     }
 
+    /**
+     * Sends the first round. It does not count if the clock has stood still during the job, because
+     * its commands then time out at once.
+     */
+    async begin(): Promise<void> {
+        const [, , ttl] = this.#next(0, true);
+        await this.#send(ttl);
+
+        const elapsed = this.#context.clock.performance() - this.#since;
+        const hasAnswer = (this.#stored | this.#rejected) !== 0;
+        if (!hasAnswer && elapsed > this.#timeout + LATE_TIMER) {
+            this.#rounds = 0;
+            // With no time at all, the round would end at its first answer, and show no loss.
+            this.#validity = Math.max(this.#validity - elapsed, 1);
+            this.#since += elapsed;
+        }
+    }
+
     async run(isAwaited: boolean): Promise<MarkEnd> {
         const { clock, platform } = this.#context;
         for (;;) {
@@ -92,6 +125,17 @@ class Mark {
         await Promise.allSettled(this.#answers);
         this.#fillRejecting(true);
         await Promise.all(this.#fills);
+    }
+
+    /** Like `settled`, but only for a moment: a hung node must not cost each job its timeout. */
+    waitForSlowerNodes(): Promise<void> {
+        return new Promise((resolve) => {
+            const timer = this.#context.platform.wakeAfter(PAUSE, resolve);
+            void this.settled().then(() => {
+                clearTimeout(timer);
+                resolve();
+            });
+        });
     }
 
     /**

@@ -107,6 +107,8 @@ class Search {
     readonly #queues = new Map<number, AbortController>();
     /** Aborts when the call is over. Unless it has a permit, the reason is its error. */
     readonly #over = new AbortController();
+    /** The waits in queues, until they have ended. An aborted one ends after its releases. */
+    readonly #waits = new Set<Promise<void>>();
     #permit: Lock | undefined;
     /** When the wait began, by the steady clock. Unset until the first attempt has its slot. */
     #since: number | undefined;
@@ -159,7 +161,11 @@ class Search {
             this.#over.abort(OVER);
             this.#waitIn([]);
         }
-        if (!this.#permit) throw over.reason;
+        if (!this.#permit) {
+            // A permit may have just been handed to one of them, and the caller may exit next.
+            await Promise.all(this.#waits);
+            throw over.reason;
+        }
         this.#permit.hold.keepPermit(core.search_requests(true));
         return this.#permit;
     }
@@ -171,11 +177,13 @@ class Search {
         for (const permit of permits.filter((it) => it > 0 && !this.#queues.has(it))) {
             const [queue, since] = [new AbortController(), this.#since as number];
             this.#queues.set(permit, queue);
-            this.#acquire(permit, queue.signal, { ...LATER, since }).catch((error) => {
+            const wait = this.#acquire(permit, queue.signal, { ...LATER, since }).catch((error) => {
                 if (queue.signal.aborted) return;
                 this.#queues.delete(permit);
                 if (failureOf(this.context, error) > Failure.Outage) this.#over.abort(error);
             });
+            this.#waits.add(wait);
+            void wait.then(() => this.#waits.delete(wait));
         }
     }
 
