@@ -75,7 +75,7 @@ const errors = {
 
 const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 12: "denied", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
 
-async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, ...options }, steps) {
+async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, exits: _, ...options }, steps) {
     const [work, controller] = [() => steps(), new AbortController()];
     const fencedWork = async (signal, lock) => {
         const ending = await steps(lock.fence);

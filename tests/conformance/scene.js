@@ -40,6 +40,11 @@ function failing(bytes, error) {
     return bytes.toString().replace(/\$7\r\nEVALSHA\r\n\$40\r\n\w+/gi, () => `$4\r\nEVAL\r\n$${script.length}\r\n${script}`);
 }
 
+/** Replaces the hashes of scripts by one that no node knows. */
+function unknown(bytes) {
+    return bytes.toString().replace(/(?<=EVALSHA\r\n\$40\r\n)\w{40}/gi, "0".repeat(40));
+}
+
 export class Scene {
     #servers;
     #name;
@@ -47,6 +52,7 @@ export class Scene {
     #lastWords;
     #error;
     #refusal;
+    #lacksScripts = false;
     #url = (url) => url;
     #user;
     #password = PASSWORD;
@@ -86,6 +92,8 @@ export class Scene {
         };
         this.#links ??= Promise.all(NODES.map((node) => this.#link(node)));
         const result = await clients[this.who]({ name: this.#name.replace("@1", `@${run}`), ttl: HOUR, nodeTimeout: 20_000, ...call }, await this.#links, work);
+        // The clients in this process cannot exit, so their proxies take no more requests.
+        if (call.exits) this.cut(NODES);
         if (failure) throw failure;
         return result;
     }
@@ -146,6 +154,11 @@ export class Scene {
     /** These nodes close each connection, after their last words if they have any. */
     cut(nodes, lastWords) {
         [this.#cut, this.#lastWords] = [nodes, lastWords];
+    }
+
+    /** The nodes know no script by its hash, so each takes a second round trip. */
+    forgetScripts() {
+        this.#lacksScripts = true;
     }
 
     /** All nodes answer each script with this error. */
@@ -257,7 +270,7 @@ export class Scene {
             try {
                 for await (const bytes of client) {
                     for (const hook of this.#hooks[node]) await hook(bytes.toString());
-                    upstream.write(this.#error ? failing(bytes, this.#error) : bytes);
+                    upstream.write(this.#error ? failing(bytes, this.#error) : this.#lacksScripts ? unknown(bytes) : bytes);
                     this.#received[node] += bytes;
                 }
             } catch {

@@ -32,6 +32,10 @@ const refusal = (status, error) => (scene) => scene.refuse(status, error);
 const loginInUrl = (login) => (scene) => scene.logInByUrl(login);
 const fail = () => "failed";
 const stop = () => "stop";
+const hang = () => "hang";
+const withoutScripts = (scene) => scene.forgetScripts();
+/** The nodes lose the key of the first work, which then returns. */
+const firstKeyVanishes = (scene) => scene.works.fences.length === 1 && onAllNodes(scene).then(() => scene.set("free"));
 const untilWaiter = (scene) => scene.untilWaiter();
 const untilInside = (count) => (scene) => until(`${count} have worked at a time`, () => scene.works.most >= count);
 const beside = (step) => (scene) => scene.begin(step);
@@ -254,6 +258,7 @@ export const table = {
         "a leader that is alone is elected again": {
             given: [together(briefLead, ["stopped"], { work: [firstTerm(meanwhile(revoke, "revoked")), stop], works: 2, says: { command: "its lock was lost" } })],
         },
+        "so is one whose release finds that its lock was gone": { given: [together(lead, ["ran"], { work: [firstKeyVanishes], works: 2 })] },
         "a ttl above the restart guard ends it at once": { call: { ...lead, restartGuard: 1000 }, outcome: "invalid", message: "longer than the restart guard" },
         "a password that stays wrong ends it": { given: [wrongPassword], call: lead, outcome: "denied" },
         "so does a right that the user lacks": { given: [user("+@all ~other:*")], call: lead, outcome: "denied", message: "NOPERM" },
@@ -297,6 +302,19 @@ export const table = {
         },
     },
 
+    // One node has a foreign key, so both others count.
+    "the program exits when its call has ended": Object.fromEntries(
+        [
+            ["a finished job is marked", job, [], "ran", "done"],
+            ["a job that has failed can run again", job, [fail], "failed"],
+            ["so can one that has reached its limit", { ...job, renewUpTo: 5000 }, [hang], "lost"],
+            ["a leader that was stopped has freed its lock", lead, [stop], "stopped"],
+            ["so has one whose work has failed", lead, [fail], "failed"],
+        ].map(([name, call, work, outcome, left = "free"]) => [
+            name,
+            { given: [key("foreign", [0]), withoutScripts], call: { ...call, exits: true }, work, outcome, leaves: ["foreign", left, left] },
+        ]),
+    ),
     revoke: {
         "a free lock is not revoked": { call: revoke, outcome: "free", leaves: all("free") },
         "a lock is revoked until it expires": { given: [key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },

@@ -1,5 +1,6 @@
 //! The client for Rust, with nodes in memory, in simulated time: one thread, no JavaScript.
 
+mod endings;
 mod world;
 
 use std::cell::{Cell, RefCell};
@@ -304,17 +305,23 @@ fn work_checks_its_lock() {
 }
 
 #[test]
-fn once_costs_9_requests_and_does_not_wait_for_a_hung_node() {
-    for fault in [Fault::None, Fault::Silent] {
+fn once_costs_9_requests_and_waits_for_a_hung_node_only_briefly_and_without_wait_until() {
+    for (fault, has_wait_until, delay) in [
+        (Fault::None, false, Duration::ZERO),
+        (Fault::Silent, true, Duration::ZERO),
+        (Fault::Silent, false, SECOND / 4),
+    ] {
         let world = World::of(3);
-        let redlatch = world.http_client();
+        let builder = world.http_builder();
+        let builder = if has_wait_until { builder.wait_until(drop) } else { builder };
+        let redlatch = builder.build().unwrap();
         world.fault(2, fault);
         world.run(async {
             let run = redlatch.once("job", 1, DAY, async |_| Ok::<_, Error>(world.now()));
             assert_eq!(run.await, Ok(Some(2 * ROUND_TRIP)));
-            assert!(world.now() == 3 * ROUND_TRIP && world.requests.get() <= 9);
+            assert!(world.now() == 3 * ROUND_TRIP + delay && world.requests.get() <= 9);
             assert_eq!(redlatch.is_done("job", 1).await, Ok(true));
-            assert_eq!(world.now(), 4 * ROUND_TRIP);
+            assert_eq!(world.now(), 4 * ROUND_TRIP + delay);
         });
     }
 }

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use redlatch_core::settings::LATE_TIMER;
 use redlatch_core::{Config, Lease, Loss, Session, Ttl, settings};
 use redlatch_types::{Error, Resources};
 
@@ -126,18 +127,31 @@ impl Guard {
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
-    /// reached. The client keeps asking silent nodes in the background.
+    /// reached. The client keeps asking silent nodes in the background. If the lock was lost,
+    /// returns when its remaining keys are released, so the request may end in either case.
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
     /// before. In both cases it is not held any more.
     pub async fn release(self) -> Result<(), Error> {
-        if !self.is_valid() {
-            return Err(self.view.lost_error());
-        }
-        let released = self.view.driver.host.released();
+        let driver = &self.view.driver;
+        let Some((valid_until, begun)) = driver.held_until() else {
+            return self.lost_after_cleanup().await;
+        };
+        let released = driver.host.released();
         self.give_up();
-        released.await.unwrap_or_else(|_| Err(self.view.lost_error()))
+        let Ok(result) = released.await else { return self.lost_after_cleanup().await };
+
+        // A clock that has stood still during the work makes the release time out at once. Only now
+        // does it show whether the work has ended in time.
+        let now = driver.host.client().now();
+        if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
+            if now >= valid_until {
+                return self.lost_after_cleanup().await;
+            }
+            self.view.cleaned_up().await;
+        }
+        result
     }
 
     /// Completes when the lock has ended and all releases have been answered or given up.
@@ -151,34 +165,55 @@ impl Guard {
         }
     }
 
-    /// Runs `work` until it is done or the lock is lost.
-    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+    /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost,
+    /// drops the work at once, and fails after the releases.
+    pub(super) async fn run<T>(self, work: impl Future<Output = T>) -> Result<(Self, T), Error> {
+        match self.poll_while_held(work).await {
+            Some(output) => Ok((self, output)),
+            None => {
+                let error = self.view.lost_error();
+                Err(self.fail(error).await)
+            }
+        }
+    }
+
+    /// Returns `None` if the lock is lost before `work` is done.
+    async fn poll_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let (lost, mut work) = (pin!(self.lost()), pin!(work));
         // Check the lease at each poll: the work may wake before the loss is reported.
         let work = std::future::poll_fn(|context| match self.is_valid() {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),
         });
-        if let Either::Right((Some(output), _)) = select(lost, work).await
-            // The work may have blocked the event loop past the lease's end.
-            && self.is_valid()
-        {
-            return Ok(output);
-        }
-        Err(self.view.lost_error())
+        let Either::Right((output, _)) = select(lost, work).await else { return None };
+        // The work may have blocked the event loop past the lease's end.
+        output.filter(|_| self.is_valid())
     }
 
+    /// Like [`run`](Self::run), and also fails if the release shows that the lock was lost.
     pub(super) async fn run_and_release<T>(
         self,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        let output = self.run(work(self.view())).await?;
-        let client = self.view.driver.host.client().clone();
-        match client.finish(self.release()).await {
-            Some(Err(error @ Error::Lost { loss: Loss::Rejected, .. })) => Err(error),
+        let lease = self.view();
+        let (guard, output) = self.run(async { work(lease).await }).await?;
+        match guard.release_after_work().await {
+            Some(Err(error @ Error::Lost { .. })) => Err(error),
             // The work is done, whether or not a majority confirms the release.
             Some(Ok(()) | Err(_)) | None => Ok(output),
         }
+    }
+
+    /// Returns the `failure` of a call after its releases, because its request may end next.
+    pub(super) async fn fail<E>(self, failure: E) -> E {
+        self.release_after_work().await;
+        failure
+    }
+
+    /// Returns `None` at once if the client releases in the background.
+    async fn release_after_work(self) -> Option<Result<(), Error>> {
+        let client = self.view.driver.host.client().clone();
+        client.finish(self.release()).await
     }
 
     /// Goes on with other parameters, such as a longer ttl for the next extension.
@@ -200,6 +235,11 @@ impl Guard {
         let lease = driver.session().hand_over(driver.host.client().now());
         driver.run();
         lease.ok_or_else(|| self.view.lost_error())
+    }
+
+    async fn lost_after_cleanup(&self) -> Result<(), Error> {
+        self.view.cleaned_up().await;
+        Err(self.view.lost_error())
     }
 
     /// Releases the lock, or cancels its acquire.
@@ -268,6 +308,11 @@ impl LeaseView {
             Duration::ZERO => Err(self.lost_error()),
             remaining => Ok(remaining),
         }
+    }
+
+    /// As [`Host::cleaned_up`].
+    pub(super) async fn cleaned_up(&self) {
+        Host::cleaned_up(&self.driver).await;
     }
 
     fn lost_error(&self) -> Error {

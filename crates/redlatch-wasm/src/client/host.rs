@@ -35,6 +35,8 @@ pub(super) struct Host {
     /// The callers that wait for the lock to be lost, and for it to end.
     loss_waiters: RefCell<Vec<Caller<Loss>>>,
     end_waiters: RefCell<Vec<Caller<()>>>,
+    /// Those that wait for the answers to the last releases. `None` once these have had their time.
+    cleanup_waiters: RefCell<Option<Vec<Caller<()>>>>,
     timer: Cell<Option<AbortHandle>>,
     /// For each node, `latest` completes when its latest command ends, and `after` delays its next
     /// command.
@@ -64,6 +66,7 @@ impl Host {
             releaser: Cell::new(None),
             loss_waiters: RefCell::default(),
             end_waiters: RefCell::default(),
+            cleanup_waiters: RefCell::new(Some(Vec::new())),
             timer: Cell::new(None),
             latest: RefCell::default(),
             after: RefCell::default(),
@@ -139,6 +142,18 @@ impl Host {
         let (caller, end) = oneshot::channel();
         self.end_waiters.borrow_mut().push(caller);
         end
+    }
+
+    /// Completes when the lock has ended, and each node has answered its releases or timed out.
+    pub(super) async fn cleaned_up(driver: &Rc<Driver<Self>>) {
+        let (caller, end) = oneshot::channel();
+        match &mut *driver.host.cleanup_waiters.borrow_mut() {
+            Some(waiters) => waiters.push(caller),
+            None => return,
+        }
+        // Sets the timer anew, because it may belong to an invocation that has ended.
+        driver.wake();
+        end.await.unwrap_or_default();
     }
 
     fn votes(driver: &Driver<Self>) -> Votes {
@@ -217,6 +232,8 @@ impl Host {
             Err(Error::Lost { resources: self.resources.clone(), loss }),
         );
         respond(self.loss_waiters.take(), loss);
+        // The lease has ended just as its release began, so no `Released` follows.
+        self.releaser.take();
     }
 }
 
@@ -351,10 +368,11 @@ impl driver::Host for Host {
     }
 
     fn after_input(driver: &Rc<Driver<Self>>) {
-        if driver.session().is_quiet()
-            && let Some(error) = driver.host.failure.take()
-        {
-            respond(driver.host.acquirer.take(), Err(error));
+        if driver.session().is_quiet() {
+            if let Some(error) = driver.host.failure.take() {
+                respond(driver.host.acquirer.take(), Err(error));
+            }
+            respond(driver.host.cleanup_waiters.take().unwrap_or_default(), ());
         }
         if driver.session().is_over() {
             if let Some(timer) = driver.host.timer.take() {

@@ -161,6 +161,18 @@ impl Redlatch {
         options: &Options,
         other_requests: u32,
     ) -> Result<Guard, Error> {
+        let (_, granted) = self.send_acquire(slot, resources, options, other_requests).await?;
+        granted.await
+    }
+
+    /// Sends the first attempt. Returns a view of the lock, and the future of its grant.
+    async fn send_acquire(
+        &self,
+        slot: Slot,
+        resources: Resources,
+        options: &Options,
+        other_requests: u32,
+    ) -> Result<(LeaseView, impl Future<Output = Result<Guard, Error>>), Error> {
         let inner = &self.inner;
         let target = inner.target(&resources)?;
         let mut config = inner.config(options)?;
@@ -196,11 +208,13 @@ impl Redlatch {
         let host = Host::acquiring(inner.clone(), resources, granted, slot, wait);
         let driver = Driver::new(host, target, session);
         let guard = Guard::new(driver.clone());
-        let granted = grant.await.unwrap_or(Err(Error::Closed));
-        inner.check_servers(config.node_timeout()).await?;
-        granted.map_err(|error| inner.with_own_lock(error))?;
-        inner.note_grant(&driver);
-        Ok(guard)
+        Ok((guard.view(), async move {
+            let granted = grant.await.unwrap_or(Err(Error::Closed));
+            inner.check_servers(config.node_timeout()).await?;
+            granted.map_err(|error| inner.with_own_lock(error))?;
+            inner.note_grant(&driver);
+            Ok(guard)
+        }))
     }
 }
 

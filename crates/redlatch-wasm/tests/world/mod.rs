@@ -37,6 +37,8 @@ pub(crate) enum Fault {
 #[derive(Clone, Default)]
 pub(crate) struct World {
     now: Rc<Cell<Duration>>,
+    /// The time of a computation, which the clock shows only at the next event.
+    lag: Rc<Cell<Duration>>,
     timers: Rc<RefCell<BTreeMap<(Duration, u64), Waker>>>,
     tasks: Rc<RefCell<Vec<Task>>>,
     nodes: Rc<[RefCell<redlatch_node::Node>]>,
@@ -85,6 +87,24 @@ impl World {
 
     pub(crate) fn timers(&self) -> usize {
         self.timers.borrow().len()
+    }
+
+    /// Lets time pass while the clock stands still, as that of a Worker does.
+    pub(crate) fn compute(&self, time: Duration) {
+        self.lag.set(time);
+    }
+
+    pub(crate) fn flush(&self) {
+        self.nodes.iter().for_each(|node| node.borrow_mut().flush());
+    }
+
+    /// Returns the token in this key on each node that has one.
+    pub(crate) fn tokens(&self, name: &str) -> Vec<Token> {
+        let now = self.wall().as_millis() as u64;
+        self.nodes
+            .iter()
+            .filter_map(|it| Some(it.borrow().key(now, name.as_bytes())?.token))
+            .collect()
     }
 
     /// Ends all work in the background, as the end of a request does.
@@ -143,7 +163,7 @@ impl World {
         let Some(next) = timers.first_entry().filter(|next| next.key().0 <= end) else {
             return false;
         };
-        self.now.set(next.key().0.max(self.now()));
+        self.now.set(next.key().0.max(self.now() + self.lag.take()));
         next.remove().wake();
         true
     }
@@ -255,7 +275,7 @@ impl Node for Memory {
         async move {
             world.requests.set(world.requests.get() + 1);
             let delay = if let Fault::Slow(it) = world.faults[index].get() { it } else { LATENCY };
-            world.sleep(delay).await;
+            world.sleep(world.lag.get() + delay).await;
             match world.faults[index].get() {
                 Fault::None | Fault::Slow(_) => {}
                 Fault::Congested(time) => {

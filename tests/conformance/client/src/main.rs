@@ -32,6 +32,9 @@ fn main() {
     };
     let client = arguments.configure(builder).build();
     println!("{}", pollster::block_on(operation::run(client.clone(), &arguments, work)));
+    if arguments.has("exits") {
+        std::process::exit(0);
+    }
     if let Ok(client) = client {
         pollster::block_on(client.shutdown());
     }

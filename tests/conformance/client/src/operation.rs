@@ -59,7 +59,7 @@ impl Arguments {
         if self.has("shared") { options.shared() } else { options }
     }
 
-    fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.all(name).any(|value| value == "true")
     }
 

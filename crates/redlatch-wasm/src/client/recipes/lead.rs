@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FusedFuture, FutureExt, select};
 use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
@@ -16,7 +16,8 @@ impl Redlatch {
     ///
     /// The [fence](LeaseView::fence) is the term: it grows with each election. A leader that loses
     /// the lock stops before another is elected: the future of `work` is dropped at its next await,
-    /// and the client is a candidate again. After `stop`, and when `work` returns, the next
+    /// and the client is a candidate again. That also happens if `work` has returned, but the
+    /// release shows that the lock was gone. After `stop`, and when `work` returns, the next
     /// candidate leads at once.
     ///
     /// # Errors
@@ -31,42 +32,65 @@ impl Redlatch {
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
         let (role, options) = (role.into(), self.options(options.into().for_term()));
-        let (mut stop, mut pause) = (pin!(stop), Duration::ZERO);
+        let mut stop = pin!(stop.fuse());
+        let mut pause = Duration::ZERO;
         loop {
-            let guard = match select(stop.as_mut(), pin!(self.elect(&role, &options, pause))).await
-            {
-                Either::Left(_) => return Ok(None),
-                Either::Right((elected, _)) => elected?,
+            let mut latest = None;
+            let elect = self.elect(&role, &options, pause, &mut latest);
+            let Some(guard) = unless_stopped(&mut stop, elect).await.transpose()? else {
+                // The request may end next, and an attempt may have taken the lock.
+                if let Some(lock) = latest {
+                    lock.cleaned_up().await;
+                }
+                return Ok(None);
             };
             pause = lead::SHORT_PAUSE;
-            let output = {
-                let term = pin!(guard.run(work(guard.view())));
-                match select(stop.as_mut(), term).await {
-                    Either::Left(_) => None,
-                    Either::Right((Ok(output), _)) => Some(output),
-                    Either::Right((Err(_), _)) => continue,
-                }
-            };
-            // Ignore an unconfirmed release: the keys expire anyway.
-            drop(guard.release().await);
-            return Ok(output);
+
+            let lease = guard.view();
+            let term = guard.run(unless_stopped(&mut stop, async { work(lease).await })).await;
+            // An unconfirmed release does not matter: the keys expire anyway.
+            if let Ok((guard, output)) = term
+                && !matches!(guard.release().await, Err(Error::Lost { .. }))
+            {
+                return Ok(output);
+            }
+            if stop.is_terminated() {
+                return Ok(None);
+            }
         }
     }
 
-    /// Waits for the `pause`, and then until this client is elected.
+    /// Waits for the `pause`, and then until this client is elected. Notes its `latest` acquire.
     async fn elect(
         &self,
         role: &Resources,
         options: &Options,
         mut pause: Duration,
+        latest: &mut Option<LeaseView>,
     ) -> Result<Guard, Error> {
         let mut candidacy = Candidacy::default();
         loop {
             self.inner.pause(pause).await;
-            match self.acquire(role, options).await {
+            let campaign = async {
+                let slot =
+                    self.admit(&self.inner.first_window, role, options, Duration::MAX).await?;
+                let options = options.clone().after(slot.outage);
+                let (lock, granted) = self.send_acquire(slot, role.clone(), &options, 0).await?;
+                *latest = Some(lock);
+                granted.await
+            };
+            match campaign.await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => pause = candidacy.handle_failure(error.failure()).ok_or(error)?,
             }
         }
+    }
+}
+
+/// Runs `step`, or drops it when `stop` completes.
+async fn unless_stopped<T>(stop: impl Future + Unpin, step: impl Future<Output = T>) -> Option<T> {
+    match select(stop, pin!(step)).await {
+        Either::Left(_) => None,
+        Either::Right((output, _)) => Some(output),
     }
 }

@@ -1,15 +1,18 @@
 //! Notes on the nodes that a job is done.
 
+use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::StreamExt as _;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Replacement;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
-use redlatch_core::settings::ASK_TIMEOUT;
+use redlatch_core::recipes::once;
+use redlatch_core::settings::{ASK_TIMEOUT, LATE_TIMER};
 use redlatch_core::wire::{EXTEND, MARK, Script};
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::{Error, Resources};
@@ -26,17 +29,27 @@ pub(super) async fn mark_done(
     keep: Duration,
 ) -> Result<(), Error> {
     let mut marking = Marking::new(client.quorum, keep, guard.remaining(), client.is_http);
+    let token = match guard.take_lease() {
+        Ok(lease) => lease.token,
+        Err(error) => return Err(guard.fail(error).await),
+    };
     let mark = Rc::new(Mark {
         client: client.clone(),
         resources: guard.resources().clone(),
-        token: guard.take_lease()?.token,
-        since: client.now(),
+        token,
+        since: Cell::new(client.now()),
         timeout: guard.node_timeout().max(ASK_TIMEOUT),
     });
     let (caller, end) = oneshot::channel();
     client.in_background(async move {
         let pending = &mut Pending::new();
+        mark.begin(&mut marking, pending).await;
         let end = mark.run(&mut marking, pending, true).await;
+        // Wait a little for slower nodes, because nothing keeps the request alive for them.
+        if mark.client.wait_until.is_none() && !pending.is_empty() {
+            let rest = pin!(mark.collect(&mut marking, pending, true));
+            select(rest, mark.client.runtime.sleep(once::PAUSE)).await;
+        }
         let _gone = caller.send(end);
         // Log a loss only if no caller waits to get it as an error.
         if end == MarkEnd::Unconfirmed || end == MarkEnd::Lost && mark.client.releases_in_background
@@ -56,7 +69,7 @@ struct Mark {
     client: Rc<Inner>,
     resources: Resources,
     token: Token,
-    since: Instant,
+    since: Cell<Instant>,
     timeout: Duration,
 }
 
@@ -64,6 +77,22 @@ struct Mark {
 type Pending = FuturesUnordered<LocalBoxFuture<'static, Option<(NodeId, bool)>>>;
 
 impl Mark {
+    /// Sends the first round. It does not count if the clock has stood still during the job,
+    /// because its commands then time out at once.
+    async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
+        let Ok(round) = marking.next(Duration::ZERO, true) else { return };
+        self.send(pending, round, false);
+        self.collect(marking, pending, false).await;
+
+        let elapsed = self.elapsed();
+        let has_answer = !marking.stored.union(marking.rejected).is_empty();
+        if !has_answer && elapsed > self.timeout + LATE_TIMER {
+            marking.rounds = 0;
+            marking.validity = marking.validity.saturating_sub(elapsed);
+            self.since.set(self.client.now());
+        }
+    }
+
     async fn run(
         self: &Rc<Self>,
         marking: &mut Marking,
@@ -112,7 +141,7 @@ impl Mark {
     }
 
     fn elapsed(&self) -> Duration {
-        self.client.now().saturating_duration_since(self.since)
+        self.client.now().saturating_duration_since(self.since.get())
     }
 
     /// Stores the mark on one node. Returns `false` if the node has neither the token nor its mark,

@@ -57,16 +57,16 @@ impl Redlatch {
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
-        match guard.run(work(guard.view())).await? {
+
+        let lease = guard.view();
+        let (guard, result) = guard.run(async { work(lease).await }).await?;
+        match result {
             Ok(output) => {
                 let mark = mark_done(self.inner.clone(), guard, keep.ttl);
                 self.inner.finish(mark).await.transpose()?;
                 Ok(Outcome::Ran(output))
             }
-            Err(error) => {
-                self.inner.finish(guard.release()).await;
-                Err(error)
-            }
+            Err(error) => Err(guard.fail(error).await),
         }
     }
 
@@ -134,8 +134,7 @@ impl Redlatch {
         let guard = claim.with_config(self.inner.config(options)?)?;
         while let Err(error) = guard.extend().await {
             if guard.remaining() <= once::LAST_EXTENSION {
-                self.inner.finish(guard.release()).await;
-                return Err(error.not_prolonged());
+                return Err(guard.fail(error.not_prolonged()).await);
             }
             self.inner.pause(once::PAUSE).await;
         }
