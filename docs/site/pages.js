@@ -22,6 +22,7 @@ export const sections = [
             { text: "Test your application", file: "docs/testing.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
             { text: "Waiting for a lock", file: "docs/waiting.md" },
+            { text: "When a call ends", file: "docs/endings.md" },
             { text: "Errors and stuck locks", file: "docs/errors.md" },
             { text: "Limits and costs", file: "docs/limits.md" },
             { text: "Security", file: "SECURITY.md" },
