@@ -28,14 +28,17 @@ CALL = re.compile(r"(^|\$\(|\| |^flock \S+ )redlatch (?=[a-z-]+( |$))")
 # Prose that names a command or a flag, without the arguments that it needs.
 MENTION = re.compile(
     r"redlatch (run|lead|acquire|extend|release|revoke|status)( --(?!help)[a-z-]+)?"
+    r"|redlatch --key-prefix \S+"
 )
-STUBS = "report.sh export.sh scheduler report backup python3 sleep a b COMMAND DAEMON …"
+STUBS = "report.sh export.sh backup.sh scheduler report backup python3 sleep a b COMMAND DAEMON …"
 # JavaScript that is only checked against the types: how to recognize it, and why it does not run.
 UNRUNNABLE = {
     "upstash(": "a handler for Workers or Next.js, with Upstash",
     "upstashFromEnv(": "a handler or a program, with Upstash",
     "webdis(": "a page, with Webdis",
     "await write(report": "a part of a program",
+    "export const redlatch": "the module of a framework that connects",
+    '/locks.js"': "a handler that imports this module",
     "import Redlock": "only an import",
 }
 
@@ -148,7 +151,7 @@ def with_hosts_of(servers, code):
     # A list of hosts with one port becomes a list of ports with one host.
     code = code.replace(", ".join(f'"{it}"' for it in hosts), ", ".join(ports))
     code = re.sub(r"\{ (host\w*), port: 6379 \}", r'{ \1: "127.0.0.1", port: \1 }', code)
-    assert not re.search(r"example\.com|\b6379\b|https?://", code), code
+    assert not re.search(r"example\.com|\b6379\b|https?://|REDIS_URL", code), code
     return code
 
 
@@ -246,7 +249,11 @@ class Examples(unittest.TestCase):
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         rest = "declare const clients: any[], report: any, write: any;"
-        (folder / "rest.d.ts").write_text(f'{rest} declare module "cloudflare:workers";')
+        rest += 'declare module "*/locks.js" { const redlatch: import("redlatch").Redlatch; }'
+        # In JavaScript, Hono cannot know the type of a Worker's bindings.
+        for module in "cloudflare:workers", "hono", "bullmq", "*/payments.js":
+            rest += f'declare module "{module}";'
+        (folder / "rest.d.ts").write_text(rest)
         for number, (code, place) in enumerate(of_each_release(javascript).items()):
             if any(mark in code for mark in UNRUNNABLE):
                 # Without a type, nothing that is done with the variable would be checked.
@@ -276,9 +283,8 @@ class Examples(unittest.TestCase):
         nodes = [f"{scheme}127.0.0.1:{it.port}" for it in servers if "redlatch_core" in code]
         log = self.folder / program.name
         with log.open("w") as out:
-            process = subprocess.Popen(
-                [program, *nodes], env=environment(servers), stdout=out, stderr=out
-            )
+            env = environment(servers) | {"FIRST_NODE": servers[0].url}
+            process = subprocess.Popen([program, *nodes], env=env, stdout=out, stderr=out)
         self.enterContext(process)
         self.addCleanup(process.kill)
         return process, log
@@ -311,7 +317,9 @@ def build_all(programs):
     built = []
     for number, (code, place) in enumerate(programs.items()):
         name = re.sub(r"\W", "-", f"example-{number}-{place}")
-        (project / f"src/bin/{name}.rs").write_text(code)
+        # The test's own server takes the place of the one on the default port.
+        ours = code.replace('"redis://localhost"', 'std::env::var("FIRST_NODE").unwrap().as_str()')
+        (project / f"src/bin/{name}.rs").write_text(ours)
         built.append((WORK / "target/debug" / name, code, place))
     run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
     return built
