@@ -233,9 +233,11 @@ describe("the end of a request", () => {
     test("no call waits for a hung node", async (t) => {
         link([2], never);
         assert.equal(await client().using("hung", MINUTE, patience, () => "held"), "held");
+        // Without `waitUntil`, a job gives it 250 ms for the mark.
+        assert.equal(await once(client(), "hung", 0, DAY, patience, () => "ran"), "ran");
         // No timeout can end a wait.
         t.mock.timers.enable({ apis: ["setTimeout"] });
-        assert.equal(await once(client(), "hung", 1, DAY, patience, () => "ran"), "ran");
+        assert.equal(await once(client(), "hung", 1, DAY, { ...patience, waitUntil() {} }, () => "ran"), "ran");
         assert.equal(await isDone(client(), "hung", 1), true);
         t.mock.timers.reset();
         assert.equal(await once(client(), "hung", 1, DAY, { ...patience, wait: DAY / 2 }, assert.fail), null);

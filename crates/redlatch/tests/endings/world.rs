@@ -239,6 +239,6 @@ fn reply_of(value: Value) -> Reply {
         Value::Status(text) => Reply::Bytes(text.into()),
         Value::Bytes(bytes) => Reply::Bytes(bytes),
         Value::Array(items) => Reply::Array(items.into_iter().map(reply_of).collect()),
-        Value::Error(text) => Reply::Error(text.into()),
+        Value::Error(text) => Reply::Error(text),
     }
 }
