@@ -84,11 +84,14 @@ fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
 /// Beyond its budget, a session still releases a key that was set late, and seals a fence again.
 #[test]
 fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
-    let groups = [writers(50, Http)];
-    let with = |bug| measure("5 nodes, 50 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
-    let is_rare = |it: Figures| it.beyond_forty_requests <= it.calls_over_http / 200;
-    assert!(is_rare(with(None)));
-    assert!(!is_rare(with(Some(Bug::DoubleBudget))));
+    let is_rare = |hold_ms, bug| {
+        let groups = [Group { hold_ms, ..writers(50, Http) }];
+        let figures = measure("5 nodes, 50 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
+        figures.beyond_forty_requests <= figures.calls_over_http / 200
+    };
+    assert!(is_rare(20, None));
+    // Behind longer work, most waiters spend all that they may.
+    assert!(is_rare(2_000, None) && !is_rare(2_000, Some(Bug::DoubleBudget)));
 }
 
 #[test]
