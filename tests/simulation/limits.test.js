@@ -44,6 +44,19 @@ simulated("a wait that ends during an attempt is no outage, although timers fire
     await assert.rejects(client.acquire("job", TTL, { wait: 500, maxAttempts: 2, retryDelay: [200, 200] }), { name: "ContendedError" });
 });
 
+simulated("over HTTP, a wait that ends during an attempt has released its keys", async () => {
+    const nodes = nodesOf({ trip: 100 });
+    let refusals = 0;
+    for (let wait = 250; wait < 600; wait += 10) {
+        for (const node of nodes) node.execute(["SET", `job${wait}`, `${"a".repeat(32)}00000001`, "NX", "PX", "200"]);
+        await worker(nodes).acquire(`job${wait}`, TTL, { wait, maxAttempts: 2, retryDelay: [200, 200] }).catch(() => {
+            refusals += 1;
+            assert.ok(!nodes.some((node) => node.execute(["MGET", `job${wait}`])[0]?.endsWith("00000002")), `${wait} ms`);
+        });
+    }
+    assert.ok(refusals > 0);
+});
+
 for (const [batch, wait] of [[true, 10_000], [false, 10_000], [true, 30_000], [false, 30_000]]) {
     simulated(`a wait of ${wait} ms for a permit takes 40 requests at most with batch: ${batch}`, async () => {
         const semaphore = () => new Semaphore(client, "exports", 1);

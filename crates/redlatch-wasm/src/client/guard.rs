@@ -142,14 +142,19 @@ impl Guard {
         self.give_up();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
-        // A clock that has stood still during the work makes the release time out at once. Only now
-        // does it show whether the work has ended in time.
+        // A clock that has stood still during the work makes the release time out at once.
         let now = driver.host.client().now();
         if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
-            if now >= valid_until {
-                return self.lost_after_cleanup().await;
-            }
             self.view.cleaned_up().await;
+        }
+        // Only now does that clock show the end of the lease. The work has then ended in time only
+        // if a majority still had the key.
+        let is_lost = matches!(result, Err(Error::Lost { .. }));
+        if now >= valid_until && !is_lost && !driver.host.has_deleted_majority() {
+            self.view.cleaned_up().await;
+            if !driver.host.has_deleted_majority() {
+                return Err(self.view.lost_error());
+            }
         }
         result
     }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::future::{AbortHandle, Either, abortable, select};
+use redlatch_core::wire::{Answer, Value};
 use redlatch_core::{
-    Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, Op, OtherList,
-    Released, Response, load,
+    Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeList, NodeSet, Op,
+    OtherList, Released, Reply, Response, load,
 };
 use redlatch_types::{Error, Resources, Vote, Votes};
 
@@ -32,6 +33,8 @@ pub(super) struct Host {
     acquirer: Cell<Option<Caller<Result<(), Error>>>>,
     extenders: RefCell<Vec<Caller<Result<(), Error>>>>,
     releaser: Cell<Option<Caller<Result<(), Error>>>>,
+    /// The nodes that have deleted the key since the application asked for the release.
+    deleted: Cell<NodeSet>,
     /// The callers that wait for the lock to be lost, and for it to end.
     loss_waiters: RefCell<Vec<Caller<Loss>>>,
     end_waiters: RefCell<Vec<Caller<()>>>,
@@ -49,6 +52,8 @@ pub(super) struct Host {
     /// The slot of the attempt that is under way. One that takes a reservation has none.
     slot: Cell<Option<Slot>>,
     is_between_attempts: Cell<bool>,
+    /// The deadline of the attempt that is under way.
+    attempt_ends_at: Cell<Instant>,
     /// Dropping it frees a timer that waits for a slot.
     held_back: Cell<Option<Caller<()>>>,
     /// The end of the wait, by the steady clock.
@@ -64,6 +69,7 @@ impl Host {
             acquirer: Cell::new(None),
             extenders: RefCell::default(),
             releaser: Cell::new(None),
+            deleted: Cell::new(NodeSet::EMPTY),
             loss_waiters: RefCell::default(),
             end_waiters: RefCell::default(),
             cleanup_waiters: RefCell::new(Some(Vec::new())),
@@ -74,6 +80,7 @@ impl Host {
             failure: Cell::new(None),
             slot: Cell::new(None),
             is_between_attempts: Cell::new(false),
+            attempt_ends_at: Cell::new(Instant::MAX),
             held_back: Cell::new(None),
             give_up_at: Duration::ZERO,
         }
@@ -127,7 +134,20 @@ impl Host {
     pub(super) fn released(&self) -> oneshot::Receiver<Result<(), Error>> {
         let (caller, result) = oneshot::channel();
         self.releaser.set(Some(caller));
+        self.deleted.set(NodeSet::EMPTY);
         result
+    }
+
+    pub(super) fn has_deleted_majority(&self) -> bool {
+        self.deleted.get().len() >= self.client.quorum.majority()
+    }
+
+    fn note_deletion(driver: &Driver<Self>, Command { id, op, .. }: &Command, value: &Value<'_>) {
+        if let Op::Release { .. } = op
+            && let Answer::Reply(Reply::Accepted { .. }) = driver.target.dialect.decode(op, value)
+        {
+            driver.host.deleted.update(|nodes| nodes.union(NodeSet::from_iter([id.node()])));
+        }
     }
 
     pub(super) fn lost(&self) -> oneshot::Receiver<Loss> {
@@ -177,7 +197,9 @@ impl Host {
         let may_have_key = |response: Response<&NodeError>| match response {
             Response::Accepted | Response::Overdue => true,
             Response::Failed(error) => *error == NodeError::new(Vote::TIMED_OUT),
-            Response::Rejected { .. } | Response::Quarantined { .. } | Response::Pending => false,
+            // The end of the wait has cut the attempt short.
+            Response::Pending => driver.host.client.now() >= driver.host.attempt_ends_at.get(),
+            Response::Rejected { .. } | Response::Quarantined { .. } => false,
         };
         *is_http && wait_until.is_none() && driver.session().responses().any(may_have_key)
     }
@@ -265,6 +287,7 @@ impl driver::Host for Host {
         let host = &driver.host;
         if let Op::Acquire { .. } = command.op {
             host.resume();
+            host.attempt_ends_at.set(command.deadline);
         }
         let mut encoded = host.encoded.borrow_mut();
         if encoded.as_ref().is_none_or(|(op, _)| *op != command.op) {
@@ -287,7 +310,10 @@ impl driver::Host for Host {
             match node.send(args, timeout).await {
                 Ok(value) => {
                     let unexpected = || NodeError::new("unexpected answer");
-                    value.lend(|value| driver.answer(&command, value, unexpected));
+                    value.lend(|value| {
+                        Self::note_deletion(&driver, &command, value);
+                        driver.answer(&command, value, unexpected)
+                    });
                     drop(running);
                     node.recheck_scripts(command.id.sent()).await;
                 }
@@ -316,6 +342,7 @@ impl driver::Host for Host {
             Event::Retrying { cause, .. } => {
                 Self::end_attempt(driver, Some(cause));
                 host.is_between_attempts.set(true);
+                host.attempt_ends_at.set(Instant::MAX);
             }
             Event::Failed { cause, .. } => {
                 Self::end_attempt(driver, Some(cause));

@@ -83,6 +83,35 @@ fn a_request_may_end_when_its_leader_was_stopped_at_any_moment() {
     }
 }
 
+#[test]
+fn a_release_that_ends_after_its_lease_is_a_loss_only_if_the_keys_had_expired() {
+    // The keys outlive the lease by the allowance for drift, which is 302 ms.
+    for (computation, is_lost) in [(ms(100), false), (ms(500), true)] {
+        let world = World::of(3);
+        let released = world.run(async {
+            let guard = world.http_client().acquire("it", TTL).await.expect("a free lock");
+            world.sleep(guard.remaining() - ms(50)).await;
+            world.compute(computation);
+            guard.release().await
+        });
+        assert_eq!(released.is_err_and(|it| it.loss().is_some()), is_lost, "{computation:?}");
+    }
+}
+
+#[test]
+fn a_wait_that_ends_during_an_attempt_leaves_no_key() {
+    for wait in (100..260).map(ms) {
+        let world = World::of(3);
+        let _expiring = world.run(world.client().acquire("it", ms(150))).expect("a free lock");
+        let options = Options::new(TTL).wait(wait).retry_delay(ms(200), ms(200));
+        let result = world.run(world.http_client().acquire("it", options));
+        world.end_request();
+
+        world.pass(ms(1_000));
+        assert!(result.is_ok() || world.tokens("it").is_empty(), "{wait:?}");
+    }
+}
+
 /// The canary, and the contract's exception.
 #[test]
 fn a_guard_that_is_only_dropped_leaves_its_keys_when_the_request_ends() {

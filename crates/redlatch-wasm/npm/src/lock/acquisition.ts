@@ -26,6 +26,8 @@ export class Acquisition implements Waiter {
     #promised: Promised | undefined;
     #forgetSignal = ignore;
     #isContended = false;
+    /** The deadline of the attempt that is under way over HTTP. */
+    #attemptEndsAt = Infinity;
     /** The digits of the nonce, once the lock waits. */
     #waiter = "";
     /** Rejects the acquire, if that waits for the releases. */
@@ -67,6 +69,15 @@ export class Acquisition implements Waiter {
         });
     }
 
+    /** Notes that a command of an attempt leaves, and has this long for its answer. */
+    noteSent(timeout: number): void {
+        const { clock, isHttp } = this.hold.context;
+        this.attempts.noteSent(timeout);
+        // Less a millisecond, because the module also reads the wall clock, which is rounded.
+        if (isHttp)
+            this.#attemptEndsAt = Math.min(this.#attemptEndsAt, clock.performance() + timeout - 1);
+    }
+
     listen(): void {
         const { sender, context } = this.hold;
         sender.input(Input.Listen, context.notifications.subscribed);
@@ -85,8 +96,10 @@ export class Acquisition implements Waiter {
                 attempts.end();
                 return this.#end().resolve();
             case EventKind.Retrying:
+                this.#attemptEndsAt = Infinity;
                 return this.#noteVerdict(votes);
             case EventKind.Contended:
+                this.#attemptEndsAt = Infinity;
                 attempts.noteVerdict();
                 if (this.queueNonce && !this.#isContended) this.#wait(this.queueNonce);
                 this.hold.registerList();
@@ -151,8 +164,10 @@ export class Acquisition implements Waiter {
         this.#noteVerdict(error.votes);
         this.attempts.end();
         this.#afterCleanup = () => this.#end().reject(error);
+        // If the wait has ended during an attempt, the votes are those of an earlier one.
+        const isCutShort = context.clock.performance() >= this.#attemptEndsAt;
         // A serverless function may be frozen once it responds, before its releases are sent.
-        const mayLeaveKeys = context.isHttp && error.votes.some(mayHaveKey);
+        const mayLeaveKeys = context.isHttp && (isCutShort || error.votes.some(mayHaveKey));
         const waits = this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());
         if (!waits) this.endCleanup();
     }

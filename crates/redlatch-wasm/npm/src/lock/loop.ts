@@ -35,7 +35,7 @@ export class LockLoop implements Output {
     }
 
     send(id: number, node: number, op: Op, timeout: number): void {
-        if (op === Op.Acquire) this.acquisition?.attempts.noteSent(timeout);
+        if (op === Op.Acquire) this.acquisition?.noteSent(timeout);
         this.hold.sender.send(id, node, op, timeout);
         this.hold.noteSent();
     }
