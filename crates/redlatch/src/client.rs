@@ -289,7 +289,8 @@ impl Redlatch {
             context,
             session,
             metrics: LockMetrics::acquiring(metrics, now, options.is_internal()),
-            acquirer: Some((Acquire { options, nonce, has_fence, since, cleanup }, caller, waiter)),
+            cleanup,
+            acquirer: Some((Acquire { options, nonce, has_fence, since }, caller, waiter)),
         };
         let this = self.clone();
         Ok(async move {
@@ -341,7 +342,12 @@ impl Redlatch {
     }
 
     /// Changes the options of a held lock, for example to a longer ttl for its next extension.
-    pub(crate) fn with_options(&self, mut guard: Guard, options: &Options) -> Result<Guard, Error> {
+    pub(crate) fn with_options(
+        &self,
+        mut guard: Guard,
+        options: &Options,
+        cleanup: PendingCleanup,
+    ) -> Result<Guard, Error> {
         let (config, resources) = (options.config(self.inner.quorum)?, guard.resources().clone());
         let _detached = self.inner.engine.detach_lease();
         let (lease, now) = (guard.take_lease(End::Continued)?, clock::now());
@@ -352,6 +358,7 @@ impl Redlatch {
             fence: lease.fence,
             session: LockSession::adopt(config, now, &lease),
             metrics: LockMetrics::adopted(&self.inner.metrics, now, false),
+            cleanup: Some(cleanup),
             acquirer: None,
         })
     }
@@ -423,18 +430,20 @@ impl Redlatch {
             context,
             session: LockSession::adopt(config, now, &lease),
             metrics: LockMetrics::adopted(&self.inner.metrics, now, parts.token.is_revoked()),
+            cleanup: None,
             acquirer: None,
         })
     }
 
     /// Hands a new lock to the engine, and returns its guard.
     fn drive(&self, new: NewLock) -> Result<Guard, Error> {
-        let NewLock { resources, ttl, fence, context, session, metrics, acquirer } = new;
+        let NewLock { resources, ttl, fence, context, session, metrics, cleanup, acquirer } = new;
         let (status, seen) = watch::channel(Status::of(&session));
         let holder = Arc::new(HolderState::default());
         let view = LeaseView::new(fence, seen, holder.clone());
         let lock = |id| {
-            let lock = ManagedLock::new(id, context.clone(), session, status, holder, metrics);
+            let lock = ManagedLock::new(id, context.clone(), session, status, holder, metrics)
+                .with_cleanup(cleanup);
             match acquirer {
                 Some((call, caller, waiter)) => lock.with_acquirer(call, caller, waiter),
                 None => lock,
@@ -540,6 +549,7 @@ struct NewLock {
     context: Arc<LockContext>,
     session: LockSession,
     metrics: LockMetrics,
+    cleanup: Option<PendingCleanup>,
     /// The caller that waits for the grant, and the lock's place among the waiters.
     acquirer: Option<(Acquire, Caller<Lease>, Option<Waiter>)>,
 }

@@ -10,6 +10,8 @@ use crate::ending::Work;
 /// How long a call has to drop its suspended work, before its future counts as not polled any more.
 /// A mistake is harmless, because the work cannot resume in either case.
 const POLL_GRACE: Duration = Duration::from_millis(100);
+/// How long the releases that `shutdown` itself begins may take, even if holders get no time.
+const MIN_RELEASE_TIME: Duration = Duration::from_millis(250);
 
 impl Redlatch {
     /// How long [`shutdown`](Self::shutdown) waits by default: 5 s.
@@ -31,7 +33,8 @@ impl Redlatch {
     }
 
     /// Like [`shutdown`](Self::shutdown), but waits only for `within`. If locks are still held or
-    /// jobs unmarked then, it waits as long again, and up to 100 ms more.
+    /// jobs unmarked then, it waits as long again, and up to 350 ms more. Allow for two round trips
+    /// to the nodes, or the keys of a dropped guard may stay.
     pub async fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
         let Inner { engine, closing, key_prefix, .. } = &*self.inner;
         closing.begin();
@@ -58,7 +61,7 @@ async fn end_locks(client: &Inner, within: Duration) -> Vec<Resources> {
         engine.release_dismissed(Work::Unseen);
         engine.drain(POLL_GRACE).await;
         engine.release_dismissed(Work::Suspended);
-        engine.drain(within).await;
+        engine.drain(within.max(MIN_RELEASE_TIME)).await;
     }
 
     settings.clone().flush().await;

@@ -107,7 +107,6 @@ pub(crate) struct Acquire {
     pub(crate) nonce: [u8; 16],
     pub(crate) has_fence: bool,
     pub(crate) since: Instant,
-    pub(crate) cleanup: Option<PendingCleanup>,
 }
 
 impl ManagedLock {
@@ -157,6 +156,10 @@ impl ManagedLock {
         let line =
             (shares && !call.options.is_shared()).then(|| scheduler::line_of(self.resources()));
         Self { call: Some(Call::Acquire(call)), line, acquirer: Some(acquirer), waiter, ..self }
+    }
+
+    pub(crate) fn with_cleanup(self, cleanup: Option<PendingCleanup>) -> Self {
+        Self { cleanup, ..self }
     }
 
     pub(crate) fn resources(&self) -> &Resources {
@@ -287,8 +290,7 @@ impl ManagedLock {
     }
 
     fn start_acquire(&mut self, now: Instant, call: Acquire) -> Result<(), Error> {
-        let Acquire { options, nonce, has_fence, since, cleanup } = call;
-        self.cleanup = cleanup;
+        let Acquire { options, nonce, has_fence, since } = call;
         // The time in the backlog counts towards the caller's wait.
         let options = options.after(now.saturating_duration_since(since));
         let proposal = has_fence.then(|| Proposal::from_unix_micros(self.context.wall_micros()));

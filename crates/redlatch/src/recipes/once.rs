@@ -139,7 +139,9 @@ impl Redlatch {
                     self.pause(after).await?;
                     match self.start(name.clone(), options.for_claim(), Some(cleanups.add()))?.await
                     {
-                        Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
+                        Ok(claim) => {
+                            return self.prolong(claim, &options, cleanups).await.map(Outcome::Ran);
+                        }
                         Err(error) => last_error = error,
                     }
                     contest.handle_failure(clock::now(), last_error.failure());
@@ -159,11 +161,16 @@ impl Redlatch {
     }
 
     /// Turns a claim into a lock with these options. If that fails, the claim is released.
-    async fn prolong(&self, claim: Guard, options: &Options) -> Result<Guard, Error> {
+    async fn prolong(
+        &self,
+        claim: Guard,
+        options: &Options,
+        cleanups: &Cleanups,
+    ) -> Result<Guard, Error> {
         if options.ttl < once::MIN_KEEP {
             return Ok(claim);
         }
-        let guard = self.with_options(claim, options)?;
+        let guard = self.with_options(claim, options, cleanups.add())?;
         let extension = async {
             while let Err(error) = guard.extend().await {
                 if guard.remaining() <= once::LAST_EXTENSION {

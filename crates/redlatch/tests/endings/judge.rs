@@ -61,6 +61,10 @@ impl Judge {
         self.ending_since = Some(Instant::now());
     }
 
+    pub(crate) const fn is_working(&self) -> bool {
+        self.working.is_some()
+    }
+
     pub(crate) fn lock_is_lost(&mut self) {
         self.is_lost = true;
     }

@@ -165,7 +165,10 @@ impl Program {
             ended = &mut call => return ended,
         }
 
-        let shutdown = self.client.shutdown_within(SHUTDOWN).map(|_| Err("shut down".into()));
+        // Work that is not polled cannot finish, so it gets no time.
+        let is_stuck = ending == Ending::Unpolled && self.judge().is_working();
+        let within = if is_stuck { Duration::ZERO } else { SHUTDOWN };
+        let shutdown = self.client.shutdown_within(within).map(|_| Err("shut down".into()));
         if ending == Ending::Stop {
             drop(call);
             return shutdown.await;
