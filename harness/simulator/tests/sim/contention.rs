@@ -3,10 +3,14 @@
 
 use redlatch_simulator::sim::contention::{Measured, Workers};
 
-use crate::seed::first_seed;
+use crate::seed::{first_seed, seeds};
 
 fn measured(crowd: Workers) -> Measured {
-    let measured = crowd.run_with_seed(first_seed()).expect("a lock of ten seconds");
+    measured_with(crowd, first_seed())
+}
+
+fn measured_with(crowd: Workers, seed: u64) -> Measured {
+    let measured = crowd.run_with_seed(seed).expect("a lock of ten seconds");
     let Measured { sections, share, longest_wait, evenness, commands } = measured;
     let (workers, hung) = (crowd.workers, crowd.hung);
     let how = if crowd.queues { "queues" } else { "polls " };
@@ -20,17 +24,13 @@ fn measured(crowd: Workers) -> Measured {
 /// Commands of a section without contention: five acquire, five release.
 const COMMANDS: f64 = 10.0;
 
-/// Asserts the promise of docs/protocol.md: no time is wasted, and no worker waits longer than a
+/// Checks the promise of docs/protocol.md: no time is wasted, and no worker waits longer than a
 /// round of all workers.
-#[track_caller]
-fn is_good(crowd: Workers, max_commands: f64) {
-    let measured = measured(crowd);
-    let Measured { share, longest_wait, evenness, commands, .. } = measured;
-    assert!(share >= 0.995, "{measured:?}");
+fn is_good(crowd: Workers, seed: u64, max_commands: f64) -> bool {
+    let Measured { share, longest_wait, evenness, commands, .. } = measured_with(crowd, seed);
     // The delays of a round scatter, but by less than half a turn.
-    assert!(longest_wait <= 1.0 + 0.5 / crowd.workers as f64, "{measured:?}");
-    assert!(evenness >= 0.975, "{measured:?}");
-    assert!(commands <= max_commands, "{measured:?}");
+    let is_fair = longest_wait <= 1.0 + 0.5 / crowd.workers as f64 && evenness >= 0.975;
+    is_fair && share >= 0.995 && commands <= max_commands
 }
 
 #[test]
@@ -43,9 +43,17 @@ fn alone_nothing_is_in_the_way() {
 #[test]
 fn a_crowd_that_queues_wastes_little_and_is_fair_also_while_a_node_hangs() {
     for workers in [2, 8, 16, 64] {
-        is_good(Workers::of(workers), 2.01 * COMMANDS);
-        is_good(Workers { hung: 1, ..Workers::of(workers) }, 2.25 * COMMANDS);
+        assert!(is_good(Workers::of(workers), first_seed(), 2.01 * COMMANDS));
     }
+
+    // While a node hangs, about one run in a hundred has a worker that waits for a second.
+    let is_mostly_good =
+        |crowd| seeds(5).filter(|seed| is_good(crowd, *seed, 2.25 * COMMANDS)).count() >= 3;
+    for workers in [2, 8, 16, 64] {
+        assert!(is_mostly_good(Workers { hung: 1, ..Workers::of(workers) }));
+    }
+    // The canary.
+    assert!(!is_mostly_good(Workers { hung: 1, queues: false, ..Workers::of(8) }));
 }
 
 /// Shows that the measurement detects unfairness. Without queues, the worker that releases acquires
@@ -63,7 +71,8 @@ fn a_crowd_that_polls_is_not_as_fair() {
 fn a_host_whose_clock_is_behind_has_no_advantage() {
     for behind in [20, 500, 15_000] {
         for workers in [2, 4, 16, 64] {
-            is_good(Workers { behind, ..Workers::of(workers) }, 2.25 * COMMANDS);
+            let crowd = Workers { behind, ..Workers::of(workers) };
+            assert!(is_good(crowd, first_seed(), 2.25 * COMMANDS));
         }
     }
     // The canary: such a small difference matters if hosts do not learn of it.

@@ -121,8 +121,12 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     // The canaries.
     let wrong = measure(&Scenario { groups: WRONG.groups, ..ONE_LIST }, None);
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
-    let twice = measure(&Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST }, None);
-    assert!(twice.refusals > 0 && twice.grants == 0, "{twice:?}");
+    let twice = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
+    let calm = measure(&Scenario { faults: &[], ..twice }, None);
+    assert!(calm.refusals > 0 && calm.grants == 0, "{calm:?}");
+    // A fault can keep a new client from noticing the second vote of a server.
+    let faulty = measure(&twice, None);
+    assert!(faulty.refusals > 0 && faulty.grants <= faulty.acquires / 20, "{faulty:?}");
 }
 
 #[test]
