@@ -12,7 +12,7 @@ import { createClient } from "redis";
 import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { useServers } from "./lib/fleet.js";
-import { start, stop, until } from "./lib/processes.js";
+import { port, start, stop, until } from "./lib/processes.js";
 import { block, useVirtualTime } from "./lib/time.js";
 import { bun } from "./lib/tools.js";
 
@@ -40,7 +40,8 @@ async function startBalancer(t, target = primary) {
             from.on("error", () => {}).on("close", () => to.destroy());
         }
     });
-    await once(server.listen(0, "127.0.0.1"), "listening");
+    // A port that an earlier balancer had could get the reconnects of that test's clients.
+    await once(server.listen(await port(), "127.0.0.1"), "listening");
     t.after(() => {
         server.close();
         for (const { near } of links) near.destroy();
