@@ -53,6 +53,9 @@ def acquire_renewed(request):
 RENEWS = OWN
 OPS.update(acquire_renewed=acquire_renewed)
 for line in"""
+SETS_AGAIN = """    except Failure:
+        node.set(*locks[request["handle"]], nx=True, px=request["ttl_ms"])
+"""
 THREADS = ("import time", "import threading, time")
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
@@ -80,6 +83,7 @@ EDITS = {
     "retries-later": [THREADS, ('raise Failure("contended",', RETRY_LATER)],
     "renews": [THREADS, ("for line in", RENEWAL)],
     "brings-back": [("RENEWS = OWN", "RENEWS = OWN.replace('if it', 'if it and it')")],
+    "goes-on": [("    except Failure:\n", SETS_AGAIN)],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
@@ -130,6 +134,7 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("one-server spends-the-ttl", "calm", ("--rule long-wait",), "as counts-the-wait"),
     ("one-server retries-later", "calm", ("--rule refused",), "as no-cleanup"),
     ("one-server extends renews brings-back", "calm", ("--rule renewal",), "redis-semaphore#175"),
+    ("one-server extends renews goes-on", "calm", ("--rule renewal",), "as brings-back"),
 ]
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]

@@ -109,17 +109,27 @@ impl Trial<'_> {
         // Slower nodes may not have the key yet.
         sleep(BRIEF).await;
         self.nodes.delete(&key)?;
-        if timeout(ttl, holder.adapter.lost()).await.is_ok() {
-            return Ok(Found::Kept);
+        let is_reported = matches!(timeout(ttl, holder.adapter.lost()).await, Ok(Some(_)));
+        if is_reported {
+            // Enough for a cleanup or one more renewal, and too little for a new key to expire.
+            sleep(ttl / 2).await;
         }
 
-        if !self.is_on_majority(&key, Duration::ZERO)? {
-            return Ok(Found::Note("the key stayed away, but no event `lost` came".to_owned()));
-        }
-
-        let seen = "the key came back, and the holder did not learn that another client may have \
-                    had the lock. Renew only a key that still has the token";
-        Ok(Found::Unsafe(REVIVED, seen.to_owned()))
+        let is_back = self.is_on_majority(&key, Duration::ZERO)?;
+        Ok(match (is_back, is_reported) {
+            (false, true) => Found::Kept,
+            (false, false) => Found::Note("the key stayed away, but no event `lost` came".into()),
+            (true, true) => {
+                let seen = "the holder learned of the loss, but the key came back and blocks the \
+                            lock. Renew only a key that still has the token, and stop after a loss";
+                Found::Unsafe(LEFT_BEHIND, seen.to_owned())
+            }
+            (true, false) => {
+                let seen = "the key came back, and the holder did not learn that another client \
+                            may have had the lock. Renew only a key that still has the token";
+                Found::Unsafe(REVIVED, seen.to_owned())
+            }
+        })
     }
 
     fn is_on_majority(&mut self, key: &str, for_at_least: Duration) -> Result<bool, Trouble> {
