@@ -139,7 +139,7 @@ pub fn judge(record: &Record) -> Judgement {
 
 /// The same for a run whose times were stretched.
 pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
-    let record = &Scaled { record, scale };
+    let record = &Scaled::new(record, scale);
     let mut findings = claims::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
@@ -153,7 +153,7 @@ pub(super) fn dropped(record: &Record, scale: Scale, found: &[Finding]) -> Vec<F
         return Vec::new();
     }
     let mut all = judge_at(&Record { stalls: Vec::new(), ..record.clone() }, scale).findings;
-    all.extend(liveness::find_blocked_in_stall(&Scaled { record, scale }));
+    all.extend(liveness::find_blocked_in_stall(&Scaled::new(record, scale)));
     all.retain(|it| found.iter().all(|other| other.headline() != it.headline()));
     all
 }
@@ -162,9 +162,22 @@ pub(super) fn dropped(record: &Record, scale: Scale, found: &[Finding]) -> Vec<F
 struct Scaled<'a> {
     record: &'a Record,
     scale: Scale,
+    /// When each client was killed. The record would search all its events for each key.
+    kills: Vec<Option<Duration>>,
 }
 
-impl Scaled<'_> {
+impl<'a> Scaled<'a> {
+    fn new(record: &'a Record, scale: Scale) -> Self {
+        let clients = record.acquires.iter().map(|it| it.client + 1).max().unwrap_or(0);
+        let kills = (0..clients).map(|client| record.killed(client)).collect();
+        Self { record, scale, kills }
+    }
+
+    /// As [`Record::killed`], for a client that has an acquire.
+    fn killed(&self, client: usize) -> Option<Duration> {
+        self.kills[client]
+    }
+
     fn pipe(&self) -> Duration {
         self.scale.of(PIPE)
     }
