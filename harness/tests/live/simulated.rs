@@ -19,9 +19,14 @@ use crate::seed::seeds;
 const ALL: &[Ability] = &[Extend, Fence, LostEvent, Guard, Cleanup];
 
 fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
+    plans_to_search(scenario).take(3)
+}
+
+/// Not every run shows a fault. A search ends with the first one, so spare plans cost nothing.
+fn plans_to_search(scenario: &str) -> impl Iterator<Item = Plan> {
     let (scenario, sizes) =
         (Scenario::named(scenario).unwrap(), Sizes { nodes: 5, clients: 3, pace: Pace::Quick });
-    seeds(3).map(move |seed| scenario.plan(seed, sizes))
+    seeds(50).map(move |seed| scenario.plan(seed, sizes))
 }
 
 #[test]
@@ -47,6 +52,15 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     }
 }
 
+/// Half of the seeds have clients that poll, but not if the plan has a long jump.
+#[test]
+fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
+    for plan in plans_to_search("clock-jump").take(12) {
+        let run = simulate(&Sessions::default(), ALL, &plan).unwrap();
+        assert_eq!(run.unknown, None, "{}", plan.seed);
+    }
+}
+
 #[test]
 fn a_paused_client_writes_late_unless_it_has_fences() {
     let is_late = |plan: Plan| {
@@ -55,7 +69,7 @@ fn a_paused_client_writes_late_unless_it_has_fences() {
         bare.warnings.iter().any(|finding| finding.problem == Problem::LateWrite)
             && fenced.judgement.counts.rejected_writes > 0
     };
-    assert!(plans("client-paused").any(is_late));
+    assert!(plans_to_search("client-paused").any(is_late));
 }
 
 #[test]
@@ -80,8 +94,8 @@ fn the_judge_finds_the_planted_bugs_of_the_simulator() {
         ("slow-link", Planted::lock(LockBug::ValidFromReply), Invariant::Witness),
         ("even-split", Planted::lock(LockBug::HalfIsEnough), Invariant::Witness),
     ] {
-        let mut found =
-            plans(scenario).flat_map(|plan| simulate(&system, ALL, &plan).unwrap().violations);
+        let mut found = plans_to_search(scenario)
+            .flat_map(|plan| simulate(&system, ALL, &plan).unwrap().violations);
         assert!(found.any(|finding| finding.invariant == invariant), "{system:?}");
     }
 }

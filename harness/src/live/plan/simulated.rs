@@ -36,22 +36,22 @@ impl Plan {
         let mut plan = self.without_faults(abilities);
         let calm_us = micros(before_ms);
         let is_cued = self.faults.iter().any(|fault| fault.when != Cue::Start);
-        let (start_us, held_us) =
-            if is_cued { find_cues(system, &plan, calm_us)? } else { (calm_us, calm_us) };
+        let (start_us, held_us) = if is_cued {
+            // How clients wait depends on the faults. So the search has them too, at its end.
+            let end_us = micros(MAX_SEARCH_MS) - lasts_us;
+            plan.faults = self.faults.iter().map(|fault| fault.simulated(end_us)).collect();
+            find_cues(system, &with_strictest_profile(plan.clone())?, calm_us)?
+        } else {
+            (calm_us, calm_us)
+        };
+
         let cue_us = |fault: &Fault| if fault.when == Cue::Granted { held_us } else { start_us };
         plan.faults = self.faults.iter().map(|fault| fault.simulated(cue_us(fault))).collect();
         let horizon_ms = (held_us + lasts_us) / 1_000;
         plan.shape.horizon_ms = horizon_ms.try_into().unwrap_or(u32::MAX);
         // The last write to disk is before client 0 asks.
         plan.shape.sync_ms = (start_us / 1_000).try_into().unwrap_or(u32::MAX);
-        // The strictest profile that allows these faults.
-        for profile in Profile::ALL {
-            plan.profile = profile;
-            if plan.checked().is_ok() {
-                break;
-            }
-        }
-        plan.checked().map(|()| plan)
+        with_strictest_profile(plan)
     }
 
     fn without_faults(&self, abilities: &[Ability]) -> sim::Plan {
@@ -89,8 +89,19 @@ impl Plan {
     }
 }
 
+/// Gives a plan the strictest profile that allows its faults.
+fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
+    for profile in Profile::ALL {
+        plan.profile = profile;
+        if plan.checked().is_ok() {
+            break;
+        }
+    }
+    plan.checked().map(|()| plan)
+}
+
 /// Finds a lock that client 0 gets from all nodes and holds to its end. Returns when it is about to
-/// ask, and when it reads the resource. A run with faults is the same until they begin.
+/// ask, and when it reads the resource. A run with earlier faults is the same until they begin.
 fn find_cues(
     system: &impl System,
     calm: &sim::Plan,
