@@ -1,9 +1,13 @@
 //! The client for Rust in the simulator.
 
+use std::borrow::Cow;
+
+use redlatch_core::{Config, Instant, Lease};
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::client::{Bug, Native};
 use redlatch_simulator::plan::{Fault, FaultKind, Keep, Plan, Profile, Retries, Target};
 use redlatch_simulator::sim::{Campaign, check, replay};
+use redlatch_simulator::system::{Client, Environment, Input, Outbox, System};
 
 use crate::seed::{first_seed, seeds};
 
@@ -39,35 +43,56 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// Three clients want one lock all the time, for a millisecond on average. Whenever it is released,
-/// the nodes notify the next one.
-#[test]
-fn a_released_lock_is_granted_at_once() {
-    let restart = |node| Fault {
+/// Three clients want one lock all the time, for a millisecond on average.
+fn contended(seed: u64, nodes: u8, faults: &[Fault]) -> Plan {
+    let mut plan = Plan { faults: faults.to_vec(), ..Plan::calm(seed, Profile::Synchronous) };
+    let shape = &mut plan.shape;
+    (shape.nodes, shape.clients, shape.horizon_ms) = (nodes, 3, 4_000);
+    (shape.ttl_ms, shape.node_timeout_ms, shape.network.latency_us) = (10_000, 500, 200);
+    (shape.work.think_ms, shape.work.hold_ms, shape.work.access_permille) = (1, 2, 0);
+    shape.retries = Retries {
+        max_attempts: u32::MAX,
+        wait_ms: Some(60_000),
+        delay_min_ms: 10,
+        delay_max_ms: 1_000,
+    };
+    plan
+}
+
+/// A turn takes about 1.8 ms if each release notifies the next client.
+fn is_brisk(system: &impl System, plan: &Plan) -> bool {
+    let outcome = check(plan, system).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("{} grants: {plan}", outcome.grants);
+    outcome.grants > 2_000
+}
+
+fn restart(node: u8) -> Fault {
+    Fault {
         at_us: 100_000 + u64::from(node) * 1_000_000,
         for_us: 20_000,
         target: Target::Node(node),
         kind: FaultKind::Crash { keep: Keep::All },
-    };
-    let hung = Fault { for_us: u64::MAX, kind: FaultKind::Pause, ..restart(0) };
-    let worlds =
-        [(5, vec![]), (4, vec![]), (5, vec![hung]), (5, (0..4).map(restart).collect::<Vec<_>>())];
-    for (nodes, faults) in worlds {
-        let mut plan = Plan { faults, ..Plan::calm(first_seed(), Profile::Synchronous) };
-        let shape = &mut plan.shape;
-        (shape.nodes, shape.clients, shape.horizon_ms) = (nodes, 3, 4_000);
-        (shape.ttl_ms, shape.node_timeout_ms, shape.network.latency_us) = (10_000, 500, 200);
-        (shape.work.think_ms, shape.work.hold_ms, shape.work.access_permille) = (1, 2, 0);
-        shape.retries = Retries {
-            max_attempts: u32::MAX,
-            wait_ms: Some(60_000),
-            delay_min_ms: 10,
-            delay_max_ms: 1_000,
-        };
-        let outcome = check(&plan, &CLIENT).unwrap_or_else(|failure| panic!("{failure}"));
-        // A turn takes about 1.8 ms.
-        assert!(outcome.grants > 2_000, "{} grants: {plan}", outcome.grants);
     }
+}
+
+#[test]
+fn a_released_lock_is_granted_at_once() {
+    for (nodes, faults) in [(5, vec![]), (4, vec![]), (5, (0..4).map(restart).collect())] {
+        assert!(is_brisk(&CLIENT, &contended(first_seed(), nodes, &faults)));
+    }
+}
+
+/// In a few runs of a hundred, one of the 2,000 turns waits for the hung node's timeout.
+#[test]
+fn beside_a_hung_node_a_released_lock_is_mostly_granted_at_once() {
+    fn has_two_brisk_runs(system: &impl System) -> bool {
+        let hung = [Fault { for_us: u64::MAX, kind: FaultKind::Pause, ..restart(0) }];
+        let brisk = seeds(6).filter(|seed| is_brisk(system, &contended(*seed, 5, &hung)));
+        brisk.take(2).count() == 2
+    }
+
+    assert!(has_two_brisk_runs(&CLIENT));
+    assert!(!has_two_brisk_runs(&Deaf(CLIENT)));
 }
 
 #[test]
@@ -78,5 +103,61 @@ fn planted_bugs_are_found() {
             Campaign { first: first_seed(), ..Campaign::new(Profile::Synchronous, 5_000) };
         let report = campaign.run(&Native { bug: Some(bug) }, |_| {});
         assert_ne!(report.failures, [], "{bug:?}");
+    }
+}
+
+/// A planted bug: the client ignores notifications.
+#[derive(Clone, Copy, Debug)]
+struct Deaf<T>(T);
+
+impl<S: System> System for Deaf<S> {
+    type Request = S::Request;
+    type Client = Deaf<S::Client>;
+    type Node = S::Node;
+
+    fn client(&self, config: &Config) -> Self::Client {
+        Deaf(self.0.client(config))
+    }
+
+    fn node(&self) -> S::Node {
+        self.0.node()
+    }
+
+    fn environment(&self) -> Environment {
+        self.0.environment()
+    }
+
+    fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+        self.0.adapt(plan)
+    }
+}
+
+impl<C: Client> Client for Deaf<C> {
+    type Request = C::Request;
+
+    fn input(&mut self, now: Instant, input: Input<C::Request>, out: &mut Outbox<C::Request>) {
+        let input =
+            if matches!(input, Input::Notification { .. }) { Input::Timeout } else { input };
+        self.0.input(now, input, out);
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        self.0.wake_at()
+    }
+
+    fn lease(&self) -> Option<Lease> {
+        self.0.lease()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.is_idle()
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.0.is_quiet()
+    }
+
+    fn got_reply(&self) -> bool {
+        self.0.got_reply()
     }
 }

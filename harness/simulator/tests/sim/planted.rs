@@ -62,15 +62,18 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
     // A bug that depends on exact timing can need many faults, which only shift that timing.
     let complex = found.iter().filter(|it| it.plan.faults.len() > 5).count();
     assert!(complex <= 2, "{complex} plans are not simple");
-    let drawn_faults = |plan: &Plan| Plan::draw(plan.seed, plan.profile).faults.len();
-    assert!(found.iter().any(|it| it.plan.faults.len() < drawn_faults(&it.plan)));
+
+    // No single plan is sure to become minimal. Without shrinking, none would lose anything.
+    let drawn = |plan: &Plan| Plan::draw(plan.seed, plan.profile);
+    let plans = || found.iter().map(|it| &it.plan);
+    assert!(plans().any(|it| it.faults.is_empty() && !drawn(it).faults.is_empty()));
+    assert!(plans().any(|it| it.shape.clients <= 3 && drawn(it).shape.clients > 3));
 }
 
 #[test]
 fn a_violation_says_what_is_wrong() {
     let system = Planted::node(NodeBug::ReleaseDoesNotCompare);
     let found = caught(&system, Profile::Synchronous, Invariant::Witness);
-    assert!(found.plan.faults.is_empty() && found.plan.shape.clients <= 3, "{}", found.plan);
     assert!(found.violation.story.contains("nodes kept its key: n"), "{}", found.violation);
     let system = Planted::lock(LockBug::HeldInRelease);
     let found = caught(&system, Profile::Synchronous, Invariant::Api);
