@@ -1,4 +1,6 @@
 // Planted bugs. Each wraps the package, and the simulation has to report its finding.
+import { givingUp, leftPermit, slowBurst } from "./rates.js";
+
 export const bugs = [
     {
         name: "`recoverAfter` is ignored",
@@ -38,13 +40,39 @@ export const bugs = [
     },
     {
         name: "a waiter for a permit gives up early",
-        finding: "ContendedError",
+        finding: givingUp.finding,
         plant: ({ Semaphore }) => ({
             Semaphore: class extends Semaphore {
                 using = (ttl, options, work) => super.using(ttl, { ...options, wait: 100 }, work);
             },
         }),
-        fits: ({ call, transport, fault }) => call === "semaphore" && transport !== "socket" && fault.kind !== "none",
+        fits: (plan) => plan.call === "semaphore" && givingUp.fits(plan),
+    },
+    {
+        name: "a search for a permit leaves another one taken",
+        ...leftPermit,
+        plant: ({ Semaphore }) => ({
+            Semaphore: class extends Semaphore {
+                async using(ttl, options, work) {
+                    await this.tryAcquire(ttl).catch(() => {});
+                    return super.using(ttl, options, work);
+                }
+            },
+        }),
+    },
+    {
+        name: "a client gets slower with each call",
+        ...slowBurst,
+        plant: ({ Redlatch }) => ({
+            Redlatch: class extends Redlatch {
+                #calls = 0;
+                async using(...args) {
+                    this.#calls += 1;
+                    await new Promise((wake) => setTimeout(wake, 20 * this.#calls));
+                    return super.using(...args);
+                }
+            },
+        }),
     },
     {
         name: "an extension ignores its duration",

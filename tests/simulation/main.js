@@ -9,6 +9,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { Application, draw } from "./application.js";
 import { bugs } from "./bugs.js";
+import { createExcuse } from "./rates.js";
 import { firstSeed, howToRepeat } from "./seed.js";
 import { run, world } from "./world.js";
 
@@ -16,15 +17,6 @@ import { run, world } from "./world.js";
 const CONTEXT = 60;
 /** How many seeds may pass before a planted bug is found. */
 const MAX_SEEDS_FOR_BUG = 10_000;
-/**
- * Over HTTP, a waiter can spend its requests during a fault, and then lose its last race. That is
- * most likely for a permit, with about 1 of 1,000 such situations. So this is a rate for each call.
- */
-const GIVING_UP = {
-    finding: "ContendedError",
-    fits: ({ load, call, transport, fault }) => (load === "rivals" || call === "semaphore") && transport !== "socket" && fault.kind !== "none",
-    isTooOften: (times, situations) => times > 3 + situations / 100,
-};
 
 const text = { type: "string" };
 const { values } = parseArgs({ options: { seeds: text, seed: text, package: text } });
@@ -58,20 +50,6 @@ for (let seed = first; seed < first + count; seed += 1) {
     const kind = ["lists", "later", "crash", "together"].includes(plan.load) ? plan.load : `${plan.load} of ${plan.call} by ${plan.transport}`;
     kinds.set(kind, (kinds.get(kind) ?? true) && findings.length === 0);
     for (const finding of findings) failures.set(`${kind}: ${finding}`, [...(failures.get(`${kind}: ${finding}`) ?? []), seed]);
-}
-
-/** Returns a filter for results that drops the finding of `GIVING_UP`, while it is rare. */
-function createExcuse() {
-    const countsByCall = {};
-    return (result) => {
-        if (!GIVING_UP.fits(result.plan)) return result;
-
-        const counts = (countsByCall[result.plan.call] ??= { situations: 0, times: 0 });
-        counts.situations += 1;
-        if (result.findings.includes(GIVING_UP.finding)) counts.times += 1;
-        if (GIVING_UP.isTooOften(counts.times, counts.situations)) return result;
-        return { ...result, findings: result.findings.filter((it) => it !== GIVING_UP.finding) };
-    };
 }
 
 async function isFound(bug) {
