@@ -101,7 +101,7 @@ harness +ARGS: build-commands
 accuracy *ARGS: build-commands
     python3 harness/accuracy.py {{ ARGS }}
 
-# Write both scorecards: 30 minutes on an idle machine
+# Write both scorecards: 40 minutes on an idle machine
 scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
     --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json") \
     (harness "scorecard --nodes 1 --adapter native wasm redis-py-lock python-redis-lock --out docs/scorecard-one-server.md \
