@@ -85,6 +85,8 @@ export class Application {
     #resources = new Map();
     #waiters = new Set();
     #works = 0;
+    /** The tokens of the permits with which work has begun. */
+    #heldPermits = new Set();
 
     constructor(api, plan) {
         [this.#api, this.#plan, this.#nodes] = [api, plan, createNodes(plan)];
@@ -100,7 +102,7 @@ export class Application {
         for (const name of this.#resources.keys()) {
             const keys = [name, `{${name}}a`, `${name}#1`, `${name}#2`];
             const values = this.#nodes.map((node) => node.execute(["MGET", ...keys]));
-            const isTaken = (_, index) => 2 * values.filter((ofNode) => ofNode[index]).length > values.length;
+            const isTaken = (_, index) => 2 * values.filter((ofNode) => this.#isLeft(ofNode[index])).length > values.length;
             if (!name.startsWith("ended") && keys.some(isTaken)) this.#find("a key without a holder");
             const marks = this.#nodes.filter((node) => node.execute(["MGET", `${name}@1`])[0]?.endsWith("fffffffe"));
             const [{ isDone, runs }, isMarked] = [this.#resources.get(name), 2 * marks.length > this.#nodes.length];
@@ -259,6 +261,8 @@ export class Application {
         resource.runs += 1;
         this.#works += 1;
         if (holders.length > (call === "semaphore" ? PERMITS : 1) && !holders.every((it) => it.isReader)) this.#find("two holders");
+        if (call === "semaphore")
+            for (const node of this.#nodes) this.#heldPermits.add(node.execute(["MGET", ...lock.resources])[0]);
         if (lock && call !== "semaphore" && !caller.isReader) {
             if (lock.fence <= resource.fence) this.#find("a fence did not rise");
             resource.fence = lock.fence;
@@ -267,6 +271,14 @@ export class Application {
         if (load !== "stream") return;
         for (const waiter of this.#waiters)
             if (waiter.since + trip < caller.since && ++waiter.overtaken > MAX_OVERTAKEN) this.#find("a waiter is passed over");
+    }
+
+    /** Over HTTP, a failed attempt at a permit releases only once, which an outage can swallow. */
+    #isLeft(token) {
+        const { call, transport, nodes, fault } = this.#plan;
+        const isOutage = fault.kind === "outage" && fault.nodes === nodes;
+        const mayStay = call === "semaphore" && transport !== "socket" && isOutage && !this.#heldPermits.has(token);
+        return Boolean(token) && !mayStay;
     }
 
     #find(finding, detail = "") {

@@ -1,5 +1,5 @@
 // Planted bugs. Each wraps the package, and the simulation has to report its finding.
-import { givingUp, leftPermit, slowBurst } from "./rates.js";
+import { givingUp, slowBurst } from "./rates.js";
 
 export const bugs = [
     {
@@ -49,20 +49,19 @@ export const bugs = [
         fits: (plan) => plan.call === "semaphore" && givingUp.fits(plan),
     },
     {
-        name: "a search for a permit leaves another one taken",
-        ...leftPermit,
+        name: "the holder of a permit does not release it around an outage",
+        finding: "a key without a holder",
         plant: ({ Semaphore }) => ({
             Semaphore: class extends Semaphore {
-                async using(ttl, options, work) {
-                    await this.tryAcquire(ttl).catch(() => {});
-                    return super.using(ttl, options, work);
-                }
+                using = async (ttl, options, work) => work(undefined, await this.acquire(ttl, options));
             },
         }),
+        fits: ({ call, transport, nodes, fault }) => call === "semaphore" && transport !== "socket" && fault.kind === "outage" && fault.nodes === nodes,
     },
     {
         name: "a client gets slower with each call",
-        ...slowBurst,
+        finding: slowBurst.finding,
+        fits: ({ load, transport }) => load === "later" && transport !== "socket",
         plant: ({ Redlatch }) => ({
             Redlatch: class extends Redlatch {
                 #calls = 0;

@@ -41,7 +41,8 @@ Error.stackTraceLimit = 0;
 // An earlier release refuses newer options. Such a situation counts as a call that hangs.
 if (values.package) process.on("unhandledRejection", () => {});
 const [kinds, failures] = [new Map(), new Map()];
-const excuse = createExcuse();
+// One seed makes no rate, and its replay has to show what it has added to one.
+const excuse = count === 1 ? (result) => result : createExcuse();
 for (let seed = first; seed < first + count; seed += 1) {
     // Only a real turn of the event loop lets the module free the clients of earlier seeds.
     await new Promise(setImmediate);
