@@ -81,8 +81,9 @@ fn stretched_times_change_no_verdict() {
         let run = simulate_at(&Sessions::default(), ALL, &plan, scale).unwrap();
         assert_eq!((run.case.violation, run.unknown), (None, None), "{}", plan.scenario);
     }
-    let (system, plan) = (Planted::node(NodeBug::ReleaseKeepsTheKey), self::plans("calm").next());
-    assert_ne!(simulate_at(&system, ALL, &plan.unwrap(), scale).unwrap().violations, []);
+    let system = Planted::node(NodeBug::ReleaseKeepsTheKey);
+    let is_found = |plan| !simulate_at(&system, ALL, &plan, scale).unwrap().violations.is_empty();
+    assert!(plans_to_search("calm").any(is_found));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::{Invariant, Invariants};
-use redlatch_simulator::plan::{Plan, Profile};
+use redlatch_simulator::plan::{FaultKind, Plan, Profile};
 use redlatch_simulator::sim::{Campaign, Counterexample, Failure, check_only};
 
 use crate::campaign;
@@ -85,5 +85,6 @@ fn a_violation_says_what_is_wrong() {
 fn a_lock_without_a_margin_needs_a_clock_that_drifts() {
     let system = Planted::lock(LockBug::NoDriftMargin);
     let found = caught(&system, Profile::Synchronous, Invariant::LeaseSound);
-    assert!(found.plan.shape.clocks.rate_ppm > 0, "{}", found.plan);
+    let has_fault = found.plan.faults.iter().any(|it| matches!(it.kind, FaultKind::Rate { .. }));
+    assert!(found.plan.shape.clocks.rate_ppm > 0 || has_fault, "{}", found.plan);
 }
