@@ -108,14 +108,18 @@ impl Trial<'_> {
 
         // Slower nodes may not have the key yet.
         sleep(BRIEF).await;
-        self.nodes.delete(&key)?;
-        let is_reported = matches!(timeout(ttl, holder.adapter.lost()).await, Ok(Some(_)));
-        if is_reported {
-            // Enough for a cleanup or one more renewal, and too little for a new key to expire.
-            sleep(ttl / 2).await;
+        if self.nodes.delete(&key)? == 0 {
+            let why = "no node has the lock's key; name it as `key` in the reply to init";
+            return Err(Trouble::Skipped(why.to_owned()));
         }
 
-        let is_back = self.is_on_majority(&key, Duration::ZERO)?;
+        let is_back = self.comes_back(&key, ttl).await?;
+        let report = timeout(Duration::ZERO, holder.adapter.lost()).await;
+        if !is_back && matches!(report, Ok(None)) {
+            return Ok(Found::Note("the client ended, instead of reporting the loss".to_owned()));
+        }
+
+        let is_reported = matches!(report, Ok(Some(_)));
         Ok(match (is_back, is_reported) {
             (false, true) => Found::Kept,
             (false, false) => Found::Note("the key stayed away, but no event `lost` came".into()),
@@ -130,6 +134,17 @@ impl Trial<'_> {
                 Found::Unsafe(REVIVED, seen.to_owned())
             }
         })
+    }
+
+    /// Watches a key for two ttls: one renewal may notice the loss, and the next set the key. It
+    /// has to be there for two looks, because a correct client may set it and clean up.
+    async fn comes_back(&mut self, key: &str, ttl: Duration) -> Result<bool, Trouble> {
+        let mut looks = [false; 8];
+        for is_there in &mut looks {
+            sleep(ttl / 4).await;
+            *is_there = self.is_on_majority(key, Duration::ZERO)?;
+        }
+        Ok(looks.windows(2).any(|pair| pair == [true, true]))
     }
 
     fn is_on_majority(&mut self, key: &str, for_at_least: Duration) -> Result<bool, Trouble> {
