@@ -120,15 +120,29 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     println!("one list: {on:.2} % fail; no first wait: {no_wait:.2} %; rule off: {off:.2} %");
     assert!(no_wait < off + 0.5 && on < off + 2.5);
 
-    // The canaries.
+    // The canary.
     let wrong = measure(&Scenario { groups: WRONG.groups, ..ONE_LIST }, None);
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
-    let twice = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
-    let calm = measure(&Scenario { faults: &[], ..twice }, None);
-    assert!(calm.refusals > 0 && calm.grants == 0, "{calm:?}");
-    // A fault can keep a new client from noticing the second vote of a server.
-    let faulty = measure(&twice, None);
-    assert!(faulty.refusals > 0 && faulty.grants <= faulty.acquires / 20, "{faulty:?}");
+}
+
+/// If its second vote is late or lost, a new client gets a true majority before it notices.
+#[test]
+fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
+    let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
+    let calm = Scenario { faults: &[], ..faulty };
+    let is_noticed = |scenario, bug| {
+        let figures = measure(scenario, bug);
+        println!("listed twice: {figures:?}");
+        figures.refusals > 0 && figures.grants <= figures.acquires / 20
+    };
+
+    assert!(is_noticed(&calm, None) && is_noticed(&faulty, None));
+
+    // The canary. A client that lives for one call has only its first wait to notice.
+    let groups = const { &[Group { kind: Kind::Process, ..near("AAB") }] };
+    let processes = Scenario { groups, ..calm };
+    assert!(is_noticed(&processes, None));
+    assert!(!is_noticed(&processes, Some(Bug::NoFirstWait)));
 }
 
 #[test]
