@@ -61,7 +61,7 @@ export const bugs = [
     {
         name: "a client gets slower with each call",
         finding: slowBurst.finding,
-        fits: ({ load, transport }) => load === "later" && transport !== "socket",
+        fits: slowBurst.fits,
         plant: ({ Redlatch }) => ({
             Redlatch: class extends Redlatch {
                 #calls = 0;

@@ -10,10 +10,10 @@ export const givingUp = {
         fault.kind !== "none",
 };
 
-/** A window forgets a faster network only gradually, and grows late until it has. */
+/** On a slow network, answers scatter so much that a window can grow late in one of two bursts. */
 export const slowBurst = {
     finding: "an old client is slower than a new one",
-    fits: ({ episode, transport }) => episode === "a fast network" && transport !== "socket",
+    fits: ({ load, transport }) => load === "later" && transport !== "socket",
 };
 
 const RATES = [givingUp, slowBurst];
