@@ -11,6 +11,14 @@ has_systemd() { [ -d /run/systemd/system ]; }
 # Debian's dockerd is not in the PATH of everybody.
 dockerd_path() { command -v dockerd || { [ -x /usr/sbin/dockerd ] && echo /usr/sbin/dockerd; }; }
 
+# remove_stale_pid_file PROGRAM FILE: a program that was killed leaves its file. dockerd does not
+# start if the number in it belongs to another process by now, or to a zombie.
+remove_stale_pid_file() {
+    local pid
+    pid=$(as_root cat "$2" 2>/dev/null) || return 0
+    as_root grep -qs "^$pid ($1) [^Z]" "/proc/$pid/stat" || as_root rm -f "$2"
+}
+
 # Where systemd runs it keeps the engine; elsewhere, as in a container, it runs in the background
 # from now on.
 start_engine() {
@@ -21,6 +29,8 @@ start_engine() {
     else
         say "setup: starting $dockerd in the background; its log is target/dockerd.log"
         mkdir -p "${engine_log%/*}"
+        remove_stale_pid_file dockerd /var/run/docker.pid
+        remove_stale_pid_file containerd /var/run/docker/containerd/containerd.pid
         # The group may use its socket, so that nobody has to log in again.
         as_root setsid -f "$dockerd" --group "$(id -gn)" >"$engine_log" 2>&1 </dev/null
     fi
