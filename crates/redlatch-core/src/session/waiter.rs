@@ -145,7 +145,7 @@ impl Waiter {
                     self.on_join(sent, lock, &wait);
                 }
 
-                let millis = (lock.give_up_at().nanos_since(sent) / MILLI + 1).min(PLACE_MS) as u16;
+                let millis = place_millis(lock.give_up_at().nanos_since(sent));
                 let listens = self.listening.contains(node);
                 let waiting =
                     if listens { Waiting::Listens(millis) } else { Waiting::Polls(millis) };
@@ -446,6 +446,16 @@ impl Waiter {
             lapses_at < wait.give_up_at && at < wait.retry_at && self.can_join(lock, budget);
         if is_needed { at } else { Instant::MAX }
     }
+}
+
+/// Returns how long a node has to keep the place of a waiter that waits for `rest_nanos` more.
+fn place_millis(rest_nanos: u64) -> u16 {
+    let millis = (rest_nanos / MILLI + 1).min(PLACE_MS);
+
+    // A reservation sets a poller's deadline. If that changes nothing, the script concludes that
+    // the place is gone, and the reservation cannot move to an earlier waiter.
+    let millis = if millis == RESERVATION_MS { millis + 1 } else { millis };
+    millis as u16
 }
 
 /// Whether the wait has a deadline. Without one there is no time to spread a budget over, and the

@@ -4,7 +4,7 @@ use redlatch_simulator::check::Situation::{self, *};
 use redlatch_simulator::check::{Coverage, Invariant};
 use redlatch_simulator::plan::Profile::{Asynchronous, Lossy, Synchronous};
 use redlatch_simulator::plan::{
-    Direction, Fault, FaultKind, Keep, Older, Plan, Profile, ResourceMode, Target,
+    Direction, Fault, FaultKind, Keep, Older, Plan, Profile, ResourceMode, Retries, Target,
 };
 
 use crate::passes;
@@ -177,6 +177,17 @@ fn nodes_have_to_be_added_one_at_a_time() {
     };
     assert!(!shows(Synchronous, &[], rollout(4)).contains(TwoHolders));
     shows(Asynchronous, &[TwoHolders], rollout(3));
+}
+
+/// Each run ends with a split vote. Each node then reserves its key for another poller, for 500 ms.
+#[test]
+fn pollers_break_a_tie_if_they_wait_as_long_as_a_reservation_lasts() {
+    shows(Synchronous, &[], |plan| {
+        plan.shape.clients = 3;
+        plan.shape.queues = true;
+        plan.shape.retries =
+            Retries { max_attempts: 1_000, wait_ms: Some(500), ..plan.shape.retries };
+    });
 }
 
 #[test]
