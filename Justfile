@@ -140,10 +140,10 @@ build-site:
 # The stages of `test-rest`, which scripts/stages.py describes, and the steps of the recipes above.
 
 [private]
-prepare: (setup "downloads") (test-npm "--prepare")
+prepare: (setup "no-runner") build-commands pack
 
 [private]
-build-tools: setup
+build-runner: setup
 
 [private]
 build-commands:
@@ -203,7 +203,7 @@ simulate: (harness "sim --first $(($(first_seed) + 500)) --seeds 4000") \
 # The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So one
 # of each kind gets the whole smoke run here, and the others get it at night.
 [private]
-test-faults: (harness "stress --for 1m --seed 1 --clients 40") \
+test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "live --smoke --seed 1 --adapter wasm") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
     (test-driver "--smoke" "target/debug/examples/blocking_adapter") \
@@ -244,7 +244,7 @@ simulate-more: (simulate-npm "--seeds 100000") (harness "sim --first $(first_see
     scripts/sim-npm-canary.sh
 
 [private]
-test-more-faults: build-plugin \
+test-more-faults: build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
     (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
     (harness "live --smoke --" plugin_adapter) \
     (harness "live --random 200 --seed $(first_seed)") \

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
-# With the argument `basic`, only what `just test` needs. With `downloads`, all but the tools that
-# it has to compile.
+# With the argument `basic`, only what `just test` needs. With `no-runner`, all but the test runner
+# for wasm, which takes minutes to compile.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
@@ -284,9 +284,9 @@ if wants_all; then
     fi
     . scripts/setup-docker.sh
 fi
-if [ "$what" = all ] && has cargo && has cc; then
+if wants_all && has cargo && has cc; then
     if has_python; then setup_adapters; fi
-    setup_wasm_runner
+    if [ "$what" != no-runner ]; then setup_wasm_runner; fi
 fi
 wait
 if [ "$missing" -gt 0 ]; then

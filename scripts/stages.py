@@ -29,6 +29,8 @@ REPORTER = ROOT / "crates/redlatch-wasm/npm/test/lib/reporter.js"
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace", "--all-features", "--no-fail-fast"]
 BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
 SIMULATED = [f"tests/simulation/{it}.test.js" for it in ("limits", "endings", "semaphore")]
+# If setup has to install the C compiler, the builds wait for it.
+HAS_COMPILERS = all(map(shutil.which, ["cargo", "cc"]))
 
 # The test programs of each stage, by their packages. `just test-rest` runs all others.
 CARGO_TESTS = {
@@ -63,10 +65,7 @@ def checking(about: str, needs: str, not_beside: str = "") -> Stage:
 # Several stages run at once, because most tests wait for servers.
 TEST = {
     "setup": making("servers and packages"),
-    # Setup may have to install the C compiler.
-    "build": making(
-        "the Rust programs", "" if all(map(shutil.which, ["cargo", "cc"])) else "setup"
-    ),
+    "build": making("the Rust programs", "" if HAS_COMPILERS else "setup"),
     "package": making("the npm package", "setup"),
     "core": Stage("the rules and properties of the protocol, and `embed`", "setup build"),
     "native": Stage("the native driver on real servers", "setup build"),
@@ -83,24 +82,33 @@ TEST = {
 }
 # These have runs in real time, so only background stages run beside them.
 REAL_TIME = "other-rust test-faults"
-# Each is the recipe of its name, unless `commands` knows it.
+# Each is the recipe of its name, unless `commands` knows it. The stages in real time come first, so
+# that the background stages can use the processors while those wait.
 REST = {
-    "prepare": making("downloads, the commands and the npm package"),
-    "build-tests": making("the other test programs", "prepare", is_background=True),
-    "build-tools": making("adapters and a test runner", "prepare", is_background=True),
-    "other-npm": Stage("the npm package in every runtime", "prepare", REAL_TIME),
-    "test-conformance": Stage("one table of behaviour with all clients", "prepare", REAL_TIME),
-    "other-rust": Stage("all other tests in Rust", "build-tests build-tools", REAL_TIME),
-    "test-faults": Stage("all drivers on real servers that fail", "build-tools", REAL_TIME),
-    "build-site": making("the website", "prepare", is_background=True),
-    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
+    "prepare": making("downloads, adapters, the commands and the npm package"),
+    "build-tests": making(
+        "the other test programs", "" if HAS_COMPILERS else "prepare", is_background=True
+    ),
+    "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
+    "test-faults": Stage("all drivers on real servers that fail", "prepare build-tests", REAL_TIME),
+    "build-worker-rs": making("the example Worker in Rust", "prepare", is_background=True),
     # It holds the lock of the build folder, for which other calls of cargo would wait.
-    "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "other-npm"),
+    "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "test-faults"),
+    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
+    "build-site": making("the website", "prepare", is_background=True),
+    "build-runner": making("the test runner for wasm", "prepare", is_background=True),
     "simulate": checking("the simulator, the models and the planted bugs", "prepare"),
     "lint": checking("formats, and all languages but Rust", "prepare"),
     "prove": checking("the proof", "prepare"),
-    "test-promises": Stage("earlier releases against today's", "build-promises", REAL_TIME),
-    "test-edge": Stage("edge Rust in Node and Chromium", "build-tools", REAL_TIME),
+    "other-npm": Stage("the npm package in every runtime", "build-worker-rs", REAL_TIME),
+    "test-conformance": Stage(
+        "one table of behaviour with all clients", "prepare", f"{REAL_TIME} build-tests check-rust"
+    ),
+    # It starts dozens of processes at once, as the table does.
+    "test-promises": Stage(
+        "earlier releases against today's", "build-promises", f"{REAL_TIME} test-conformance"
+    ),
+    "test-edge": Stage("edge Rust in Node and Chromium", "build-runner", REAL_TIME),
     "test-site": Stage("every page in Chromium", "build-site", f"{REAL_TIME} test-edge"),
 }
 STAGES = TEST | REST
