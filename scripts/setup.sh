@@ -99,6 +99,7 @@ setup_packages() {
         has lua5.4 || packages="$packages lua5.4"
         has prometheus || packages="$packages prometheus"
         has_postgres || packages="$packages postgresql"
+        has c++ || packages="$packages g++" # only for `just fuzz`
         has musl-gcc || packages="$packages musl-tools" # only for `just test-release`
     fi
     if [ -n "$packages" ] && can_install_packages; then
