@@ -77,22 +77,25 @@ fn restart(node: u8) -> Fault {
 
 #[test]
 fn a_released_lock_is_granted_at_once() {
-    for (nodes, faults) in [(5, vec![]), (4, vec![]), (5, (0..4).map(restart).collect())] {
-        assert!(is_brisk(&CLIENT, &contended(first_seed(), nodes, &faults)));
+    for nodes in [5, 4] {
+        assert!(is_brisk(&CLIENT, &contended(first_seed(), nodes, &[])));
     }
 }
 
-/// In a few runs of a hundred, one of the 2,000 turns waits for the hung node's timeout.
+/// In a few runs of a hundred, a fault delays one of the 2,000 turns by half a second or more.
 #[test]
-fn beside_a_hung_node_a_released_lock_is_mostly_granted_at_once() {
-    fn has_two_brisk_runs(system: &impl System) -> bool {
-        let hung = [Fault { for_us: u64::MAX, kind: FaultKind::Pause, ..restart(0) }];
-        let brisk = seeds(6).filter(|seed| is_brisk(system, &contended(*seed, 5, &hung)));
+fn while_nodes_hang_or_restart_a_released_lock_is_mostly_granted_at_once() {
+    fn has_two_brisk_runs(system: &impl System, faults: &[Fault]) -> bool {
+        let brisk = seeds(6).filter(|seed| is_brisk(system, &contended(*seed, 5, faults)));
         brisk.take(2).count() == 2
     }
 
-    assert!(has_two_brisk_runs(&CLIENT));
-    assert!(!has_two_brisk_runs(&Deaf(CLIENT)));
+    let hung = vec![Fault { for_us: u64::MAX, kind: FaultKind::Pause, ..restart(0) }];
+    let restarts = (0..4).map(restart).collect();
+    for faults in [hung, restarts] {
+        assert!(has_two_brisk_runs(&CLIENT, &faults));
+        assert!(!has_two_brisk_runs(&Deaf(CLIENT), &faults));
+    }
 }
 
 #[test]
