@@ -12,6 +12,7 @@ mod simulation;
 mod stage;
 pub(super) mod verdict;
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError};
 use super::plan::{MAX_RUN, Plan};
 use super::scale::Scale;
-use super::scenario::{RANDOM, Scenario};
+use super::scenario::{RANDOM, SCENARIOS, Scenario};
 use crate::report::Case;
 use crate::system::System;
 
@@ -64,7 +65,7 @@ pub struct Run {
 }
 
 /// Why a plan could not be carried out, or has not passed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
     /// A node did not do what it was to do.
@@ -85,6 +86,13 @@ pub enum RunError {
     /// The run has proved nothing.
     #[error("{0}")]
     Unknown(String),
+}
+
+/// Writes the message, because this is how Rust prints an error that a test returns.
+impl fmt::Debug for RunError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 /// Starts a client to learn what it claims, and its limits.
@@ -169,5 +177,8 @@ fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
 }
 
 pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {
-    Scenario::named(name).ok_or_else(|| RunError::Plan(format!("there is no scenario {name:?}")))
+    Scenario::named(name).ok_or_else(|| {
+        let names: Vec<&str> = SCENARIOS.iter().map(|it| it.name).collect();
+        RunError::Plan(format!("there is no scenario {name:?}; choose from {}", names.join(", ")))
+    })
 }

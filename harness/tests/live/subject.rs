@@ -55,6 +55,16 @@ fn a_run_that_proves_nothing_does_not_replace_a_violation() {
     assert!(matches!(subject.check(&void), Err(TestCaseError::Reject(_))));
 }
 
+/// Rust prints the error of a test with `Debug`.
+#[test]
+fn an_error_that_a_test_returns_is_plain_text_with_a_remedy() {
+    let error = subject(&[]).check_scenario("node-dwon", 1).expect_err("a typing error");
+
+    let text = format!("{error:?}");
+    assert!(text.starts_with(r#"there is no scenario "node-dwon"; choose from "#), "{text}");
+    assert!(text.contains("node-down"), "{text}");
+}
+
 #[tokio::test]
 async fn plans_fit_the_client_and_the_servers() {
     let whole_seconds =

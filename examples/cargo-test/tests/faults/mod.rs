@@ -12,11 +12,11 @@ use crate::Servers;
 fn the_client_survives_random_faults() -> Result<(), Box<dyn Error>> {
     let subject = Subject::new(Servers::new(), 5, [env!("CARGO_BIN_EXE_adapter")])?;
 
+    subject.check_scenario("calm", 1)?;
+    subject.check_scenario("node-down", 1)?;
     proptest!(ProptestConfig::with_cases(5), |(plan in subject.plans())| {
         subject.check(&plan)?;
     });
-    subject.check_scenario("calm", 1)?;
-    subject.check_scenario("node-down", 1)?;
     Ok(())
 }
 

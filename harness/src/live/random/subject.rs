@@ -11,7 +11,7 @@ use super::plans::{Plans, plans};
 use crate::live::adapter::{Ability, AdapterCommand};
 use crate::live::campaign::{Job, run_until_it_tells};
 use crate::live::node::{self, Backend};
-use crate::live::plan::{Fault, Plan};
+use crate::live::plan::Plan;
 use crate::live::run::verdict::MISSED;
 use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
@@ -158,8 +158,9 @@ impl Subject {
             Ok(files) => format!("timeline: {}", files.html.display()),
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
-        let lines = faults.iter().map(Fault::with_times).chain([timeline]);
-        lines.map(|line| format!("  {line}\n")).collect()
+        // The times of a finding count from the start of the run, and may have been stretched.
+        let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
+        planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
     }
 }
 
