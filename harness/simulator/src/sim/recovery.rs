@@ -81,6 +81,9 @@ impl<S: System> World<'_, S> {
         }
         match stage {
             Stage::Chaos => self.begin_recovery(),
+            Stage::Contend if self.settings.may_starve && self.progressed != 0 => {
+                self.enter(Stage::Drain);
+            }
             Stage::Contend => self.demand_progress(
                 "the lock is not granted to each client, long after all faults are over",
             ),

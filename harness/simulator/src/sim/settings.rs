@@ -50,6 +50,9 @@ pub(super) struct Settings {
     pub(super) wanted: u64,
     /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
     pub(super) can_break_ties: bool,
+    /// Whether a client may never get a busy lock, as `clocks_agree` explains. Clients with
+    /// connections always choose their own positions.
+    pub(super) may_starve: bool,
 }
 
 impl Settings {
@@ -106,6 +109,7 @@ impl Settings {
             setbacks,
             wanted,
             can_break_ties: can_break_ties(shape, max_commands),
+            may_starve: environment.has_connections && !clocks_agree(plan),
         })
     }
 

@@ -26,6 +26,13 @@ fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
     }
 }
 
+/// In this world, clocks are up to 80 days apart, and one client starves, as the protocol allows.
+#[test]
+fn clocks_that_are_days_apart_only_have_to_let_some_client_in() {
+    let campaign = Campaign { first: 2_392_665_373_000_044, ..campaign(Profile::Synchronous, 1) };
+    assert_eq!(campaign.run(&Embedded { shifts: false }, |_| {}).failures, []);
+}
+
 #[test]
 fn an_answer_that_is_taken_for_that_of_another_command_is_found() {
     let checked = Invariants::NONE.with(Invariant::Witness);
