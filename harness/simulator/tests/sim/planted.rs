@@ -2,10 +2,11 @@
 
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::{Invariant, Invariants};
-use redlatch_simulator::plan::{FaultKind, Plan, Profile};
+use redlatch_simulator::plan::{Fault, FaultKind, Plan, Profile, Target};
 use redlatch_simulator::sim::{Campaign, Counterexample, Failure, check_only};
 
 use crate::campaign;
+use crate::seed::first_seed;
 
 /// The rarest bug shows in about one of 10,000 seeds. A campaign ends with its first violation, so
 /// the spare seeds cost nothing.
@@ -62,12 +63,22 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
     // A bug that depends on exact timing can need many faults, which only shift that timing.
     let complex = found.iter().filter(|it| it.plan.faults.len() > 5).count();
     assert!(complex <= 2, "{complex} plans are not simple");
+}
 
-    // No single plan is sure to become minimal. Without shrinking, none would lose anything.
-    let drawn = |plan: &Plan| Plan::draw(plan.seed, plan.profile);
-    let plans = || found.iter().map(|it| &it.plan);
-    assert!(plans().any(|it| it.faults.is_empty() && !drawn(it).faults.is_empty()));
-    assert!(plans().any(|it| it.shape.clients <= 3 && drawn(it).shape.clients > 3));
+/// This bug shows at the first release of any run, so shrinking succeeds whatever the seed.
+#[test]
+fn shrinking_removes_the_faults_and_clients_that_a_bug_does_not_need() {
+    let system = Planted::lock(LockBug::HeldInRelease);
+    let checked = Invariants::NONE.with(Invariant::Api);
+    let pause = Fault { at_us: 0, for_us: 1_000, target: Target::Node(0), kind: FaultKind::Pause };
+    let mut plan = Plan { faults: vec![pause], ..Plan::calm(first_seed(), Profile::Synchronous) };
+    plan.shape.clients = 5;
+
+    let Err(Failure::Violated(found)) = check_only(&plan, &system, checked) else {
+        panic!("the bug does not show in {plan}")
+    };
+    let shrunk = found.shrunk(&system, checked).plan;
+    assert!(shrunk.faults.is_empty() && shrunk.shape.clients <= 3, "{shrunk}");
 }
 
 #[test]
