@@ -11,7 +11,7 @@ import { FakeRedlatch } from "redlatch/testing";
 import { freed, startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { limitConnections } from "./lib/stub.js";
-import { useVirtualTime } from "./lib/time.js";
+import { freezeTime, useVirtualTime } from "./lib/time.js";
 import { ask, startWorkerd } from "./lib/worker.js";
 
 useVirtualTime();
@@ -193,7 +193,7 @@ describe("once", () => {
     });
 
     test("the test double skips a job without a timer", async (t) => {
-        t.mock.timers.enable({ apis: ["setTimeout"] });
+        freezeTime(t);
         const redlatch = new FakeRedlatch();
         assert.deepEqual(await Promise.all([1, 2].map((output) => once(redlatch, "job", 1, DAY, () => output))), [1, null]);
         redlatch.contend("job@2");
@@ -236,10 +236,10 @@ describe("the end of a request", () => {
         // Without `waitUntil`, a job gives it 250 ms for the mark.
         assert.equal(await once(client(), "hung", 0, DAY, patience, () => "ran"), "ran");
         // No timeout can end a wait.
-        t.mock.timers.enable({ apis: ["setTimeout"] });
+        const resumeTime = freezeTime(t);
         assert.equal(await once(client(), "hung", 1, DAY, { ...patience, waitUntil() {} }, () => "ran"), "ran");
         assert.equal(await isDone(client(), "hung", 1), true);
-        t.mock.timers.reset();
+        resumeTime();
         assert.equal(await once(client(), "hung", 1, DAY, { ...patience, wait: DAY / 2 }, assert.fail), null);
     });
 

@@ -7,7 +7,7 @@ import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, an
 import { FakeRedlatch } from "redlatch/testing";
 import { useServers } from "./lib/fleet.js";
 import { until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { freezeTime, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
@@ -86,7 +86,7 @@ test("what `waitUntil` returns does not matter", async () => {
 });
 
 test("a candidate whose attempts end at once pauses between them", async (t) => {
-    t.mock.timers.enable({ apis: ["setTimeout"] });
+    freezeTime(t);
     const [redlatch, controller] = [new FakeRedlatch(), new AbortController()];
     redlatch.contend("role");
     const done = lead(redlatch, "role", TTL, { wait: 0, signal: controller.signal }, assert.fail);

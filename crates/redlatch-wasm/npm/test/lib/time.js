@@ -11,6 +11,7 @@ const FOREVER_MS = 2 ** 31 - 1;
 const real = { setTimeout, clearTimeout, setInterval, setImmediate, now: performance.now.bind(performance) };
 
 let isVirtual = false;
+let isFrozen = false;
 let elapsed = 0;
 /** The file from which libfaketime reads the servers' time. */
 let clockFile;
@@ -48,6 +49,21 @@ export function useVirtualTime({ servers = true } = {}) {
 /** Lets time pass while no timer fires, as work that blocks the thread does. */
 export function block(ms) {
     elapsed += ms;
+}
+
+/**
+ * Stops time until the test ends, or the result is called.
+ *
+ * Node's mocked timers cannot do this beside real connections, because their `clearTimeout` ignores
+ * a timer from before. The idle timeout of a connection of `fetch` would then end a later request.
+ */
+export function freezeTime(test) {
+    const resume = () => {
+        isFrozen = false;
+    };
+    isFrozen = true;
+    test.after(resume);
+    return resume;
 }
 
 /** Returns the environment that gives a server this process's time. */
@@ -91,6 +107,8 @@ async function run(wallClock) {
     for (let last = real.now(); ; ) {
         await new Promise((resolve) => real.setTimeout(resolve, TICK_MS - 1).unref());
         await Promise.all([...turns].map((turn) => turn()));
+        if (isFrozen) continue;
+
         const now = real.now();
         elapsed += Math.min(now - last, TICK_MS);
         last = now;
