@@ -1,6 +1,6 @@
 //! A lock client under test in `cargo test`. The example project has a correct one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{TestCaseError, TestRunner};
@@ -10,6 +10,7 @@ use redlatch_harness::live::random::Subject;
 use redlatch_harness::plan::FaultKind;
 
 use crate::adapters::{example, python};
+use crate::command::{assert_status, harness};
 
 /// The adapter of the docs with these edits, on servers without libfaketime.
 fn subject(edits: &[(&str, &str)]) -> Subject {
@@ -30,15 +31,18 @@ fn calm_plan(subject: &Subject) -> Plan {
     Plan { faults: Vec::new(), ..plans(subject).next().expect("a plan") }
 }
 
+/// Returns the folder of the failure.
 #[track_caller]
-fn assert_fails(subject: &Subject, cause: &str) {
+fn assert_fails(subject: &Subject, cause: &str) -> PathBuf {
     let plan = calm_plan(subject);
     let Err(TestCaseError::Fail(reason)) = subject.check(&plan) else { panic!("no failure") };
 
     let text = reason.message();
     assert!(text.contains(cause) && text.contains(&format!("{:#x}", plan.seed)), "{text}");
     let (_, timeline) = text.split_once("timeline: ").expect("a path");
-    assert!(Path::new(timeline.trim()).exists(), "{text}");
+    let timeline = Path::new(timeline.trim());
+    assert!(timeline.exists(), "{text}");
+    timeline.parent().expect("a folder").to_owned()
 }
 
 #[test]
@@ -53,6 +57,12 @@ fn a_run_that_proves_nothing_does_not_replace_a_violation() {
 
     let void = Plan { scenario: "none".to_owned(), ..calm_plan(&subject) };
     assert!(matches!(subject.check(&void), Err(TestCaseError::Reject(_))));
+}
+
+#[test]
+fn the_command_replays_the_folder_of_a_failure() {
+    let folder = assert_fails(&subject(&[("nx=True, ", "")]), "holder");
+    assert_status(&harness(&folder, &["replay", "."]), 1);
 }
 
 /// Rust prints the error of a test with `Debug`.

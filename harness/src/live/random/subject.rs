@@ -16,7 +16,7 @@ use crate::live::run::verdict::MISSED;
 use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
 use crate::live::scenario::Sizes;
-use crate::report;
+use crate::report::{self, Case};
 
 /// How many processes of the client compete.
 const CLIENTS: u8 = 3;
@@ -120,47 +120,69 @@ impl Subject {
     fn judge(&self, plan: &Plan) -> Result<Run, RunError> {
         let title = format!("{}, seed {:#x}", plan.scenario, plan.seed);
         let not_made = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
-        let run = self.run(plan).map_err(not_made)?;
+        let (run, scale) = self.run(plan).map_err(not_made)?;
 
         if let Some(finding) = run.violations.first() {
             let cause = format!("{}: {}", finding.headline(), finding.story);
-            let details = self.details(&run, "failed");
+            let details = self.details(&run, scale, "failed");
             return Err(RunError::Violated(format!("{title}: {cause}\n{details}")));
         }
         if let Some(why) = &run.unknown {
-            let details = self.details(&run, "unknown");
+            let details = self.details(&run, scale, "unknown");
             return Err(RunError::Unknown(format!("{title} proved nothing: {why}\n{details}")));
         }
         Ok(run)
     }
 
-    fn run(&self, plan: &Plan) -> Result<Run, RunError> {
+    fn run(&self, plan: &Plan) -> Result<(Run, Scale), RunError> {
         let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
-        let once = || on_own_thread(|| run_until_it_tells(&job, self.scale).1);
+        let once = || {
+            let (scale, run) = on_own_thread(|| run_until_it_tells(&job, self.scale));
+            run.map(|run| (run, scale))
+        };
 
         for _ in 1..MAX_TRIES {
-            let run = once()?;
+            let (run, scale) = once()?;
             let is_missed = run.unknown.as_ref().is_some_and(|why| why.starts_with(MISSED));
             if !is_missed || !run.violations.is_empty() {
-                return Ok(run);
+                return Ok((run, scale));
             }
         }
         once()
     }
 
     /// Writes the timeline of a run. Returns a line for each fault, and one with the path.
-    fn details(&self, run: &Run, verdict: &str) -> String {
+    fn details(&self, run: &Run, scale: Scale, verdict: &str) -> String {
         let Plan { scenario, seed, faults, .. } = &run.plan;
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
-        let timeline = match report::write(&folder, &run.case) {
+        let case = Case { replay: self.replay(&folder, scale), ..run.case.clone() };
+        let timeline = match report::write(&folder, &case) {
             Ok(files) => format!("timeline: {}", files.html.display()),
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
         // The times of a finding count from the start of the run, and may have been stretched.
         let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
         planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
+    }
+
+    /// Returns the command that runs the plan in `folder` again, on the backend's default servers.
+    fn replay(&self, folder: &Path, scale: Scale) -> String {
+        let Setup { backend, adapter, .. } = &*self.setup;
+        let plan = folder.join("plan.json").display().to_string();
+        let ttl = scale.ttl().map(|ttl| format!("{}ms", ttl.as_millis()));
+
+        let mut words = vec!["redlatch-harness", "live", "--plan", &plan];
+        words.extend(["--backend", backend.name()]);
+        if let Some(ttl) = &ttl {
+            words.extend(["--ttl", ttl]);
+        }
+        words.push("--");
+        words.extend(adapter.argv.iter().map(String::as_str));
+
+        // Only a zero byte cannot be quoted, and the adapter would not have started with one.
+        shlex::try_join(words).unwrap_or_default()
     }
 }
 
