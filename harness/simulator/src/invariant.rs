@@ -72,12 +72,12 @@ invariants! {
 
     /// I4: of two grants, one of which was over before the other was asked for, the later has the
     /// larger fence; two readers may have the same. Where fences are not ordered, this holds for
-    /// grants that are far apart.
+    /// grants that are far apart. I3 to I5 exempt readers if nodes go back to older data.
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 
     /// I5: each holder has the largest fence granted so far. So readers that overlap have the same,
-    /// unless a reader had to seal its fence without some node.
+    /// unless a reader had to seal its fence without some node, or has lost its key on one.
     HoldOrder "hold-order" needs [Retain Rate OrderedFences]
     "The holder of a lock must have the largest fence granted so far."
 

@@ -180,6 +180,18 @@ impl Plan {
         assume::forgets_fences(self)
     }
 
+    /// Whether some node may go back to older data, as opposed to none.
+    pub(crate) fn reverts_nodes(&self) -> bool {
+        let reverts =
+            |kind| matches!(kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
+        self.faults.iter().any(|fault| assume::is_forgetful(fault) && reverts(fault.kind))
+    }
+
+    /// Whether all clients know the same nodes.
+    pub(crate) fn has_one_list(&self) -> bool {
+        self.shape.older.is_none_or(|older| older.nodes == self.shape.nodes)
+    }
+
     /// Whether each fence has to be larger than all before it, however fast they follow each other.
     pub(crate) fn keeps_fences(&self) -> bool {
         !self.forgets_fences() || assume::is_guard_long_enough(self)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redlatch_core::{Lease, Token};
 
 use crate::check::operation::Limits;
-use crate::check::{Checker, Invariant, Nodes, Situation, fence_of, name};
+use crate::check::{Checker, ClientView, Invariant, Nodes, Situation, fence_of, name};
 use crate::clock::TrueTime;
 use crate::judge::{self, Grant};
 use crate::plan::{APART_MS, ResourceMode};
@@ -64,12 +64,14 @@ impl Checker {
         self.note_node_clocks(nodes, now);
         let at = Duration::from_millis(self.latest_wall);
         let grant = Grant { at, client, fence, is_shared: lease.token.is_shared() };
-        self.report(now, client, self.fences[resource].judge_unique(&grant));
-        if grant.is_shared && self.shares_fences[resource] {
-            self.check_readers(client, now, fence);
+        let is_ordered = !grant.is_shared || self.orders_readers;
+        if is_ordered {
+            self.report(now, client, self.fences[resource].judge_unique(&grant));
         }
-        // A node that has gone back to older data tells readers an older number.
-        if !grant.is_shared || self.keeps_fences {
+        if grant.is_shared && self.shares_fences[resource] {
+            self.check_readers(nodes, client, now, fence);
+        }
+        if is_ordered {
             let fences = &self.fences[resource];
             let order = fences.judge_order(&grant, self.clients[client].floor);
             let overtaken = fences.judge_holder(&grant, Duration::MAX);
@@ -92,11 +94,15 @@ impl Checker {
     }
 
     /// I5 among readers: one with a larger fence would make a resource reject the others.
-    fn check_readers(&mut self, client: usize, now: TrueTime, fence: u64) {
+    fn check_readers(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime, fence: u64) {
         let resource = self.clients[client].resource;
         let other = self.clients.iter().enumerate().find_map(|(other, view)| {
             let belief = view.belief.filter(|it| view.resource == resource && now < it.ends)?;
-            (belief.token.is_shared() && belief.fence != fence).then_some((other, belief.fence))
+            let differs = belief.token.is_shared() && belief.fence != fence;
+            // Where its key has expired, a writer's failed attempt can raise the number. Its fence
+            // may then be left on a minority, from which no later reader can learn it.
+            let is_wrong = differs && !has_lost_a_key(view, &belief.token, nodes, now);
+            is_wrong.then_some((other, belief.fence))
         });
         if let Some((other, theirs)) = other {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
@@ -112,7 +118,7 @@ impl Checker {
         let rival =
             self.fences[view.resource].largest_rival(belief.token.is_shared(), Duration::MAX);
         let largest = rival.map_or(0, |rival| rival.fence);
-        let is_ordered = !belief.token.is_shared() || self.keeps_fences;
+        let is_ordered = !belief.token.is_shared() || self.orders_readers;
         if is_ordered && belief.fence != 0 && belief.fence < largest {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 let (token, fence) = (name(&belief.token), belief.fence);
@@ -167,4 +173,13 @@ impl Checker {
             Some(_) | None => self.accepted[resource] = Some((fence, token)),
         }
     }
+}
+
+/// Whether a node that has accepted `token` does not have it any more.
+fn has_lost_a_key(view: &ClientView, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
+    (0..nodes.count()).any(|node| {
+        let is_reported = view.rejected[node] > 0;
+        let is_promised = view.promises[node] > 0;
+        is_reported || is_promised && !nodes.has(node, view.resource, now, token)
+    })
 }

@@ -122,6 +122,9 @@ pub struct Checker {
     accepted: Vec<Option<(u64, Token)>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
+    /// Whether a reader's fence must exceed those of earlier writers. A node that has gone back to
+    /// older data gives readers an older number, however long its quarantine was (R19).
+    orders_readers: bool,
     /// For each resource, whether readers that overlap must have the same fence.
     shares_fences: Vec<bool>,
     /// The latest time that any node's clock has shown.
@@ -140,7 +143,6 @@ impl Checker {
             limits: Limits::of(&plan.shape.of_client(client), must_connect),
             ..ClientView::default()
         };
-        let has_one_list = plan.shape.older.is_none_or(|older| older.nodes == plan.shape.nodes);
         Self {
             checked: asked.under(plan),
             mode: plan.shape.resource,
@@ -148,7 +150,8 @@ impl Checker {
             fences: (0..resources).map(Fences::new).collect(),
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
-            shares_fences: vec![has_one_list && !plan.forgets_fences(); resources],
+            orders_readers: plan.keeps_fences() && !plan.reverts_nodes(),
+            shares_fences: vec![plan.has_one_list() && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),
             violation: None,

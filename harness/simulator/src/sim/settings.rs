@@ -4,7 +4,7 @@ use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
 use crate::dice::mix;
-use crate::plan::{self, Fault, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
+use crate::plan::{self, Fault, FaultKind, Plan, PlanError, Profile, ResourceMode, Retries, Shape};
 use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
@@ -50,8 +50,7 @@ pub(super) struct Settings {
     pub(super) wanted: u64,
     /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
     pub(super) can_break_ties: bool,
-    /// Whether a client may never get a busy lock, as `clocks_agree` explains. Clients with
-    /// connections always choose their own positions.
+    /// Whether a client may never get a busy lock, because its position is always the latest.
     pub(super) may_starve: bool,
 }
 
@@ -78,6 +77,7 @@ impl Settings {
         // Half of the pollers, and half of the clients without queues, have a budget of commands,
         // as over HTTP.
         let max_commands = (plan.seed % 4 >= if shape.queues { 3 } else { 2 }).then_some(40);
+        let chooses_positions = environment.has_connections || pollers.is_some();
         Ok(Self {
             seed: plan.seed,
             resources: shape.resources.into(),
@@ -109,7 +109,7 @@ impl Settings {
             setbacks,
             wanted,
             can_break_ties: can_break_ties(shape, max_commands),
-            may_starve: environment.has_connections && !clocks_agree(plan),
+            may_starve: chooses_positions && (!clocks_agree(plan) || medians_diverge(plan)),
         })
     }
 
@@ -144,6 +144,11 @@ fn clocks_agree(plan: &Plan) -> bool {
     let is_far =
         |kind| matches!(kind, FaultKind::Jump { by_us } if by_us.unsigned_abs() > 1_000_000);
     plan.shape.clocks.wall_skew_ms <= 1_000 && !plan.faults.iter().any(|fault| is_far(fault.kind))
+}
+
+/// Whether two lists of nodes can have median clocks that drift apart beyond all assumptions.
+fn medians_diverge(plan: &Plan) -> bool {
+    plan.profile == Profile::Asynchronous && !plan.has_one_list()
 }
 
 /// Whether retry delays can differ by several round trips before the attempts run out. Their upper

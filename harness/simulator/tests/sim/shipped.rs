@@ -1,7 +1,7 @@
 //! Campaigns of the shipped lock. `just simulate` runs the large ones, under every profile.
 
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::sim::{Sessions, Verdict};
+use redlatch_simulator::sim::{Sessions, Verdict, check};
 use redlatch_simulator::system::Shared;
 
 use crate::seed::seeds;
@@ -12,6 +12,20 @@ use crate::{affordable, campaign};
 fn readers_share_a_fence_and_get_a_free_lock_while_a_node_hangs() {
     let campaign = campaign(Profile::Synchronous, affordable(2_000));
     assert_eq!(campaign.run(&Shared::new(Sessions::default()), |_| {}).failures, []);
+}
+
+/// Each of these limits is in docs/protocol.md, and shows in few of 100,000 seeds.
+#[test]
+fn the_limits_of_the_protocol_are_no_violations() {
+    use Profile::{Asynchronous, Synchronous};
+    for (limit, seed, profile) in [
+        ("a reader's fence is left on a minority", 0x126d_6f6a_ba23, Synchronous),
+        ("a guarded node goes back to an older fence of readers", 0x126d_6f6a_c57c, Synchronous),
+        ("the median clocks of two lists drift apart", 0x126d_6f6a_e75f, Asynchronous),
+    ] {
+        let outcome = check(&Plan::draw(seed, profile), &Shared::new(Sessions::default()));
+        outcome.unwrap_or_else(|failure| panic!("{limit}: {failure}"));
+    }
 }
 
 #[test]
