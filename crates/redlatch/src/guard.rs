@@ -161,6 +161,9 @@ impl Guard {
     /// reached. The client keeps asking silent nodes in the background. If the lock was lost,
     /// returns when its remaining keys are released, so the program may exit in either case.
     ///
+    /// If the majority is missing and a silent connection was idle or unused, the call replaces it
+    /// and asks again. With the default timeouts, that can take up to 4 s more.
+    ///
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
     /// before. In both cases it is not held any more.

@@ -43,6 +43,13 @@ fn the_client_keeps_its_promises() {
     }
 }
 
+/// One node has not answered before the release, which then lacks a majority.
+#[test]
+fn a_release_may_wait_for_an_idle_connection_to_be_replaced() {
+    let plan = Plan::draw(0x126d_6f6a_bc82, Profile::Synchronous);
+    check(&plan, &CLIENT).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
 /// Three clients want one lock all the time, for a millisecond on average.
 fn contended(seed: u64, nodes: u8, faults: &[Fault]) -> Plan {
     let mut plan = Plan { faults: faults.to_vec(), ..Plan::calm(seed, Profile::Synchronous) };

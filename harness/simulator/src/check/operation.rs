@@ -2,13 +2,17 @@
 
 use redlatch_core::{Cause, Event, Lease, Loss, NodeSet, Retry, Token};
 
-use crate::check::{Checker, Invariant, Nodes, Situation, ms, name};
+use crate::check::{Checker, ClientView, Invariant, Nodes, Situation, ms, name};
 use crate::clock::TrueTime;
 use crate::history::{Answered, Asked};
 use crate::plan::{MAX_NODES, Shape};
 
 /// The tolerance for rounded times, in nanoseconds.
 const SLACK: u64 = 1_000_000;
+/// After this long without an answer, a client may suspect that a connection was dropped.
+const MIN_IDLE: u64 = 1_000_000_000;
+/// How long it may then take to repeat a release: it connects and asks twice, in a second each.
+const REPETITION: u64 = 4_000_000_000;
 /// How long a node keeps a poller's queue position (R18).
 const PLACE: u64 = 6_000_000_000;
 
@@ -143,7 +147,7 @@ impl Checker {
         view.operation = match (view.operation, view.belief) {
             (Operation::Acquiring { .. }, _) => Operation::Cancelled,
             (Operation::Held { .. }, Some(belief)) => {
-                let due = reading + view.limits.release;
+                let due = reading + max_release(view, reading);
                 Operation::Releasing { valid_until: belief.valid_until, due }
             }
             (operation, _) => operation,
@@ -468,6 +472,16 @@ impl Checker {
             });
         }
     }
+}
+
+/// Returns how long a release may take that begins at `reading`.
+fn max_release(view: &ClientView, reading: u64) -> u64 {
+    let Limits { release, must_connect, validity, nodes, .. } = view.limits;
+    // A promise counts from its command, which the node has answered since.
+    let may_be_idle = |promise: &u64| *promise == 0 || promise - validity + MIN_IDLE <= reading;
+    let may_repeat = must_connect && view.promises[..nodes].iter().any(may_be_idle);
+
+    if may_repeat { release + REPETITION } else { release }
 }
 
 /// Describes how a lock's `lease` contradicts the grant that is `believed`.
