@@ -14,7 +14,13 @@ export const bugs = [
         plant: ({ runOnce }) => ({
             async runOnce(client, job, run, keep, options, work) {
                 let failure;
-                const outcome = await runOnce(client, job, run, keep, options, (...args) => work(...args).catch((error) => (failure = error)));
+                const outcome = await runOnce(client, job, run, keep, options, async (...args) => {
+                    try {
+                        return await work(...args);
+                    } catch (error) {
+                        failure = error;
+                    }
+                });
                 return failure ? Promise.reject(failure) : outcome;
             },
         }),
