@@ -345,7 +345,7 @@ impl Contest {
         let left = until.nanos_since(now);
         // Only competing replicas need jitter. Those that watch a winner save requests instead.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
-        let pause = self.pause_nanos(left, random).min(max_pause);
+        let pause = self.pause_nanos(left, max_pause, random);
 
         let candidates = match evidence {
             Evidence::Running(_) if left == 0 => return Step::Running,
@@ -398,11 +398,13 @@ impl Contest {
     }
 
     /// The pause before the next request, if the contest goes on for `left` more.
-    fn pause_nanos(&self, left: u64, random: u8) -> u64 {
-        let quick = nanos(PAUSE) - u64::from(random) * (nanos(PAUSE) / 512);
+    fn pause_nanos(&self, left: u64, max_pause: u64, random: u8) -> u64 {
         let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
         let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };
-        even.max(quick).min(left)
+
+        // The longest pause needs jitter too, or replicas that save requests would stay in step.
+        let jitter = u64::from(random) * (nanos(PAUSE) / 512);
+        even.max(nanos(PAUSE) - jitter).min(max_pause - jitter).min(left)
     }
 
     fn evidence(&self) -> Evidence {

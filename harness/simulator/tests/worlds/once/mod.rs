@@ -58,6 +58,16 @@ fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
     }
 }
 
+/// On five nodes, one split vote makes requests scarce. With pauses that lack jitter, these seeds
+/// split each further vote.
+#[test]
+fn replicas_that_save_requests_do_not_stay_in_step() {
+    for seed in [809_776_277_000_195, 1_057_874_007_000_003] {
+        let outcome = Scenario { nodes: 5, fault: Some(Fault::Hang), ..RACE }.run(seed);
+        assert_eq!(count(&outcome, End::Ran), 1, "seed {seed}: {outcome:?}");
+    }
+}
+
 /// A replica goes beyond its budget rather than leave the job undecided. That takes several split
 /// votes in a row, which are more likely with two nodes left.
 #[test]
