@@ -72,7 +72,7 @@ invariants! {
 
     /// I4: of two grants, one of which was over before the other was asked for, the later has the
     /// larger fence; two readers may have the same. Where fences are not ordered, this holds for
-    /// grants that are far apart. I3 to I5 exempt readers if nodes go back to older data.
+    /// grants that are far apart. I3 to I5 exempt readers once a node has older data again.
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 

@@ -180,11 +180,12 @@ impl Plan {
         assume::forgets_fences(self)
     }
 
-    /// Whether some node may go back to older data, as opposed to none.
-    pub(crate) fn reverts_nodes(&self) -> bool {
-        let reverts =
+    /// Returns the first time at which a node may go back to older data, as opposed to none.
+    pub(crate) fn first_rollback_us(&self) -> Option<u64> {
+        let rolls_back =
             |kind| matches!(kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
-        self.faults.iter().any(|fault| assume::is_forgetful(fault) && reverts(fault.kind))
+        let forgetful = self.faults.iter().filter(|fault| assume::is_forgetful(fault));
+        forgetful.filter(|fault| rolls_back(fault.kind)).map(|fault| fault.at_us).min()
     }
 
     /// Whether all clients know the same nodes.

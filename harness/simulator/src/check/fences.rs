@@ -64,7 +64,7 @@ impl Checker {
         self.note_node_clocks(nodes, now);
         let at = Duration::from_millis(self.latest_wall);
         let grant = Grant { at, client, fence, is_shared: lease.token.is_shared() };
-        let is_ordered = !grant.is_shared || self.orders_readers;
+        let is_ordered = self.is_ordered(&lease.token, now);
         if is_ordered {
             self.report(now, client, self.fences[resource].judge_unique(&grant));
         }
@@ -93,6 +93,13 @@ impl Checker {
         }
     }
 
+    /// Whether the fence of `token` has to exceed those of earlier writers. A node that has gone
+    /// back to older data gives readers an older number, however long its quarantine was (R19).
+    fn is_ordered(&self, token: &Token, now: TrueTime) -> bool {
+        let has_latest_numbers = self.keeps_fences && self.rollback.is_none_or(|at| now < at);
+        !token.is_shared() || has_latest_numbers
+    }
+
     /// I5 among readers: one with a larger fence would make a resource reject the others.
     fn check_readers(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime, fence: u64) {
         let resource = self.clients[client].resource;
@@ -101,8 +108,9 @@ impl Checker {
             let differs = belief.token.is_shared() && belief.fence != fence;
             // Where its key has expired, a writer's failed attempt can raise the number. Its fence
             // may then be left on a minority, from which no later reader can learn it.
-            let is_wrong = differs && !has_lost_a_key(view, &belief.token, nodes, now);
-            is_wrong.then_some((other, belief.fence))
+            let is_excused =
+                fence > belief.fence && has_lost_a_key(view, &belief.token, nodes, now);
+            (differs && !is_excused).then_some((other, belief.fence))
         });
         if let Some((other, theirs)) = other {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
@@ -118,7 +126,7 @@ impl Checker {
         let rival =
             self.fences[view.resource].largest_rival(belief.token.is_shared(), Duration::MAX);
         let largest = rival.map_or(0, |rival| rival.fence);
-        let is_ordered = !belief.token.is_shared() || self.orders_readers;
+        let is_ordered = self.is_ordered(&belief.token, now);
         if is_ordered && belief.fence != 0 && belief.fence < largest {
             self.violate(Invariant::HoldOrder, now, Some(client), || {
                 let (token, fence) = (name(&belief.token), belief.fence);

@@ -93,6 +93,8 @@ struct ClientView {
     promises: [u64; MAX_NODES],
     /// When each node last reported that the key is gone.
     rejected: [u64; MAX_NODES],
+    /// When each node last answered a command of a lock.
+    answered_at: [Option<u64>; MAX_NODES],
     /// The time after which this attempt need not wait for all nodes, because one of them has not
     /// accepted it or is late.
     incomplete_at: u64,
@@ -122,9 +124,8 @@ pub struct Checker {
     accepted: Vec<Option<(u64, Token)>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
-    /// Whether a reader's fence must exceed those of earlier writers. A node that has gone back to
-    /// older data gives readers an older number, however long its quarantine was (R19).
-    orders_readers: bool,
+    /// When a node first goes back to older data.
+    rollback: Option<TrueTime>,
     /// For each resource, whether readers that overlap must have the same fence.
     shares_fences: Vec<bool>,
     /// The latest time that any node's clock has shown.
@@ -150,7 +151,7 @@ impl Checker {
             fences: (0..resources).map(Fences::new).collect(),
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
-            orders_readers: plan.keeps_fences() && !plan.reverts_nodes(),
+            rollback: plan.first_rollback_us().map(|at_us| at_us.saturating_mul(1_000)),
             shares_fences: vec![plan.has_one_list() && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),

@@ -161,6 +161,7 @@ impl Checker {
         view.operation = Operation::None;
         view.belief = None;
         view.promised_to = None;
+        view.answered_at = [None; MAX_NODES];
         (view.session.late, view.session.owed) = (None, [None; MAX_NODES]);
     }
 
@@ -283,6 +284,7 @@ impl Checker {
         if view.promised_to != Some(token) {
             return;
         }
+        view.answered_at[node] = Some(reading);
         match (asked, answered) {
             (Asked::Acquire | Asked::Extend, Answered::Accepted) if sent >= view.rejected[node] => {
                 let promise = &mut view.promises[node];
@@ -476,10 +478,9 @@ impl Checker {
 
 /// Returns how long a release may take that begins at `reading`.
 fn max_release(view: &ClientView, reading: u64) -> u64 {
-    let Limits { release, must_connect, validity, nodes, .. } = view.limits;
-    // A promise counts from its command, which the node has answered since.
-    let may_be_idle = |promise: &u64| *promise == 0 || promise - validity + MIN_IDLE <= reading;
-    let may_repeat = must_connect && view.promises[..nodes].iter().any(may_be_idle);
+    let Limits { release, must_connect, nodes, .. } = view.limits;
+    let is_idle = |answered_at: &Option<u64>| answered_at.is_none_or(|at| at + MIN_IDLE <= reading);
+    let may_repeat = must_connect && view.answered_at[..nodes].iter().any(is_idle);
 
     if may_repeat { release + REPETITION } else { release }
 }

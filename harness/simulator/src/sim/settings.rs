@@ -4,7 +4,7 @@ use redlatch_core::Config;
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
 use crate::dice::mix;
-use crate::plan::{self, Fault, FaultKind, Plan, PlanError, Profile, ResourceMode, Retries, Shape};
+use crate::plan::{self, Fault, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
 use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
@@ -146,9 +146,9 @@ fn clocks_agree(plan: &Plan) -> bool {
     plan.shape.clocks.wall_skew_ms <= 1_000 && !plan.faults.iter().any(|fault| is_far(fault.kind))
 }
 
-/// Whether two lists of nodes can have median clocks that drift apart beyond all assumptions.
+/// Whether two lists of nodes can have median clocks that drift apart beyond the lock's allowance.
 fn medians_diverge(plan: &Plan) -> bool {
-    plan.profile == Profile::Asynchronous && !plan.has_one_list()
+    !plan.has_one_list() && plan.shape.clocks.rate_ppm > plan.shape.drift_ppm
 }
 
 /// Whether retry delays can differ by several round trips before the attempts run out. Their upper
