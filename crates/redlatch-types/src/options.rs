@@ -162,8 +162,8 @@ impl Options {
     /// Shares the lock on one resource with other readers, and keeps out everybody else. To write,
     /// release it and acquire it again.
     ///
-    /// A reader's fence is at least the last writer's, and below every later writer's. Data with a
-    /// higher fence is therefore not the state that the reader has locked.
+    /// A reader's fence is below every later writer's. While the nodes keep their data, it is at
+    /// least the last writer's. Data with a higher fence may not be the state that it has locked.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }

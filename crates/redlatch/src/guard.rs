@@ -115,7 +115,8 @@ impl Guard {
         self.view().into_lost()
     }
 
-    /// Extends the lock, so that it is held for its full ttl again.
+    /// Extends the lock, so that it is held for its full ttl again. As [`release`](Self::release)
+    /// does, it asks once more if it had to replace an idle connection.
     ///
     /// # Errors
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is

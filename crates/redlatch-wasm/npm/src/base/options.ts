@@ -77,7 +77,8 @@ export interface LockOptions {
     readonly fence?: boolean;
     /**
      * Shares the lock on one resource with other readers. To write, release it and acquire it
-     * again. A reader's fence is at least the last writer's, and below every later writer's.
+     * again. A reader's fence is below every later writer's. While the nodes keep their data, it is
+     * at least the last writer's.
      */
     readonly shared?: boolean;
     /**
