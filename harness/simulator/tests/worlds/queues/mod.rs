@@ -165,6 +165,7 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     let unlimited: Vec<_> = mixed.iter().copied().filter(|group| group.kind != Http).collect();
     let pollers = [holder(1_000), writers(20, Http)];
     let one = [holder(5_000), writers(1, Http)];
+    let mut beyond_forty_requests = 0;
     for fault in [Down, Hang, Restart, Skew, Reorder, OtherList] {
         for (name, groups, nodes) in [
             ("mixed", &mixed[..], 3),
@@ -176,10 +177,17 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
             let figures = measure(&format!("{fault:?}, {name}, {nodes} nodes"), scenario);
             assert!(figures.overlaps == 0 && figures.fails_rarely());
             assert!(figures.leftovers == 0 || fault == Hang);
+            beyond_forty_requests += figures.beyond_forty_requests;
         }
     }
     let canary = Scenario { fault: Some(Hang), bug: Some(Bug::HalfBudget), ..far(&pollers) };
     assert!(!measure("  canary", canary).fails_rarely());
+
+    // That is 1 in 500 of the calls over HTTP.
+    let rarely = 6;
+    assert!(beyond_forty_requests <= rarely);
+    let canary = Scenario { fault: Some(Down), bug: Some(Bug::DoubleBudget), ..far(&one) };
+    assert!(measure("  canary", canary).beyond_forty_requests > rarely);
 }
 
 /// R6: the release that leaves a queue can overtake the one that joins it.
@@ -354,8 +362,8 @@ fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
     match group.kind {
         Http if scenario.bug == Some(Bug::DoubleBudget) => true,
         Http if group.wait_ms > 10_000 => call.requests <= 25 * nodes,
-        // One round more is rare, which a test checks.
-        Http if nodes == 5 => call.requests <= 40 + nodes,
+        // One round more is rare, which the tests with five nodes and with faults check.
+        Http if nodes == 5 || scenario.fault.is_some() => call.requests <= 40 + nodes,
         Http => call.requests <= 40,
         Poller | Unreachable | Listener | Released => is_calm,
     }
