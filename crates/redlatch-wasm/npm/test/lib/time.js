@@ -58,6 +58,8 @@ export function block(ms) {
  * a timer from before. The idle timeout of a connection of `fetch` would then end a later request.
  */
 export function freezeTime(test) {
+    if (!isVirtual) throw new Error("real time cannot be frozen; call `useVirtualTime` first");
+
     const resume = () => {
         isFrozen = false;
     };
