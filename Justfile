@@ -65,8 +65,8 @@ test-seeds: simulate-npm
     cargo test --locked --quiet --workspace --all-features --test live --test report -- simulated:: holders::
 
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release
-test-nightly: test setup check-crates fuzz test-release test-all-releases test-seeds simulate-more \
-    test-more-faults test-containers accuracy
+test-nightly: test setup check-crates fuzz test-all-releases test-seeds simulate-more \
+    test-more-faults test-containers accuracy test-release
 
 # Run the npm package in virtual time, e.g. `just simulate-npm --seed 7`
 simulate-npm *ARGS: pack

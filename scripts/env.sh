@@ -24,11 +24,17 @@ debian_cargo=/usr/bin/cargo
 debian_rustc=/usr/bin/rustc
 debian_packages="rustc-web cargo-web rust-web-src"
 
-# The first seed of the base seed, as in tests/simulation/seed.rs.
-first_seed() { echo "$((10#${REDLATCH_BASE_SEED:-0} * 1000000))"; }
-
 say() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
+
+base_seed=${REDLATCH_BASE_SEED:-0}
+if ! [[ $base_seed =~ ^[0-9]{1,10}$ ]] || ((10#$base_seed > 4294967295)); then
+    say "REDLATCH_BASE_SEED is \"$base_seed\"; use a whole number from 0 to 4294967295"
+    exit 2
+fi
+
+# The first seed of the base seed, as in tests/simulation/seed.rs.
+first_seed() { echo "$((10#$base_seed * 1000000))"; }
 
 # The version of wasm-bindgen in the lock file; its tools work with no other.
 wasm_bindgen_version() { sed -n '/^name = "wasm-bindgen"$/{n;s/^version = "\(.*\)"$/\1/p;}' Cargo.lock; }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the npm package of release 0.1.1, in which the simulation has to find the known faults.
+# This takes about ten minutes, without output.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 

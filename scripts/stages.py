@@ -348,7 +348,8 @@ def report(results: list[Result], just: str) -> None:
                 if test in line and FAILED.search(line) and not PASSED.search(reason):
                     print("   ", reason.strip())
             chosen = [test] if test and result.stage in TEST else []
-            print("   ", shlex.join([just, "test-stage", result.stage, *chosen]))
+            seed = [f"REDLATCH_BASE_SEED={BASE_SEED}"] if BASE_SEED else []
+            print("   ", shlex.join([*seed, just, "test-stage", result.stage, *chosen]))
 
 
 def say(stage: str, text: str) -> None:

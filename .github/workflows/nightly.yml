@@ -23,8 +23,19 @@ jobs:
           fetch-depth: 0 # the tests build clients of earlier commits
       - run: python3 -m pip install --quiet --upgrade --target target/just -r scripts/just.txt
       - name: Run the nightly recipe with the date as its base seed
+        env:
+          REDLATCH_ALL_FEATURES: 1 # all steps share one build
         run: |
           REDLATCH_BASE_SEED=$(date --utc +%Y%m%d)
           export REDLATCH_BASE_SEED
           echo "repeat it: REDLATCH_BASE_SEED=$REDLATCH_BASE_SEED just test-nightly"
           target/just/bin/just test-nightly
+      # No seed repeats the fuzzer, or the timing of real servers.
+      - if: failure()
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: findings
+          path: |
+            target/fuzz/found
+            target/redlatch-harness
+            target/test-logs
