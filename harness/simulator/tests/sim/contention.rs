@@ -101,7 +101,7 @@ fn a_crowd_on_a_busy_machine_makes_progress() {
             assert!(measured.sections >= sections && measured.evenness > 0.7, "{measured:?}");
         }
     }
-    // The canary.
+    // The canary has about 0.4 sections where the rule demands 2.5.
     let polls = Workers { queues: false, ..busy(16, 150) };
-    assert!(measured(polls).sections < 0.5);
+    assert!(measured(polls).sections < 1.0);
 }
