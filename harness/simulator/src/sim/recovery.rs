@@ -47,7 +47,7 @@ pub(super) enum Stage {
 
 impl Stage {
     /// Whether workers may acquire in this stage.
-    pub(super) const fn may_acquire(self) -> bool {
+    const fn may_acquire(self) -> bool {
         !matches!(self, Self::Drain | Self::Settle | Self::Last | Self::Done)
     }
 
@@ -81,8 +81,10 @@ impl<S: System> World<'_, S> {
         }
         match stage {
             Stage::Chaos => self.begin_recovery(),
-            Stage::Contend if self.settings.may_starve && self.progressed != 0 => {
-                self.enter(Stage::Drain);
+            Stage::Contend
+                if self.settings.may_starve && self.progressed != 0 && !self.overtime =>
+            {
+                self.extend_stage(self.settings.patience);
             }
             Stage::Contend => self.demand_progress(
                 "the lock is not granted to each client, long after all faults are over",
@@ -109,6 +111,14 @@ impl<S: System> World<'_, S> {
             Stage::Lockstep => self.demand_progress(TIED),
             Stage::Done => {}
         }
+    }
+
+    /// Whether this worker may acquire. In the overtime of `Contend`, those that have had the lock
+    /// leave it to those that have starved.
+    pub(super) fn may_acquire(&self, client: usize) -> bool {
+        let is_served = self.progressed >> client & 1 == 1;
+        let stands_back = self.stage == Stage::Contend && self.overtime && is_served;
+        self.stage.may_acquire() && !stands_back
     }
 
     fn begin_recovery(&mut self) {

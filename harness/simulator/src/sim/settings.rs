@@ -50,7 +50,7 @@ pub(super) struct Settings {
     pub(super) wanted: u64,
     /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
     pub(super) can_break_ties: bool,
-    /// Whether a client may never get a busy lock, because its position is always the latest.
+    /// Whether a client may never get a busy lock, because it always gives up before its turn.
     pub(super) may_starve: bool,
 }
 
@@ -78,6 +78,9 @@ impl Settings {
         // as over HTTP.
         let max_commands = (plan.seed % 4 >= if shape.queues { 3 } else { 2 }).then_some(40);
         let chooses_positions = environment.has_connections || pollers.is_some();
+        let has_unfair_order = chooses_positions && (!clocks_agree(plan) || medians_diverge(plan));
+        // Pollers that save commands take their turns late, which can outlast a few attempts.
+        let has_slow_queue = pollers.is_some() && max_commands.is_some();
         Ok(Self {
             seed: plan.seed,
             resources: shape.resources.into(),
@@ -109,7 +112,7 @@ impl Settings {
             setbacks,
             wanted,
             can_break_ties: can_break_ties(shape, max_commands),
-            may_starve: chooses_positions && (!clocks_agree(plan) || medians_diverge(plan)),
+            may_starve: has_unfair_order || has_slow_queue,
         })
     }
 

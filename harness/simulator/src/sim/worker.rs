@@ -299,7 +299,7 @@ impl<S: System> World<'_, S> {
     }
 
     fn acquire(&mut self, client: usize) {
-        if !self.stage.may_acquire() {
+        if !self.may_acquire(client) {
             return;
         }
         let now = self.now();

@@ -5,7 +5,7 @@ use redlatch_simulator::sim::{Sessions, Verdict, check};
 use redlatch_simulator::system::Shared;
 
 use crate::seed::seeds;
-use crate::{affordable, campaign};
+use crate::{affordable, campaign, passes};
 
 /// R19. In some of the runs, a reader has to seal its fence while a node hangs.
 #[test]
@@ -26,6 +26,12 @@ fn the_limits_of_the_protocol_are_no_violations() {
         let outcome = check(&Plan::draw(seed, profile), &Shared::new(Sessions::default()));
         outcome.unwrap_or_else(|failure| panic!("{limit}: {failure}"));
     }
+}
+
+/// Two clients use up their three attempts in 10 ms, behind pollers that take 45 ms.
+#[test]
+fn a_client_that_gives_up_before_its_turn_gets_the_lock_when_the_others_stop() {
+    passes(&Plan::draw(0x4_2a1d_3789_365b, Profile::Lossy));
 }
 
 #[test]
