@@ -194,11 +194,15 @@ check-crates:
 prove:
     target/tools/proof/bin/python harness/proof.py
 
+# Some base seeds need more seeds than others until each rare situation has happened.
+[private]
+sim ARGS: (harness "sim --max-seeds 20000" ARGS)
+
 # `just test` has the first 500 seeds, and `simulate-more` has many more of each kind.
 [private]
-simulate: (harness "sim --first $(($(first_seed) + 500)) --seeds 4000") \
-    (harness "sim --native --profile synchronous --first $(first_seed) --seeds 150") \
-    (harness "sim --shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
+simulate: (sim "--first $(($(first_seed) + 500)) --seeds 4000") \
+    (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
+    (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
 
 # The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So one
 # of each kind gets the whole smoke run here, and the others get it at night.
@@ -237,9 +241,9 @@ test-all-releases: build-commands pack
     REDLATCH_ALL_RELEASES=1 python3 -B -m unittest discover --verbose --start-directory tests/promises -k old_and_new_clients
 
 [private]
-simulate-more: (simulate-npm "--seeds 100000") (harness "sim --first $(first_seed) --seeds 1000000") \
-    (harness "sim --shared --first $(first_seed) --seeds 100000") \
-    (harness "sim --native --first $(first_seed) --seeds 2000") (harness "model --nightly")
+simulate-more: (simulate-npm "--seeds 100000") (sim "--first $(first_seed) --seeds 1000000") \
+    (sim "--shared --first $(first_seed) --seeds 100000") \
+    (sim "--native --first $(first_seed) --seeds 2000") (harness "model --nightly")
     PROPTEST_RNG_SEED=$(first_seed) PROPTEST_CASES=25600 cargo test --locked --quiet --workspace --all-features --test properties
     scripts/sim-npm-canary.sh
 

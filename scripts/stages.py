@@ -120,7 +120,7 @@ FAILED = re.compile(
     r"|^(?:FAILED|unknown|skipped) +([a-z-]+) "
 )
 # The simulator prints a row for each profile, whatever its verdict.
-PROFILE = re.compile(r"^[a-z]+ +500 ")
+PROFILE = re.compile(r"^[a-z]+ +\d+ +\d+ ")
 BEGUN = time.monotonic()
 PRINTING = threading.Lock()
 
@@ -188,7 +188,7 @@ class Stages:
                 for file in SIMULATED:
                     yield ["node", f"--test-reporter={REPORTER}", file], ROOT
         elif stage == "simulator":
-            seeds = [f"--first={BASE_SEED * 1_000_000}", "--seeds=500"]
+            seeds = [f"--first={BASE_SEED * 1_000_000}", "--seeds=500", "--max-seeds=20000"]
             yield [self.programs["redlatch-harness"][0], "sim", *seeds], ROOT
         elif stage == "live":
             chosen = ["--scenario", test] if test else ["--smoke"]

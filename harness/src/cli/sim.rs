@@ -18,7 +18,10 @@ pub(crate) struct Args {
     /// How many seeds of each profile
     #[arg(long, default_value_t = 100_000)]
     seeds: u64,
-    /// The first of them, such as 17 or 0x11
+    /// Doubles the seeds of a profile, up to this many, while its run proves too little
+    #[arg(long, value_name = "SEEDS", conflicts_with = "seconds")]
+    max_seeds: Option<u64>,
+    /// The first seed, such as 17 or 0x11
     #[arg(long, default_value = "0", value_parser = parse_seed)]
     first: u64,
     /// Stops after this many seconds of each profile; how many seeds that is depends on the machine
@@ -111,11 +114,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     );
     let mut outcomes = Vec::new();
     for &profile in profiles {
-        let began = cpu_time();
-        let report = campaign(args, profile)?;
+        let (report, cpu) = campaign_until_known(args, profile)?;
         say!("{}", row(&report));
         if args.subject.native {
-            say!("  {}", rates(&report, cpu_time() - began));
+            say!("  {}", rates(&report, cpu));
         }
         let told = match report.verdict() {
             Found::Valid => CaseResult::Valid,
@@ -136,15 +138,31 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     args.place.conclude("sim", outcomes, None)
 }
 
-fn campaign(args: &Args, profile: Profile) -> Result<Report, Error> {
+/// Returns the report of the last campaign that `--max-seeds` calls for, and its processor time.
+fn campaign_until_known(args: &Args, profile: Profile) -> Result<(Report, Duration), Error> {
+    let max_seeds = args.max_seeds.unwrap_or(args.seeds);
+    let mut seeds = args.seeds;
+    loop {
+        let began = cpu_time();
+        let report = campaign(args, profile, seeds)?;
+        let is_unknown = matches!(report.verdict(), Found::Unknown(_));
+        if !is_unknown || seeds >= max_seeds {
+            return Ok((report, cpu_time() - began));
+        }
+
+        seeds = seeds.saturating_mul(2).clamp(1, max_seeds);
+    }
+}
+
+fn campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Error> {
     let campaign = Campaign {
         first: args.first,
         jobs: args.jobs,
         sizes: args.sizes.sizes()?,
         max_time: args.seconds.map(Duration::from_secs),
-        ..Campaign::new(profile, args.seeds)
+        ..Campaign::new(profile, seeds)
     };
-    let bar = progress(args.seeds, "seeds")?;
+    let bar = progress(seeds, "seeds")?;
     let report = match args.subject.native {
         true => campaign.run_native(&|seeds| bar.inc(seeds)),
         false if args.subject.shared => {

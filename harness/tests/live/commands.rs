@@ -48,6 +48,16 @@ fn few_seeds_prove_little_and_exit_with_2() {
 }
 
 #[test]
+fn a_run_that_proves_little_gets_more_seeds_up_to_its_limit() {
+    let folder = folder();
+    for (max_seeds, code) in [(5, 2), (20_000, 0)] {
+        let arguments = format!("sim --profile synchronous --seeds 1 --max-seeds {max_seeds}");
+        let output = run(folder.path(), &arguments);
+        assert_eq!(output.status.code(), Some(code), "{}{}", text(&output), error(&output));
+    }
+}
+
+#[test]
 fn the_same_seeds_give_the_same_hash_on_another_number_of_jobs() {
     let folder = folder();
     let hash = |jobs: &str| {
