@@ -38,7 +38,7 @@ pub(crate) fn write(lease: &LeaseParts, form: Form) -> Result<String, Failure> {
         Form::Json => output::json(&Document {
             version: VERSION,
             lease: lease.clone(),
-            valid_until: humantime::format_rfc3339_millis(lease.valid_until).to_string(),
+            valid_until: rfc3339(lease.valid_until),
         }),
     }
 }
@@ -71,6 +71,12 @@ fn not_a_lease() -> Failure {
         Exit::Data,
         "the input is not a lease; pass what `redlatch acquire` or `redlatch extend` printed, unchanged",
     )
+}
+
+/// Formats the nearest time from 1970 to 9999, because humantime panics on any other.
+fn rfc3339(time: SystemTime) -> String {
+    let end_of_9999 = SystemTime::UNIX_EPOCH + Duration::from_millis(253_402_300_799_999);
+    humantime::format_rfc3339_millis(time.clamp(SystemTime::UNIX_EPOCH, end_of_9999)).to_string()
 }
 
 fn line(lease: &LeaseParts) -> String {
@@ -122,6 +128,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_lease_that_ends_after_9999_keeps_its_end() {
+        let valid_until = SystemTime::UNIX_EPOCH + Duration::from_secs(300_000_000_001);
+        let lease = LeaseParts { valid_until, ..lease(&["report"], None) };
+        let text = write(&lease, Form::Json).expect("a document");
+        assert!(text.contains("9999-12-31T23:59:59.999Z"), "{text}");
+        assert_eq!(read(&text).expect("a lease"), (lease, Form::Json));
     }
 
     #[test]
