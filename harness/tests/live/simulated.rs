@@ -17,6 +17,7 @@ use redlatch_harness::sim::{Sessions, check};
 use crate::seed::seeds;
 
 const ALL: &[Ability] = &[Extend, Fence, LostEvent, Guard, Cleanup];
+const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 
 fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
     plans_to_search(scenario).take(3)
@@ -24,9 +25,8 @@ fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
 
 /// Not every run shows a fault. A search ends with the first one, so spare plans cost nothing.
 fn plans_to_search(scenario: &str) -> impl Iterator<Item = Plan> {
-    let (scenario, sizes) =
-        (Scenario::named(scenario).unwrap(), Sizes { nodes: 5, clients: 3, pace: Pace::Quick });
-    seeds(50).map(move |seed| scenario.plan(seed, sizes))
+    let scenario = Scenario::named(scenario).unwrap();
+    seeds(50).map(move |seed| scenario.plan(seed, SIZES))
 }
 
 #[test]
@@ -45,7 +45,10 @@ fn neither_the_judge_nor_the_checker_accuses_a_lock_that_is_right() {
 #[test]
 fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     let scenarios = SCENARIOS.iter().filter(|scenario| scenario.breaks != Breaks::Nothing);
-    for plan in scenarios.flat_map(|scenario| plans(scenario.name)) {
+    // Here client 0 asks right after a release, so a node's disk may still have the earlier key.
+    let after_release =
+        Scenario::named("restart-everysec").unwrap().plan(3_255_468_541_000_002, SIZES);
+    for plan in scenarios.flat_map(|scenario| plans(scenario.name)).chain([after_release]) {
         let run = simulate(&Sessions::default(), &[], &plan).unwrap();
         let is_shown = run.warnings.iter().any(|it| it.headline() == "holder without a majority");
         assert!(is_shown && run.violations.is_empty(), "{} {}", plan.scenario, plan.seed);

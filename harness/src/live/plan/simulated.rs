@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Cue, Fault, MAX_RUN, Plan, Work};
-use crate::check::Invariants;
+use crate::check::{Invariants, Nodes};
 use crate::history::{Answered, Process, What};
 use crate::live::adapter::Ability;
 use crate::plan::{self as sim, Direction, FaultKind, PlanError, Profile, Target};
@@ -12,6 +12,9 @@ use crate::system::System;
 
 /// The longest acquire without a rival or a fault: two round trips.
 const ACQUIRE_US: u64 = 3_000;
+/// For how long a lock has to be free before its cue. Nodes write to disk at a whole millisecond,
+/// and an earlier key that came back from there would still keep rivals out.
+const MIN_FREE_US: u64 = 1_000;
 /// For how long the moment of the cues is looked for.
 const MAX_SEARCH_MS: u32 = 3_600_000;
 
@@ -109,12 +112,19 @@ fn find_cues(
 ) -> Result<(u64, u64), PlanError> {
     let mut world = World::new(system, calm, Invariants::NONE)?;
     let (mut seen, mut asked, mut read) = (0, None, None);
+    let mut free_since_us = None;
     while world.step() {
+        let is_free = |node: u8| world.nodes().owner(node.into(), 0, world.now()).is_none();
+        free_since_us = (0..calm.shape.nodes)
+            .all(is_free)
+            .then(|| free_since_us.unwrap_or(world.now() / 1_000));
+
         for event in &world.history().events()[seen..] {
             let now_us = event.time / 1_000;
             match (event.process, event.what, asked.zip(read)) {
                 (Process::Client(0), What::Acquire { .. }, _) if now_us > from_us => {
-                    (asked, read) = (Some(now_us - 1), None);
+                    let was_free = free_since_us.is_some_and(|us| us + MIN_FREE_US < now_us);
+                    (asked, read) = (was_free.then_some(now_us - 1), None);
                 }
                 (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }, _) => {
                     asked = None
