@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Builds the npm package of release 0.1.1, in which the simulation has to find the known faults.
-# This takes about ten minutes, without output.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -9,8 +8,24 @@ package=$tree/crates/redlatch-wasm/npm
 mkdir -p "$tree"
 git archive d5ddf26 | tar -x -C "$tree"
 CARGO_TARGET_DIR=$tree/target CARGO_PROFILE_DEV_DEBUG=0 node "$package/scripts/build.js"
-scripts/sim-npm.sh --package "$package" --seeds 10000 >"$tree/findings" || true
-for finding in 'burst of .* by socket: NoQuorumError' 'burst of .* by pipelines: .*Error' 'lists: two holders' \
-    'rivals of semaphore .*: NoQuorumError' 'stream of semaphore .*: a waiter is passed over'; do
-    grep -m1 -o "$finding" "$tree/findings" || { say "canary: the simulation has missed \"$finding\""; exit 1; }
+
+faults=(
+    'burst of .* by socket: NoQuorumError'
+    'burst of .* by pipelines: .*Error'
+    'lists: two holders'
+    'rivals of semaphore .*: NoQuorumError'
+    'stream of semaphore .*: a waiter is passed over'
+)
+batch=500
+max_seeds=30000
+
+tried=0
+: >"$tree/findings"
+for fault in "${faults[@]}"; do
+    until grep -m1 -o "$fault" "$tree/findings"; do
+        ((tried < max_seeds)) || { say "canary: the simulation has missed \"$fault\""; exit 1; }
+        scripts/sim-npm.sh --package "$package" --seed $(($(first_seed) + tried)) --seeds $batch >>"$tree/findings" || true
+        tried=$((tried + batch))
+        say "canary: tried $tried seeds"
+    done
 done

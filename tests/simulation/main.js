@@ -24,14 +24,17 @@ const [first, count] = [Number(values.seed ?? firstSeed), Number(values.seeds ??
 if (!Number.isInteger(first + count) || count < 1) throw new Error("--seed and --seeds take whole numbers");
 const require = createRequire(resolve(values.package ?? `${import.meta.dirname}/../../target/npm/fresh`, "package.json"));
 const api = { ...require("redlatch"), Redlock: require("redlatch/redlock").default };
+// An earlier release may retry a whole burst without end, and a virtual hour of that takes minutes.
+const maxEvents = values.package ? 1_000_000 : Infinity;
 
 async function play(seed, trace, bug) {
     let plan, application;
     world.trace = trace;
-    const hasEnded = await run(seed, async () => {
+    const main = async () => {
         application = new Application({ ...api, ...bug?.plant(api) }, (plan = draw()));
         if (!bug || bug.fits(plan)) await application.run();
-    });
+    };
+    const hasEnded = await run(seed, main, maxEvents);
     return { plan, trace, time: world.now, findings: hasEnded ? [...application.findings] : ["a call hangs"] };
 }
 

@@ -15,18 +15,20 @@ let state = 0;
 /** The latest comes first. */
 let events = [];
 
-/** Runs `main` from time zero, and resolves to whether it has ended. */
-export async function run(seed, main) {
+/** Runs `main` from time zero, and resolves to whether it has ended within `maxEvents`. */
+export async function run(seed, main, maxEvents = Infinity) {
     [world.now, world.invocation, state, events] = [0, undefined, Math.imul(seed, 0x9e3779b1), []];
     world.lag = 0;
     epoch -= 1000;
     let isOver = false;
+    let eventsLeft = maxEvents;
     const ended = main();
     ended.catch(() => {}).then(() => (isOver = true));
     for (await turn(); !isOver; await turn()) {
         let event = events.pop();
         while (event && (!event.wake || event.invocation?.hasEnded)) event = events.pop();
-        if (!event || event.time > MAX_MS) return false;
+        if (!event || event.time > MAX_MS || eventsLeft === 0) return false;
+        eventsLeft -= 1;
         [world.now, world.invocation] = [Math.max(world.now, event.time), event.invocation];
         world.lag = 0;
         event.wake(event.time);
