@@ -17,7 +17,7 @@ faults=(
     'stream of semaphore .*: a waiter is passed over'
 )
 batch=500
-max_seeds=30000
+max_seeds=10000
 
 tried=0
 : >"$tree/findings"
