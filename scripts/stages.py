@@ -119,6 +119,9 @@ FAILED = re.compile(
     r"^test (\S+) .*\.\.\. (?:FAILED|ignored)|^failed: (.*)|^FAILED seed (\d+)"
     r"|^(?:FAILED|unknown|skipped) +([a-z-]+) "
 )
+# Cargo prints the output of failed tests at the end, each below this heading.
+CARGO_OUTPUT = re.compile(r"^---- (\S+) .*stdout ----$")
+MAX_REASON_LINES = 12
 # The simulator prints a row for each profile, whatever its verdict.
 PROFILE = re.compile(r"^[a-z]+ +\d+ +\d+ ")
 BEGUN = time.monotonic()
@@ -143,6 +146,20 @@ class Result:
         lines = (line for line in self.lines if is_exact or line.startswith("test "))
         matches = filter(None, map(FAILED.search, lines))
         return list(dict.fromkeys("".join(filter(None, it.groups())) for it in matches))
+
+    def reason(self, test: str) -> list[str]:
+        """Returns the first lines of a test's error. CI may show no more than the summary."""
+        lines, is_reason = [], False
+        for line in self.lines:
+            if FAILED.search(line):
+                is_reason = test in line
+            elif heading := CARGO_OUTPUT.search(line):
+                is_reason = heading[1] == test
+            elif PASSED.search(line) or line == "failures:":
+                is_reason = False
+            elif is_reason and line:
+                lines.append(line)
+        return lines[:MAX_REASON_LINES]
 
 
 class Stages:
@@ -344,9 +361,8 @@ def report(results: list[Result], just: str) -> None:
         log = (LOGS / f"{result.stage}.log").relative_to(ROOT)
         for test in result.failures() or [""]:
             print(f"\nFAILED {result.stage}: {test or STAGES[result.stage].about} (see {log})")
-            for line, reason in zip(result.lines, result.lines[1:], strict=False):
-                if test in line and FAILED.search(line) and not PASSED.search(reason):
-                    print("   ", reason.strip())
+            for line in result.reason(test):
+                print("   ", line)
             chosen = [test] if test and result.stage in TEST else []
             seed = [f"REDLATCH_BASE_SEED={BASE_SEED}"] if BASE_SEED else []
             print("   ", shlex.join([*seed, just, "test-stage", result.stage, *chosen]))
