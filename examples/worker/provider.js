@@ -25,6 +25,9 @@ export async function startProvider({ seconds = 5, log = () => {} } = {}) {
         close: () => (server.closeAllConnections(), server.close()),
     };
     const server = http.createServer(async (request, response) => {
+        // An idle connection could time out just as the next refresh arrives. The worker cannot
+        // tell that from a lost answer, so the user would have to log in again.
+        response.setHeader("connection", "close");
         const token = new URLSearchParams(await text(request)).get("refresh_token");
         const fault = provider.faults.shift();
         if (fault === "busy") return response.writeHead(429).end();

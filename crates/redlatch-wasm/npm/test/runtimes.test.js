@@ -6,7 +6,7 @@ import { startFleet } from "./lib/fleet.js";
 import { run } from "./lib/processes.js";
 import { faultNames } from "./lib/stub.js";
 import { deno, otherNode } from "./lib/tools.js";
-import { startMiniflare, startWorkerd } from "./lib/worker.js";
+import { ask, startMiniflare, startWorkerd } from "./lib/worker.js";
 
 const runtimes = {
     async "this Node"(config) {
@@ -53,14 +53,14 @@ async function worker({ url, log, close }, config, t) {
     try {
         await t.test("one client serves many requests at once", async () => {
             const one = async () => {
-                const response = await fetch(url, { method: "POST", body: JSON.stringify(config) });
+                const response = await ask(url, { method: "POST", body: JSON.stringify(config) });
                 assert.equal(response.status, 200, `${await response.clone().text()} ${log()}`);
                 return (await response.json()).fence;
             };
             const fences = await Promise.all(Array.from({ length: 20 }, one));
             assert.equal(new Set(fences).size, 20);
         });
-        const response = await fetch(`${url}/scenario`, { method: "POST", body: JSON.stringify(config) });
+        const response = await ask(`${url}/scenario`, { method: "POST", body: JSON.stringify(config) });
         assert.equal(response.status, 200, `${await response.clone().text()} ${log()}`);
         return await response.json();
     } finally {

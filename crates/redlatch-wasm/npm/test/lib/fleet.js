@@ -94,7 +94,7 @@ async function startNode(kind) {
         case "peer": {
             const httpPort = await port();
             const server = new URL("server.js", import.meta.resolve("@humanwhocodes/upstash-redis-server"));
-            node.process = start(process.execPath, [fileURLToPath(server)], {
+            node.process = start(process.execPath, ["--import", import.meta.resolve("./keep-alive.js"), fileURLToPath(server)], {
                 env: { ...process.env, URS_TOKEN: token, PORT: String(httpPort), REDIS_URL: `redis://127.0.0.1:${redisPort}` },
             });
             node.access = { kind: "upstash", url: `http://127.0.0.1:${httpPort}`, token };

@@ -5,16 +5,14 @@ import { ask } from "./worker.js";
 
 /** `example()` has the `url` of a worker, its token `provider`, and `logIn()`. */
 export function testRefresh(example) {
-    /** Returns the statuses of so many requests at once. */
-    async function call(count) {
-        const one = () => ask(`${example().url}call`, { method: "POST" }).then(async (response) => (await response.text(), response.status));
-        return (await Promise.all(Array.from({ length: count }, one))).sort();
-    }
-
     /** The examples answer 503 while the refresh is not over, and their callers ask again. */
-    async function callUntilAnswered(count) {
-        const statuses = (await call(count)).filter((status) => status !== 503);
-        return statuses.length === count ? statuses : [...statuses, ...(await callUntilAnswered(count - statuses.length))];
+    async function callUntilAnswered(errors) {
+        for (;;) {
+            const response = await ask(`${example().url}call`, { method: "POST" });
+            const text = await response.text();
+            if (!response.ok) errors.add(`${response.status} ${text}`);
+            if (response.status !== 503) return response.status;
+        }
     }
 
     for (const [what, count, faults, status] of [
@@ -26,9 +24,14 @@ export function testRefresh(example) {
             const { provider, logIn } = example();
             await logIn();
             provider.faults.push(...faults);
-            assert.deepEqual(await callUntilAnswered(count), Array(count).fill(status));
-            assert.deepEqual(await callUntilAnswered(1), [status]);
-            assert.deepEqual([provider.refreshes, provider.isRevoked], [1, false]);
+
+            const errors = new Set();
+            const together = await Promise.all(Array.from({ length: count }, () => callUntilAnswered(errors)));
+            const afterwards = await callUntilAnswered(errors);
+
+            const seen = { together, afterwards, refreshes: provider.refreshes, isRevoked: provider.isRevoked };
+            const expected = { together: Array(count).fill(status), afterwards: status, refreshes: 1, isRevoked: false };
+            assert.deepEqual(seen, expected, [JSON.stringify(seen), ...errors].join("\n"));
         });
     }
 }
