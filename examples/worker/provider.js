@@ -18,7 +18,7 @@ export async function startProvider({ seconds = 5, log = () => {} } = {}) {
         faults: [],
         /** Returns an account whose access token has expired. */
         logIn() {
-            Object.assign(provider, { refreshes: 0, isRevoked: false });
+            Object.assign(provider, { refreshes: 0, isRevoked: false, faults: [] });
             current = randomUUID();
             return { version: 1000 * logins++, accessToken: "expired", refreshToken: current, expiresAt: 0 };
         },

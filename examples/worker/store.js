@@ -11,10 +11,12 @@ const WRITE = `
     if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) > tonumber(ARGV[1]) then return 0 end
     redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'json', ARGV[2])
     return 1`;
+/** It is long because a write that times out may still apply, and remove the refresh token. */
+const TIMEOUT_MS = 20_000;
 
 /** One record, in a Redis. */
 export function storeOf(node, key) {
-    const send = (...args) => node.send(args, { signal: AbortSignal.timeout(5000) });
+    const send = (...args) => node.send(args, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     return {
         key,
         /** Stores the fence first, so that no earlier holder of the lock changes what was read. */

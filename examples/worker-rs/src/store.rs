@@ -19,6 +19,8 @@ const WRITE: &str = "
     if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) > tonumber(ARGV[1]) then return 0 end
     redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'json', ARGV[2])
     return 1";
+/// It is long because a write that times out may still apply, and remove the refresh token.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Values as JSON in a Redis.
 pub(crate) struct Store(pub(crate) Upstash);
@@ -53,6 +55,6 @@ impl Store {
 
     async fn send(&self, command: &[&str]) -> Result<Value, Failure> {
         let command = command.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-        Ok(self.0.send(command, Duration::from_secs(5)).await?)
+        Ok(self.0.send(command, TIMEOUT).await?)
     }
 }
