@@ -24,7 +24,10 @@ tried=0
 for fault in "${faults[@]}"; do
     until grep -m1 -o "$fault" "$tree/findings"; do
         ((tried < max_seeds)) || { say "canary: the simulation has missed \"$fault\""; exit 1; }
-        scripts/sim-npm.sh --package "$package" --seed $(($(first_seed) + tried)) --seeds $batch >>"$tree/findings" || true
+        scripts/sim-npm.sh --package "$package" --seed $(($(first_seed) + tried)) --seeds $batch >"$tree/batch" || true
+        # Findings are expected, but a run that ends without its summary has crashed.
+        tail -n1 "$tree/batch" | grep -q "^$batch seeds" || { say "canary: the simulation did not finish"; exit 1; }
+        cat "$tree/batch" >>"$tree/findings"
         tried=$((tried + batch))
         say "canary: tried $tried seeds"
     done
