@@ -60,7 +60,7 @@ pub(crate) struct Args {
     budget: Option<Duration>,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
-    /// Number of client processes
+    /// Number of client processes: 2 to 8, or at most 5 if simulated
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=8))]
     pub(crate) clients: u8,
     /// Seed for workloads and faults, such as 17 or 0x11 [default: random]
