@@ -482,6 +482,19 @@ fn a_loss_is_not_told_while_a_majority_keeps_the_key() {
 }
 
 #[test]
+fn a_key_from_an_earlier_acquire_does_not_make_a_loss_false() {
+    let lost = with(granted(0, 100, 480, 300), |hold| hold.lost = Some(ms(250)));
+    let mut record = record_of(vec![Acquire { number: 2, ..lost }]);
+    let own = Content::Key { client: 0, acquire: 2, last: ms(98) };
+    record.kept = vec![kept(0, 98, 302, own), kept(2, 20, 302, key(0, 20))];
+    assert_eq!(found(&record), NOTHING);
+
+    record.kept[0].content = key(0, 98);
+    let false_loss = [(Invariant::NoFalseLoss, Problem::Violated)];
+    assert_eq!(found(&record), false_loss, "this client has one token for both acquires");
+}
+
+#[test]
 fn an_error_tells_an_outage_from_a_lock_that_is_taken() {
     let told = |why| {
         let acquires = vec![refused(0, 110, 400, why), refused(1, 120, 420, why)];

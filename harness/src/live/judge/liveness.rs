@@ -75,15 +75,7 @@ fn judge_loss(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
     if lost + record.pipe() + stalled(record, asked, lost) >= until {
         return None;
     }
-    let keeps = |node: &usize| {
-        record.kept.iter().any(|kept| {
-            kept.node == *node
-                && kept.resource == resource
-                && kept.during.contains(&lost)
-                && matches!(kept.content, Content::Key { client: owner, .. } if owner == client)
-        })
-    };
-    let keep = (0..record.nodes).filter(keeps).count();
+    let keep = nodes_with_key(record, acquire, lost);
     (keep >= record.majority()).then(|| Finding {
         invariant: Invariant::NoFalseLoss,
         problem: Problem::Violated,
@@ -96,6 +88,21 @@ fn judge_loss(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
             ms(until)
         ),
     })
+}
+
+/// Counts the nodes that have the key of this acquire. Keys that earlier ones left do not count.
+fn nodes_with_key(record: &Scaled<'_>, own: &Acquire, at: Duration) -> usize {
+    let keys = record.kept.iter().filter_map(|kept| {
+        let Content::Key { client, acquire, .. } = kept.content else { return None };
+        let is_candidate = (client, kept.resource) == (own.client, own.resource);
+        (is_candidate && acquire <= own.number).then_some((acquire, kept))
+    });
+    // If a client reuses its token, the key has the number of the acquire that used it first.
+    let latest = keys.clone().map(|(number, _)| number).max();
+
+    let present =
+        keys.filter(|(number, kept)| Some(*number) == latest && kept.during.contains(&at));
+    (0..record.nodes).filter(|node| present.clone().any(|(_, kept)| kept.node == *node)).count()
 }
 
 /// Whether a loss was reported in time; `None` if there was none to report.
