@@ -13,6 +13,10 @@ use crate::seed::seeds;
 const OVERTAKEN_AFTER: u64 = 5_000 * MS;
 /// Each transport gets about 30,000 calls, so this is a rate of 1 in 1,000.
 const RARE: usize = 30;
+/// The HTTP requests of a call. They last for five attempts.
+const BUDGET: u64 = 40;
+/// If a node accepts an attempt that has already failed, its key is released beyond the budget.
+const MAX_REQUESTS: u64 = BUDGET + 5;
 
 #[test]
 fn the_rules_hold_on_sockets_for_each_size_load_distance_and_fault() {
@@ -33,6 +37,7 @@ fn each_planted_bug_breaks_its_rule() {
         (Bug::KeepsSecond, false, "a permit stays held by nobody"),
         (Bug::NeverQueues, false, "waiters are overtaken"),
         (Bug::ForgetsArrival, false, "queues are out of order"),
+        (Bug::NoBudget, true, "calls exceed the budget"),
         (Bug::NoBudget, true, "too many requests"),
     ] {
         // The figures only grow, so the remaining runs would not change the verdict.
@@ -82,6 +87,7 @@ struct Figures {
     overtaken: usize,
     jumped_a_queue: usize,
     permits_left_over: usize,
+    beyond_the_budget: usize,
     max_requests: u64,
 }
 
@@ -94,6 +100,7 @@ impl Figures {
 
         for call in &calls {
             self.max_requests = self.max_requests.max(call.requests);
+            self.beyond_the_budget += usize::from(call.requests > BUDGET);
             self.overtaken += usize::from(is_overtaken(call, &calls));
             self.jumped_a_queue += usize::from(call.has_jumped_its_queue);
             if let Some(at) = call.granted {
@@ -107,9 +114,9 @@ impl Figures {
         print_waits(scenario, &calls);
     }
 
-    /// Three rules are rates. Over HTTP, a call can lose the race of its last attempt while another
-    /// permit is free. On sockets, a waiter can stand in the queues of two long jobs, or miss its
-    /// turn in a split vote.
+    /// Four rules are rates. Over HTTP, a call can lose the race of its last attempt while another
+    /// permit is free, or split the vote in each attempt. On sockets, a waiter can stand in the
+    /// queues of two long jobs, or miss its turn in a split vote.
     fn broken_rules(&self) -> Vec<&'static str> {
         let max_beside_a_free_permit = if self.is_http { RARE } else { 0 };
         let rules = [
@@ -122,7 +129,8 @@ impl Figures {
             ("a permit stays held by nobody", self.permits_left_over > 0),
             ("waiters are overtaken", !self.is_http && self.overtaken > RARE),
             ("queues are out of order", self.jumped_a_queue > RARE),
-            ("too many requests", self.is_http && self.max_requests > 40),
+            ("calls exceed the budget", self.is_http && self.beyond_the_budget > RARE / 10),
+            ("too many requests", self.is_http && self.max_requests > MAX_REQUESTS),
         ];
         rules.into_iter().filter_map(|(rule, is_broken)| is_broken.then_some(rule)).collect()
     }
