@@ -48,7 +48,9 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     // Here client 0 asks right after a release, so a node's disk may still have the earlier key.
     let after_release =
         Scenario::named("restart-everysec").unwrap().plan(3_255_468_541_000_002, SIZES);
-    for plan in scenarios.flat_map(|scenario| plans(scenario.name)).chain([after_release]) {
+    // Here all early holders release before a fast clock could take their keys.
+    let short_holds = Scenario::named("clock-fast").unwrap().plan(2_841_315_561_000_304, SIZES);
+    for plan in scenarios.flat_map(|it| plans(it.name)).chain([after_release, short_holds]) {
         let run = simulate(&Sessions::default(), &[], &plan).unwrap();
         let is_shown = run.warnings.iter().any(|it| it.headline() == "holder without a majority");
         assert!(is_shown && run.violations.is_empty(), "{} {}", plan.scenario, plan.seed);

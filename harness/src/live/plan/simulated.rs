@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cue, Fault, MAX_RUN, Plan, Work};
+use super::{Cue, Fault, First, MAX_RUN, Plan, Work};
 use crate::check::{Invariants, Nodes};
 use crate::history::{Answered, Process, What};
 use crate::live::adapter::Ability;
@@ -38,7 +38,9 @@ impl Plan {
         }
         let mut plan = self.without_faults(abilities);
         let calm_us = micros(before_ms);
-        let is_cued = self.faults.iter().any(|fault| fault.when != Cue::Start);
+        // A simulated client is slow only by chance, so the faults wait until client 0 is.
+        let is_cued = self.work.first == First::Slow
+            || self.faults.iter().any(|fault| fault.when != Cue::Start);
         let (start_us, held_us) = if is_cued {
             // How clients wait depends on the faults. So the search has them too, at its end.
             let end_us = micros(MAX_SEARCH_MS) - lasts_us;
