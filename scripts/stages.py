@@ -149,10 +149,14 @@ class Result:
 
     def reason(self, test: str) -> list[str]:
         """Returns the first lines of a test's error. CI may show no more than the summary."""
+        if not test:
+            # A build or a check has failed, and those end with their error.
+            return self.lines[-MAX_REASON_LINES:]
+
         lines, is_reason = [], False
         for line in self.lines:
-            if FAILED.search(line):
-                is_reason = test in line
+            if failure := FAILED.search(line):
+                is_reason = test in failure.groups()
             elif heading := CARGO_OUTPUT.search(line):
                 is_reason = heading[1] == test
             elif PASSED.search(line) or line == "failures:":
