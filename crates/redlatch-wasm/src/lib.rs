@@ -39,7 +39,7 @@
 //! - **Clocks stand still** between one I/O and the next, so [`Guard::remaining`] is too high after
 //!   a long computation. [`Guard::check`] asks the nodes, and so reads the clock anew.
 //! - **Requests are limited**, to 50 for each call of a Worker in the free plan. A lock that is
-//!   taken costs at most 40 of them, unless you set [`Options::wait`] to more than half a minute,
+//!   taken costs about 40 of them, unless you set [`Options::wait`] to more than half a minute,
 //!   or a number of attempts or delays.
 //! - Create the client for each call: I/O belongs to the call that began it.
 //!
