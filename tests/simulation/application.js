@@ -101,8 +101,8 @@ export class Application {
         await new Promise((wake) => at(Math.max(world.now, this.#plan.fault.to) + 5000, wake));
         for (const name of this.#resources.keys()) {
             const keys = [name, `{${name}}a`, `${name}#1`, `${name}#2`];
-            const values = this.#nodes.map((node) => node.execute(["MGET", ...keys]));
-            const isTaken = (_, index) => 2 * values.filter((ofNode) => this.#isLeft(ofNode[index])).length > values.length;
+            const left = this.#nodes.map((node) => node.execute(["MGET", ...keys]).map((token) => this.#isLeft(node, token)));
+            const isTaken = (_, index) => 2 * left.filter((ofNode) => ofNode[index]).length > left.length;
             if (!name.startsWith("ended") && keys.some(isTaken)) this.#find("a key without a holder");
             const marks = this.#nodes.filter((node) => node.execute(["MGET", `${name}@1`])[0]?.endsWith("fffffffe"));
             const [{ isDone, runs }, isMarked] = [this.#resources.get(name), 2 * marks.length > this.#nodes.length];
@@ -273,12 +273,17 @@ export class Application {
             if (waiter.since + trip < caller.since && ++waiter.overtaken > MAX_OVERTAKEN) this.#find("a waiter is passed over");
     }
 
-    /** Over HTTP, a failed attempt at a permit releases only once, which an outage can swallow. */
-    #isLeft(token) {
+    /** Whether the client should have removed this key. docs/limits.md has both exceptions. */
+    #isLeft(node, token) {
         const { call, transport, nodes, fault } = this.#plan;
+        if (!token || transport === "socket") return Boolean(token);
+
+        // Only the answer to the acquire could have shown that it ran after its release.
+        const wasOvertaken = fault.kind === "lost answers" && node.missedTokens.has(token);
+        // A failed attempt at a permit releases only once, which an outage can swallow.
         const isOutage = fault.kind === "outage" && fault.nodes === nodes;
-        const mayStay = call === "semaphore" && transport !== "socket" && isOutage && !this.#heldPermits.has(token);
-        return Boolean(token) && !mayStay;
+        const wasSwallowed = call === "semaphore" && isOutage && !this.#heldPermits.has(token);
+        return !wasOvertaken && !wasSwallowed;
     }
 
     #find(finding, detail = "") {
