@@ -11,6 +11,8 @@ use crate::kernel::MS;
 use crate::seed::{first_seed, seeds};
 
 const SEEDS: u64 = 20;
+/// In a rare run, most waiters fail together. One such run must not decide a rate of 3 %.
+const SEEDS_FOR_RATES: u64 = 100;
 const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
 
 /// Clients that come at once, wait for up to 10 s, and work for 20 ms.
@@ -76,7 +78,8 @@ fn fifty_waiters_that_come_at_once_are_served_quickly() {
 #[test]
 fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
     let groups = [writers(5, Http)];
-    let with = |bug| measure("5 nodes, 5 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
+    let with =
+        |bug| measure_rates("5 nodes, 5 pollers", Scenario { nodes: 5, bug, ..far(&groups) });
     assert!(with(None).fails_rarely());
     assert!(!with(Some(Bug::HalfBudget)).fails_rarely());
 }
@@ -174,20 +177,20 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
             ("one", &one, 3),
         ] {
             let scenario = Scenario { nodes, fault: Some(fault), ..far(groups) };
-            let figures = measure(&format!("{fault:?}, {name}, {nodes} nodes"), scenario);
+            let figures = measure_rates(&format!("{fault:?}, {name}, {nodes} nodes"), scenario);
             assert!(figures.overlaps == 0 && figures.fails_rarely());
             assert!(figures.leftovers == 0 || fault == Hang);
             beyond_forty_requests += figures.beyond_forty_requests;
         }
     }
     let canary = Scenario { fault: Some(Hang), bug: Some(Bug::HalfBudget), ..far(&pollers) };
-    assert!(!measure("  canary", canary).fails_rarely());
+    assert!(!measure_rates("  canary", canary).fails_rarely());
 
     // That is 1 in 500 of the calls over HTTP.
-    let rarely = 6;
+    let rarely = 30;
     assert!(beyond_forty_requests <= rarely);
     let canary = Scenario { fault: Some(Down), bug: Some(Bug::DoubleBudget), ..far(&one) };
-    assert!(measure("  canary", canary).beyond_forty_requests > rarely);
+    assert!(measure_rates("  canary", canary).beyond_forty_requests > rarely);
 }
 
 /// R6: the release that leaves a queue can overtake the one that joins it.
@@ -311,11 +314,19 @@ impl Figures {
     }
 }
 
-/// Runs all seeds, and checks the costs that no scenario may exceed.
 fn measure(name: &str, scenario: Scenario<'_>) -> Figures {
+    measure_seeds(SEEDS, name, scenario)
+}
+
+fn measure_rates(name: &str, scenario: Scenario<'_>) -> Figures {
+    measure_seeds(SEEDS_FOR_RATES, name, scenario)
+}
+
+/// Runs so many seeds, and checks the costs that no scenario may exceed.
+fn measure_seeds(count: u64, name: &str, scenario: Scenario<'_>) -> Figures {
     let mut figures = Figures { grants: vec![0; scenario.groups.len()], ..Figures::default() };
     let (mut hand_overs, mut requests) = (Vec::new(), Vec::new());
-    for seed in seeds(SEEDS) {
+    for seed in seeds(count) {
         let outcome = scenario.run(seed);
         for call in outcome.calls.iter().filter(|call| !scenario.groups[call.group].dies) {
             let Call { group: number, began, granted, ended, peeks, .. } = *call;
