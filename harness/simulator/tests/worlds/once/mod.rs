@@ -36,6 +36,10 @@ fn is_safe(outcome: &Outcome) -> bool {
     outcome.baseless_skips == 0 && count(outcome, End::Ran) <= 1
 }
 
+fn lacks_mark(scenario: Scenario, outcome: &Outcome) -> bool {
+    count(outcome, End::Ran) > 0 && 2 * outcome.marks[0] <= scenario.nodes
+}
+
 /// The scenario with each number of nodes, distance, spread, wait and time of recovery.
 fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
     seeds(SEEDS).map(move |seed| {
@@ -128,16 +132,37 @@ fn each_planted_bug_breaks_an_invariant() {
 fn a_finished_job_is_marked_on_a_majority_for_keep_and_no_longer() {
     let is_marked = |(scenario, seed): (Scenario, u64)| {
         let outcome = scenario.run(seed);
-        let [before, after] = outcome.marks;
-        count(&outcome, End::Ran) == 0 || 2 * before > scenario.nodes && after == 0
+        !lacks_mark(scenario, &outcome) && outcome.marks[1] == 0
     };
-    for fault in [None, Some(Fault::Hang), Some(Fault::Loss), Some(Fault::OutageAtEnd)] {
+    for fault in [None, Some(Fault::Hang), Some(Fault::OutageAtEnd)] {
         for run in variants(Scenario { fault, ..RACE }) {
             assert!(is_marked(run), "{run:?}");
         }
     }
     let canary = Scenario { fault: Some(Fault::OutageAtEnd), bug: Some(Bug::MarksOnce), ..RACE };
     assert!(!variants(canary).all(is_marked));
+}
+
+/// A short lease has time for only a few rounds, and each of them can be lost.
+#[test]
+fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
+    let lossy = Scenario { fault: Some(Fault::Loss), ..RACE };
+    let rarely = SEEDS as usize / 100;
+
+    let mut unmarked = 0;
+    for (scenario, seed) in variants(lossy) {
+        let outcome = scenario.run(seed);
+        assert_eq!(outcome.marks[1], 0, "{scenario:?}, seed {seed}");
+        if lacks_mark(scenario, &outcome) {
+            assert!(outcome.is_mark_unconfirmed, "{scenario:?}, seed {seed}: {outcome:?}");
+            unmarked += 1;
+        }
+    }
+
+    let canaries = variants(Scenario { bug: Some(Bug::MarksOnce), ..lossy });
+    let with_bug = canaries.filter(|(it, seed)| lacks_mark(*it, &it.run(*seed))).count();
+    println!("of {SEEDS} jobs, {unmarked} lack their mark, and {with_bug} with a single round");
+    assert!(unmarked <= rarely && with_bug > rarely);
 }
 
 /// Each row has a rule, and the obvious forms of it that are wrong.

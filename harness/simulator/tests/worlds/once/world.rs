@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redlatch_core::inspection::{Replacement, Sighting};
 use redlatch_core::recipes::Failure;
-use redlatch_core::recipes::mark::{MarkRound, Marking};
+use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
 use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, MARK, Wire};
@@ -113,6 +113,8 @@ pub(crate) struct Outcome {
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
+    /// Whether the winner has given up its mark, which a driver reports.
+    pub(crate) is_mark_unconfirmed: bool,
 }
 
 impl Scenario {
@@ -447,7 +449,9 @@ impl World {
     fn mark(&mut self, replica: usize) {
         let now = self.kernel.now();
         let elapsed = Duration::from_nanos(now - self.finished_at.unwrap_or(now));
-        let Ok(round) = self.replicas[replica].mark().0.next(elapsed, false) else { return };
+        let next = self.replicas[replica].mark().0.next(elapsed, false);
+        self.outcome.is_mark_unconfirmed |= next == Err(MarkEnd::Unconfirmed);
+        let Ok(round) = next else { return };
         let at = now + nanos(round.after);
         for node in round.nodes {
             self.count(replica);
