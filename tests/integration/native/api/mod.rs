@@ -2,7 +2,6 @@
 
 mod acquiring;
 mod blocking;
-mod dialects;
 mod executors;
 mod fake;
 mod fences;

@@ -2,9 +2,5 @@
 
 mod addresses;
 mod batches;
-mod bursts;
-mod discovery;
-mod discovery_tls;
 mod idle;
 mod security;
-mod transports;

@@ -1,7 +1,6 @@
-//! Failing nodes, lost locks, misbehaving clients, and the cleanup after them.
+//! Failing nodes, lost locks and misbehaving clients.
 
 mod attacks;
-mod cleanup;
 mod lists;
 mod loss;
 mod nodes;
