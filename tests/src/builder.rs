@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult};
-use redlatch_harness::live::node::launch;
+use redlatch_harness::live::node::{ask, launch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;
@@ -283,26 +283,17 @@ impl Place {
 
     /// Sends a command as the fixture's own user.
     pub(crate) fn query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
-        // Without the library's name the login is the whole handshake: redis-rs would wait anew for
-        // every reply that a silent server owes.
-        let anonymous = RedisConnectionInfo::default().set_skip_set_lib_name();
-        let connect = |login| {
-            let address = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
-            let client = redis::Client::open(address.set_redis_settings(login))?;
-            client.get_connection_with_timeout(ORACLE_PATIENCE)
+        let ask_as = |login| {
+            let server = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
+            ask(server.set_redis_settings(login), args, ORACLE_PATIENCE)
         };
-        let login = anonymous.clone().set_username(ORACLE).set_password("any");
-        let mut connection = match connect(login) {
+        match ask_as(RedisConnectionInfo::default().set_username(ORACLE).set_password("any")) {
             // Kvrocks has no users.
             Err(error) if error.kind() == redis::ErrorKind::AuthenticationFailed => {
-                connect(anonymous)?
+                ask_as(RedisConnectionInfo::default())
             }
-            connected => connected?,
-        };
-        connection.set_read_timeout(Some(ORACLE_PATIENCE))?;
-        connection.set_write_timeout(Some(ORACLE_PATIENCE))?;
-        let (name, rest) = args.split_first().expect("a command has a name");
-        redis::cmd(name).arg(rest).query(&mut connection)
+            answer => answer,
+        }
     }
 }
 

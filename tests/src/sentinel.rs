@@ -4,13 +4,13 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use redis::{Client, FromRedisValue, RedisResult};
-use redlatch_harness::live::PATIENCE;
-use redlatch_harness::live::node::launch;
+use redis::{FromRedisValue, RedisResult};
+use redlatch_harness::live::node::{ask, launch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;
 
+use crate::PATIENCE;
 use crate::server::RedisServer;
 
 /// Real sentinels (`redis-server --sentinel`) that watch one master; gone when this is dropped.
@@ -90,11 +90,8 @@ impl Sentinels {
     ///
     /// Whatever the sentinel answered, or why it did not.
     pub fn try_query<T: FromRedisValue>(&self, password: &str, args: &[&str]) -> RedisResult<T> {
-        let client =
-            Client::open(format!("redis://:{password}@{}", self.sentinels[0].port.addr()))?;
-        let mut connection = client.get_connection_with_timeout(PATIENCE)?;
-        connection.set_read_timeout(Some(PATIENCE))?;
-        redis::cmd("SENTINEL").arg(args).query(&mut connection)
+        let url = format!("redis://:{password}@{}", self.sentinels[0].port.addr());
+        ask(url, &[&["SENTINEL"], args].concat(), PATIENCE)
     }
 }
 

@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use redis::{FromRedisValue, IntoConnectionInfo, RedisResult, Value};
+use redis::{FromRedisValue, IntoConnectionInfo, Value};
 
-use super::{Ability, Node, NodeError};
+use super::{Ability, Node, NodeError, ask};
 use crate::live::{LOOK_EVERY, PATIENCE};
 
 /// The timeout of [`Node::command`](trait.Node.html#method.command). It is half the general
@@ -77,8 +77,7 @@ impl dyn Node + '_ {
     /// As `command`, with the reply as a type of choice.
     pub fn query<T: FromRedisValue>(&self, args: &[&str]) -> Result<T, NodeError> {
         let what = args.first().copied().unwrap_or("an empty command");
-        query(&self.url(), args, ANSWER)
-            .map_err(|error| NodeError::failed(self.name(), what, error))
+        ask(self.url(), args, ANSWER).map_err(|error| NodeError::failed(self.name(), what, error))
     }
 
     /// The same in another database; 0 stands for that of the node's URL.
@@ -90,11 +89,10 @@ impl dyn Node + '_ {
         if database == 0 {
             return self.query(args);
         }
-        let ask = |mut connection| {
-            redis::cmd("SELECT").arg(database).exec(&mut connection)?;
-            redis::Cmd::new().arg(args).query(&mut connection)
-        };
-        let answer = connect(&self.url(), ANSWER).and_then(ask);
+        let answer = self.url().into_connection_info().and_then(|server| {
+            let settings = server.redis_settings().clone().set_db(database.into());
+            ask(server.set_redis_settings(settings), args, ANSWER)
+        });
         answer.map_err(|error| NodeError::failed(self.name(), args[0], error))
     }
 
@@ -225,29 +223,4 @@ impl dyn Node + '_ {
             NodeError::failed(self.name(), "INFO", format!("it does not tell {name}"))
         })
     }
-}
-
-/// One command over a connection of its own.
-pub(super) fn query<T: FromRedisValue>(
-    url: &str,
-    args: &[&str],
-    patience: Duration,
-) -> RedisResult<T> {
-    let mut connection = connect(url, patience)?;
-    let mut command = redis::Cmd::new();
-    command.arg(args);
-    command.query(&mut connection)
-}
-
-/// A connection whose calls all end after `patience`.
-pub(crate) fn connect(url: &str, patience: Duration) -> RedisResult<redis::Connection> {
-    let info = url.into_connection_info()?;
-    // Without the library's name the login is the whole handshake: redis-rs would wait anew for
-    // every reply that a silent server owes.
-    let settings = info.redis_settings().clone().set_skip_set_lib_name();
-    let client = redis::Client::open(info.set_redis_settings(settings))?;
-    let connection = client.get_connection_with_timeout(patience)?;
-    connection.set_read_timeout(Some(patience))?;
-    connection.set_write_timeout(Some(patience))?;
-    Ok(connection)
 }

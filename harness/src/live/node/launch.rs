@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Instant;
 
-use super::{clock, commands};
+use super::{ask, clock};
 use crate::live::process::Process;
 use crate::live::{LOOK_EVERY, PATIENCE, workspace};
 
@@ -49,8 +49,7 @@ pub(super) fn last_lines(output: &[u8]) -> String {
 }
 
 pub(super) fn ping(url: &str) -> Result<String, String> {
-    commands::query(url, &["PING"], PATIENCE)
-        .map_err(|error| format!("it does not answer PING: {error}"))
+    ask(url, &["PING"], PATIENCE).map_err(|error| format!("it does not answer PING: {error}"))
 }
 
 /// Repeats `probe` until it succeeds, the server has ended, or [`PATIENCE`] is over.

@@ -10,6 +10,7 @@
 //! from async code use a thread for blocking work. Dropping the nodes ends and removes what was
 //! started; `workspace` says what happens when the whole process is killed.
 
+mod ask;
 pub(super) mod clock;
 mod commands;
 #[cfg(feature = "containers")]
@@ -24,6 +25,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 
+#[doc(hidden)]
+pub use self::ask::ask;
 #[doc(hidden)]
 pub use self::clock::clock_environment;
 pub use self::commands::{Eviction, Fsync};

@@ -56,10 +56,7 @@ async fn load_scripts(server: &RedisServer) {
 }
 
 fn attack(server: &RedisServer, args: &[&str]) -> RedisResult<Value> {
-    let client = redis::Client::open(url(server, "a")).expect("a client");
-    let mut connection = client.get_connection_with_timeout(PATIENCE).expect("a connection");
-    connection.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    redis::cmd(args[0]).arg(&args[1..]).query(&mut connection)
+    redlatch_harness::live::node::ask(url(server, "a"), args, PATIENCE)
 }
 
 #[tokio::test]

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use redis::{Client, Connection, RedisError};
+use redis::{FromRedisValue, RedisError};
+
+use crate::live::node::ask;
 
 /// How long a server may take, to connect or to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-pub(super) struct Nodes(Vec<Connection>);
+/// The URLs of the nodes.
+pub(super) struct Nodes(Vec<String>);
 
 /// The state of a key on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,16 +21,11 @@ pub(super) enum Key {
 }
 
 impl Nodes {
+    /// Checks that each node answers.
     pub(super) fn connect(urls: &[String]) -> Result<Self, (usize, RedisError)> {
-        let connect = |(index, url): (usize, &String)| {
-            let connected = Client::open(url.as_str()).and_then(|client| {
-                let connection = client.get_connection_with_timeout(PATIENCE)?;
-                connection.set_read_timeout(Some(PATIENCE))?;
-                Ok(connection)
-            });
-            connected.map_err(|error| (index, error))
-        };
-        urls.iter().enumerate().map(connect).collect::<Result<_, _>>().map(Self)
+        let nodes = Self(urls.to_vec());
+        nodes.ask_all::<()>(&["PING"])?;
+        Ok(nodes)
     }
 
     pub(super) fn keep_first(&mut self) {
@@ -39,22 +37,23 @@ impl Nodes {
     }
 
     /// Returns how many nodes had `key`.
-    pub(super) fn delete(&mut self, key: &str) -> Result<usize, (usize, RedisError)> {
-        let replies = self.0.iter_mut().map(|node| redis::Cmd::del(key).query::<usize>(node));
-        replies.enumerate().map(|(index, reply)| reply.map_err(|error| (index, error))).sum()
+    pub(super) fn delete(&self, key: &str) -> Result<usize, (usize, RedisError)> {
+        Ok(self.ask_all::<usize>(&["DEL", key])?.iter().sum())
     }
 
     /// Reads `key` from each node.
-    pub(super) fn look(&mut self, key: &str) -> Result<Vec<Key>, (usize, RedisError)> {
-        let ask = |(index, connection): (usize, &mut Connection)| {
-            let remaining: Result<i64, _> = redis::cmd("PTTL").arg(key).query(connection);
-            match remaining {
-                Ok(-2) => Ok(Key::Absent),
-                Ok(-1) => Ok(Key::Forever),
-                Ok(ms) => Ok(Key::For(Duration::from_millis(u64::try_from(ms).unwrap_or(0)))),
-                Err(error) => Err((index, error)),
-            }
+    pub(super) fn look(&self, key: &str) -> Result<Vec<Key>, (usize, RedisError)> {
+        let state = |remaining_ms: i64| match remaining_ms {
+            -2 => Key::Absent,
+            -1 => Key::Forever,
+            ms => Key::For(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
         };
-        self.0.iter_mut().enumerate().map(ask).collect()
+        Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
+    }
+
+    /// Returns the answer of each node, or the index and the error of the first that fails.
+    fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, (usize, RedisError)> {
+        let answers = self.0.iter().map(|url| ask(url.as_str(), args, PATIENCE));
+        answers.enumerate().map(|(index, answer)| answer.map_err(|error| (index, error))).collect()
     }
 }

@@ -493,7 +493,7 @@ impl Trial<'_> {
                 old.check_expired(&stale).await?;
             }
             let is_intact = |key: &Key| matches!(key, Key::For(it) if ttl < *it && *it <= LONG);
-            let mut intact =
+            let intact =
                 || self.nodes.look(&key).map(|it| it.into_iter().filter(is_intact).count());
             let before = intact()?;
             let found = |harm, what| {

@@ -1,0 +1,44 @@
+//! Sends commands directly to a server, and blocks until it has answered.
+
+use std::time::Duration;
+use std::{panic, thread};
+
+use redis::{AsyncConnectionConfig, Client, FromRedisValue, IntoConnectionInfo, RedisResult};
+
+/// Sends one command over a new connection. Connecting and the answer may each take `patience`.
+///
+/// # Errors
+/// The server's error, or the reason why it did not answer.
+pub fn ask<T: FromRedisValue>(
+    server: impl IntoConnectionInfo,
+    args: &[&str],
+    patience: Duration,
+) -> RedisResult<T> {
+    let server = server.into_connection_info()?;
+    // Tests count the commands of a server, so the login has to be the whole handshake.
+    let settings = server.redis_settings().clone().set_skip_set_lib_name();
+    let client = Client::open(server.set_redis_settings(settings))?;
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(patience))
+        .set_response_timeout(Some(patience));
+
+    // A blocking connection with a timeout fails with `EINTR` if the process is stopped and
+    // resumed, and redis-rs cannot repeat that read.
+    let answer = block_on(async {
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+        redis::Cmd::new().arg(args).query_async(&mut connection).await
+    })?;
+    Ok(redis::from_redis_value(answer)?)
+}
+
+/// Runs `future` on another thread, because the caller's may be inside of a runtime.
+fn block_on<T: Send>(future: impl Future<Output = RedisResult<T>> + Send) -> RedisResult<T> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let output = runtime.block_on(future);
+        // A lookup of the host name may still hang.
+        runtime.shutdown_background();
+        output
+    };
+    thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|it| panic::resume_unwind(it))
+}
