@@ -21,7 +21,10 @@ pub fn new_client<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Redlatch 
 pub fn client_builder() -> Builder {
     match VirtualTime::current() {
         Some(_) => Redlatch::builder().runtime(Handle::current()),
-        None => Redlatch::builder().connect_timeout(PATIENCE).ask_timeout(PATIENCE),
+        None => Redlatch::builder()
+            .connect_timeout(PATIENCE)
+            .ask_timeout(PATIENCE)
+            .defaults(|options| options.node_timeout(PATIENCE)),
     }
 }
 

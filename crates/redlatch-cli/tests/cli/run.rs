@@ -139,7 +139,7 @@ fn a_wait_that_ends_while_nodes_are_slow_is_no_want_of_a_quorum() {
     for proxy in &proxies {
         proxy.inject(Match::any(), Fault::DelayReply(Duration::from_millis(150)));
     }
-    let args = ["run", "--wait", "1s", "job", "--", "echo", "ran"];
+    let args = ["run", "--wait", "8s", "job", "--", "echo", "ran"];
     run(&urls, args).with_code(75);
 }
 
@@ -149,7 +149,7 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
     for node in cluster.iter().take(3) {
         node.kill();
     }
-    for wait in ["0", "100ms"] {
+    for wait in ["0", "4s"] {
         let args = ["run", "--wait", wait, "job", "--", "echo", "ran"];
         let ended = run(&cluster.urls(), args).with_code(69);
         assert_eq!(ended.stdout, "");

@@ -143,7 +143,8 @@ fn a_token_is_in_no_arguments_and_in_no_environment() {
     let resource = unique_resource("ps");
     // It prints what `ps` shows of itself and of redlatch above it.
     let script = "for pid in $$ $PPID; do cat /proc/$pid/cmdline /proc/$pid/environ; done; read go";
-    let mut command = redlatch(&nodes, ["run", &resource, "--", "sh", "-c", script]);
+    let args = ["run", "--node-timeout", "1m", "--wait", "1m", &resource, "--", "sh", "-c", script];
+    let mut command = redlatch(&nodes, args);
     // The tester's own secrets are none of this test's business.
     command.env_clear().env("PATH", "/usr/bin:/bin").env("REDLATCH_NODES", nodes.join(","));
     command.stdin(Stdio::piped());

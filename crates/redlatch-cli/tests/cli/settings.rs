@@ -16,7 +16,9 @@ fn file(server: &RedisServer, name: &str, text: &str) -> PathBuf {
 
 /// Acquires with these arguments, and with a configuration file in one of its three places.
 fn acquire(args: &[&str], environment: &[(&str, &str)]) -> Ended {
-    let mut command = redlatch(&[], ["acquire", "--json"].iter().chain(args));
+    // These files replace the one of the tests, and with it its timeout.
+    let flags = ["acquire", "--json", "--node-timeout", "1m"];
+    let mut command = redlatch(&[], flags.iter().chain(args));
     command.envs(environment.iter().copied());
     ended(command)
 }
@@ -68,7 +70,7 @@ fn the_file_is_found_where_people_keep_such_files() {
     for environment in places {
         acquire(&[&unique_resource("place")], &environment).with_code(0);
     }
-    let mut command = redlatch(&[], ["status", "report"]);
+    let mut command = redlatch(&[], ["status", "--node-timeout", "1m", "report"]);
     command.env("HOME", folder).env("XDG_CONFIG_HOME", "");
     assert!(ended(command).with_code(1).stdout.contains("  attic: free"));
 }

@@ -123,7 +123,7 @@ fn the_lock_is_held_for_workers_that_outlive_the_command() {
     let args = ["run", "job", "--", "python3", "-c", job, worker];
     let (mut running, mut keyboard) = start_program(&cluster, REDLATCH, &args);
     running.wait_for("alone");
-    let next = ["run", "--wait", "300ms", "job", "--", "true"];
+    let next = ["run", "--wait", "0", "job", "--", "true"];
     crate::support::run(&cluster.urls(), next).with_code(75);
     keyboard.write_all(b"\n").expect("the terminal is open");
     running.end().with_code(0);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use redlatch::{Error, Guard, Options, Redlatch, Vote};
+use redlatch::{Error, Guard, Options, Vote};
 use redlatch_core::Token;
 use redlatch_core::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
@@ -25,8 +25,7 @@ async fn a_free_lock_is_acquired_on_every_node() {
 
 #[tokio::test]
 async fn a_duration_alone_is_enough_to_ask_for() {
-    let cluster = Cluster::start(1);
-    let redlatch = Redlatch::new(cluster.urls()).expect("a client");
+    let (_cluster, redlatch) = start(1);
     let guard: Guard = redlatch.acquire("job", FOREVER).await.expect("a free lock");
     assert!(redlatch.try_acquire("job", Duration::from_secs(30)).await.is_err());
     drop(guard);

@@ -78,7 +78,7 @@ fn work_that_outlasts_its_lock_is_told_so() {
     let error = output.unwrap_err();
     assert_eq!(error.loss(), Some(Loss::MaxHold));
     assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
-    redlatch.shutdown();
+    redlatch.shutdown_within(PATIENCE);
     assert!(cluster.is_free("job"), "shutdown waits for releases");
 }
 
@@ -86,7 +86,7 @@ fn work_that_outlasts_its_lock_is_told_so() {
 fn a_client_is_made_from_urls_alone() {
     let cluster = Cluster::start(1);
     let redlatch = Redlatch::new(cluster.urls()).expect("a client");
-    let guard = redlatch.acquire(["{a}1", "{a}2"], FOREVER).expect("free locks");
+    let guard = redlatch.acquire(["{a}1", "{a}2"], options()).expect("free locks");
     drop(guard);
     redlatch.shutdown_within(PATIENCE);
     assert!(cluster.is_free("{a}1"));

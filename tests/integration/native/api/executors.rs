@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use redlatch::{Error, Guard, LeaseParts, LeaseView, Redlatch};
-use redlatch_tests::new_client;
+use redlatch_tests::{PATIENCE, new_client};
 
 use crate::support::{block_on, client, eager, new_runtime, options, start};
 
@@ -32,7 +32,7 @@ fn no_executor_is_needed() {
     let (cluster, redlatch) = start(3);
     pollster::block_on(async {
         round_trip(&redlatch, "job").await;
-        redlatch.shutdown().await;
+        redlatch.shutdown_within(PATIENCE).await;
     });
     assert!(cluster.is_free("job"));
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use redlatch::{Error, Redlatch};
-use redlatch_tests::{Cluster, client_builder, connect, unique_resource};
+use redlatch_tests::{Cluster, PATIENCE, client_builder, connect, unique_resource};
 use tokio::runtime::{Handle, Runtime};
 
 use crate::support::{FOREVER, builder, endless};
@@ -56,7 +56,7 @@ fn shutdown_waits_for_what_the_runtime_has_to_release() {
     let redlatch = client_on(runtime.handle(), &cluster);
     // The caller is on no runtime at all.
     drop(pollster::block_on(redlatch.acquire("job", endless())).expect("a lock"));
-    pollster::block_on(redlatch.shutdown());
+    pollster::block_on(redlatch.shutdown_within(PATIENCE));
     assert!(cluster.is_free("job"));
 }
 

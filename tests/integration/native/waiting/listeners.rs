@@ -14,7 +14,7 @@ use redlatch_tests::{
 
 use crate::support::{
     FOREVER, HOUR, PASSWORD, Waiting, calls_of, channels, client, connections, contended, patient,
-    start, turn_of, wait,
+    settled, start, turn_of, wait,
 };
 
 /// The nonce of a waiter that a test makes up.
@@ -484,7 +484,7 @@ async fn a_shutdown_leaves_neither_places_nor_connections() {
     let (guard, waiting) = contend(&cluster, &redlatch, &redlatch, hourly()).await;
     give_up(waiting).await;
     drop(guard);
-    redlatch.shutdown().await;
+    settled(&redlatch).await;
     assert!(cluster.iter().all(|node| queue(node, "job").is_empty()));
     assert!(cluster.is_free("job"));
     cluster.all("nothing listens any more", |node| channels(node).is_empty()).await;
