@@ -3,7 +3,9 @@
 
 set shell := ["bash", "-euo", "pipefail", "-c", '. scripts/env.sh && eval "$0"']
 
-stages := "python3 scripts/stages.py " + quote(just_executable())
+stages := "python3 -B scripts/run_stages.py " + quote(just_executable())
+# After `build-commands`, the scripts need not build this program again.
+with_glue := "export REDLATCH_GLUE=" + quote(justfile_directory() / "target/debug/redlatch-glue") + ";"
 npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
 
@@ -30,10 +32,15 @@ test:
 test-rest:
     @{{ stages }} rest
 
-# Run one stage of these two, e.g. `just test-stage live node-hung`
+# Run one stage, and build only what it needs, e.g. `just test-stage core` or `live node-hung`
 [no-exit-message]
 test-stage STAGE TEST="":
     @{{ stages }} {{ quote(STAGE) }} {{ quote(TEST) }}
+
+# Run the stages of one job of the workflows, e.g. `just test-job faults`
+[no-exit-message]
+test-job JOB:
+    @{{ stages }} {{ quote("job:" + JOB) }}
 
 # Test the protocol, its model and the client's test double, with nothing but Rust
 test-quick:
@@ -41,12 +48,12 @@ test-quick:
 
 # Test the packed npm package in every runtime, e.g. `just test-npm redlock.test.js`
 test-npm *ARGS: build-commands build-worker-rs
-    node {{ npm }}/scripts/test.js {{ ARGS }}
+    {{ with_glue }} node {{ npm }}/scripts/test.js {{ ARGS }}
 
 # Test one table of behaviour with all five clients, e.g. `just test-conformance --test-name-pattern=revoke`
 test-conformance *ARGS: build-commands pack
     build_for_wasm build --quiet -p redlatch-conformance
-    cargo run --locked --quiet -p redlatch-glue -- "target/$wasm_target/debug/redlatch-conformance.wasm" target/conformance
+    target/debug/redlatch-glue "target/$wasm_target/debug/redlatch-conformance.wasm" target/conformance
     echo '{ "type": "module" }' >target/conformance/package.json
     {{ node_test }} --test-force-exit --test-timeout=900000 {{ ARGS }} tests/conformance/conformance.test.js
 
@@ -65,8 +72,9 @@ test-seeds: simulate-npm
     cargo test --locked --quiet --workspace --all-features --test live --test report -- simulated:: holders::
 
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release
-test-nightly: test setup check-crates fuzz test-all-releases test-seeds simulate-more \
-    test-more-faults test-containers accuracy test-release
+[no-exit-message]
+test-nightly:
+    @{{ stages }} nightly
 
 # Run the npm package in virtual time, e.g. `just simulate-npm --seed 7`
 simulate-npm *ARGS: pack
@@ -90,7 +98,7 @@ fmt *ARGS:
 
 # Record today's API, flags, JSON and keys in tests/promises; commit the result with the change
 record-surface: build-commands
-    node {{ npm }}/scripts/build.js
+    {{ with_glue }} node {{ npm }}/scripts/build.js
     python3 -B tests/promises/surface.py
 
 # Run the harness, e.g. `just harness live --adapter rslock` or `just harness soak --for 2h`
@@ -137,27 +145,25 @@ build-site:
     cp "${CARGO_TARGET_DIR:-target}/$wasm_target/wasm/redlatch_playground.wasm" target/site/playground.wasm
     node docs/site/build.js
 
-# The stages of `test-rest`, which scripts/stages.py describes, and the steps of the recipes above.
+# The stages of `test-rest` and `test-nightly`, which scripts/stages.py describes, and the steps of the
+# recipes above.
 
 [private]
 prepare: (setup "no-runner") build-commands pack
-
-[private]
-build-runner: setup
 
 [private]
 build-commands:
     @scripts/commands.sh
 
 [private]
-pack:
-    node {{ npm }}/scripts/test.js --prepare
+pack: build-commands
+    {{ with_glue }} node {{ npm }}/scripts/test.js --prepare
 
 # Its users build it with worker-build, which downloads other programs.
 [private]
 build-worker-rs:
     cd examples/worker-rs && build_for_wasm build --quiet --release --target-dir "$root/target/worker-rs"
-    cargo run --locked --quiet -p redlatch-glue -- "target/worker-rs/$wasm_target/release/worker_rs.wasm" target/worker-rs/module
+    make_glue "target/worker-rs/$wasm_target/release/worker_rs.wasm" target/worker-rs/module
 
 [private]
 build-plugin:
@@ -198,9 +204,9 @@ prove:
 [private]
 sim ARGS: (harness "sim --max-seeds 20000" ARGS)
 
-# `just test` has the first 500 seeds, and `simulate-more` has many more of each kind.
+# `simulate-more` has many more seeds of each kind.
 [private]
-simulate: (sim "--first $(($(first_seed) + 500)) --seeds 4000") \
+simulate: (sim "--first $(first_seed) --seeds 4000") \
     (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
     (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
 
@@ -221,15 +227,14 @@ test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "scripted idle-connection-dropped --adapter wasm") \
     (harness "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
     (harness "scripted orphans -- target/debug/redlatch run --quiet job --") \
-    (harness "scripted renewal-silent --adapter wasm") \
-    (accuracy "--sample")
+    (harness "scripted renewal-silent --adapter wasm")
 
 [private]
 test-driver SCENARIOS ADAPTER: (harness "live" SCENARIOS "--seed 1 --" ADAPTER) \
     (harness "scripted renewal-silent --" ADAPTER) (harness "scripted renewal-taken --" ADAPTER)
 
 [private]
-test-edge *FILTER:
+test-edge *FILTER: setup
     scripts/edge-test.sh {{ FILTER }}
 
 [private]
@@ -241,10 +246,13 @@ test-all-releases: build-commands pack
     REDLATCH_ALL_RELEASES=1 python3 -B -m unittest discover --verbose --start-directory tests/promises -k old_and_new_clients
 
 [private]
-simulate-more: (simulate-npm "--seeds 100000") (sim "--first $(first_seed) --seeds 1000000") \
+simulate-more: (sim "--first $(first_seed) --seeds 1000000") \
     (sim "--shared --first $(first_seed) --seeds 100000") \
     (sim "--native --first $(first_seed) --seeds 2000") (harness "model --nightly")
     PROPTEST_RNG_SEED=$(first_seed) PROPTEST_CASES=25600 cargo test --locked --quiet --workspace --all-features --test properties
+
+[private]
+simulate-more-npm: (simulate-npm "--seeds 100000")
     scripts/sim-npm-canary.sh
 
 [private]
@@ -260,6 +268,6 @@ test-containers: (harness "live --random 10 --backend containers") (harness "liv
 
 # Builds each crate as crates.io gets it, and runs a release for this machine in an empty container.
 [private]
-test-release: setup
+test-release:
     cargo publish --workspace --dry-run --locked --allow-dirty
     scripts/dist-test.sh quick

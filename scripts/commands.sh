@@ -6,5 +6,5 @@ set -euo pipefail
 # With an example, cargo gives the dependencies the features that the tests switch on. Otherwise it
 # would build most of them twice.
 cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch \
-    --bin redlatch-conformance --example quick_start \
+    --bin redlatch-conformance --bin redlatch-glue --example quick_start \
     --example fred_adapter --example blocking_adapter --example tokio_adapter --example request_adapter

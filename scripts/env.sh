@@ -105,3 +105,13 @@ use_package_flags() {
     export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="--remap-path-prefix=$root=. \
 --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo -Cllvm-args=-inline-threshold=45"
 }
+
+# make_glue MODULE FOLDER: writes the JavaScript that calls a wasm module. REDLATCH_GLUE names the
+# program if a larger build has made it: alone, it would compile its dependencies a second time.
+make_glue() {
+    if [ -n "${REDLATCH_GLUE:-}" ]; then
+        "$REDLATCH_GLUE" "$@"
+    else
+        cargo run --locked -p redlatch-glue -- "$@"
+    fi
+}

@@ -246,12 +246,8 @@ setup_npm_folder() {
 }
 
 setup_newer_servers() {
-    local names="redis valkey"
-    if wants_all; then names="$names webdis webdis-old"; fi
-    # shellcheck disable=SC2086 # a list of words
-    scripts/newer-servers.sh $names || miss "another version of Redis, Valkey or Webdis" \
+    scripts/newer-servers.sh || miss "another version of Redis, Valkey or Webdis" \
         "the tests need what only that one does" "the message above says which, and where to put them"
-    wants_all || return 0
     scripts/oldest-server.sh || miss "Redis 6.2" "the tests try the oldest supported server" \
         "the message above says why it could not be installed"
 }
@@ -262,7 +258,7 @@ setup_packages
 if wants_all && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
-setup_newer_servers
+if wants_all; then setup_newer_servers; fi
 if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
 if has_python; then
     setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"

@@ -1,9 +1,8 @@
-"""Runs the stages of the tests side by side, and sums them up.
+"""The stages of `just test`, `just test-rest` and `just test-nightly`, and their commands.
 
-    stages.py JUST test | rest     the stages of `just test`, or of `just test-rest`
-    stages.py JUST STAGE [TEST]    one stage, or one test of a stage of `just test`
+run_stages.py runs them. The workflows get their jobs from this file:
 
-JUST is the command `just`.
+    stages.py gate | nightly     prints the names of the jobs, as JSON
 """
 
 from __future__ import annotations
@@ -11,36 +10,24 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import shutil
 import subprocess
 import sys
-import threading
-import time
-from collections.abc import Callable, Iterable
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass, field
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-LOGS = ROOT / "target/test-logs"
 NPM = "crates/redlatch-wasm/npm/scripts/test.js"
 REPORTER = ROOT / "crates/redlatch-wasm/npm/test/lib/reporter.js"
+HARNESS = "target/debug/redlatch-harness"
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace", "--all-features", "--no-fail-fast"]
 BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
-SIMULATED = [f"tests/simulation/{it}.test.js" for it in ("limits", "endings", "semaphore")]
 # If setup has to install the C compiler, the builds wait for it.
 HAS_COMPILERS = all(map(shutil.which, ["cargo", "cc"]))
 
-# The test programs of each stage, by their packages. `just test-rest` runs all others.
-CARGO_TESTS = {
-    "core": {"redlatch-core": ["rules", "wire", "verdict", "transcripts", "properties", "embed"]},
-    "native": {"redlatch-tests": ["native"], "redlatch": ["fake"]},
-    "command": {"redlatch-cli": ["cli"]},
-}
 
-
-@dataclass
+@dataclass(frozen=True)
 class Stage:
     about: str
     # It uses what these make, so it begins after them, and not at all if one has failed.
@@ -66,22 +53,32 @@ def checking(about: str, needs: str, not_beside: str = "") -> Stage:
 TEST = {
     "setup": making("servers and packages"),
     "build": making("the Rust programs", "" if HAS_COMPILERS else "setup"),
-    "package": making("the npm package", "setup"),
-    "core": Stage("the rules and properties of the protocol, and `embed`", "setup build"),
-    "native": Stage("the native driver on real servers", "setup build"),
+    "module": making("the wasm module", "setup"),
+    "package": making("the npm package", "build module"),
+    "core": Stage("the rules and properties of the protocol, and `embed`", "build"),
+    "native": Stage("the native driver on real servers, also failing ones", "setup build"),
     "command": Stage("the command on real servers", "setup build"),
-    "simulator": Stage(
-        "the protocol in virtual time, 500 seeds of each profile", "build", not_beside="command"
-    ),
-    "edge": Stage("the edge driver in Node and workerd", "setup build package"),
-    "npm": Stage("the npm package in virtual time, 3,000 seeds", "setup package"),
-    # Its runs are in real time, which the busiest stages would disturb.
-    "live": Stage(
-        "the native driver on real servers that fail", "setup build", not_beside="native simulator"
-    ),
+    "simulator": Stage("the protocol in virtual time, 100 seeds or more", "build"),
+    "edge": Stage("the edge driver in Node and workerd", "package"),
+    "npm": Stage("the npm package in virtual time, 500 seeds", "package"),
 }
+# The test programs that these stages run.
+TEST_PROGRAMS = {
+    "core": ["rules", "wire", "verdict", "transcripts", "properties", "embed"],
+    "native": ["native", "fake"],
+    "command": ["cli"],
+}
+# `just test-rest` runs these again: with the optimizer, all cases of their properties, and
+# `SLOW_TEST`.
+SHORTENED = {"properties", "embed"}
+SLOW_TEST = "a_node_that_hangs_or_is_down_costs_a_bounded_number_of_locks_and_requests"
+# The other programs that the stages use.
+COMMANDS = {"package": "redlatch-glue", "simulator": "redlatch-harness", "edge": "redlatch"}
+# The packages of all these programs.
+PACKAGES = "redlatch redlatch-cli redlatch-core redlatch-glue redlatch-harness redlatch-tests"
+
 # These have runs in real time, so only background stages run beside them.
-REAL_TIME = "other-rust test-faults"
+REAL_TIME = "other-rust live test-faults"
 # Each is the recipe of its name, unless `commands` knows it. The stages in real time come first, so
 # that the background stages can use the processors while those wait.
 REST = {
@@ -89,15 +86,16 @@ REST = {
     "build-tests": making(
         "the other test programs", "" if HAS_COMPILERS else "prepare", is_background=True
     ),
+    "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
+    "test-faults": Stage("the harness with all other drivers", "prepare build-tests", REAL_TIME),
     "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
-    "test-faults": Stage("all drivers on real servers that fail", "prepare build-tests", REAL_TIME),
     "build-worker-rs": making("the example Worker in Rust", "prepare", is_background=True),
+    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
     # It holds the lock of the build folder, for which other calls of cargo would wait.
     "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "test-faults"),
-    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
     "build-site": making("the website", "prepare", is_background=True),
-    "build-runner": making("the test runner for wasm", "prepare", is_background=True),
     "simulate": checking("the simulator, the models and the planted bugs", "prepare"),
+    "other-seeds": Stage("the npm package in virtual time", "prepare", is_background=True),
     "lint": checking("formats, and all languages but Rust", "prepare"),
     "prove": checking("the proof", "prepare"),
     "other-npm": Stage("the npm package in every runtime", "build-worker-rs", REAL_TIME),
@@ -108,202 +106,139 @@ REST = {
     "test-promises": Stage(
         "earlier releases against today's", "build-promises", f"{REAL_TIME} test-conformance"
     ),
-    "test-edge": Stage("edge Rust in Node and Chromium", "build-runner", REAL_TIME),
-    "test-site": Stage("every page in Chromium", "build-site", f"{REAL_TIME} test-edge"),
+    "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
 }
-STAGES = TEST | REST
 
-# How cargo, Node, Python and the harness report a test that has passed, and one that has failed.
-PASSED = re.compile(r"^test.* \.\.\. ok$|^ok: |^passed  ")
-FAILED = re.compile(
-    r"^test (\S+) .*\.\.\. (?:FAILED|ignored)|^failed: (.*)|^FAILED seed (\d+)"
-    r"|^(?:FAILED|unknown|skipped) +([a-z-]+) "
-)
-# Cargo prints the output of failed tests at the end, each below this heading.
-CARGO_OUTPUT = re.compile(r"^---- (\S+) .*stdout ----$")
-MAX_REASON_LINES = 12
-# The simulator prints a row for each profile, whatever its verdict.
-PROFILE = re.compile(r"^[a-z]+ +\d+ +\d+ ")
-BEGUN = time.monotonic()
-PRINTING = threading.Lock()
+# These take long, and rarely break. Each is the recipe of its name, and has the machine to itself.
+RECIPES = {
+    "test-edge": "edge Rust in Node and Chromium",
+    "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
+    "test-all-releases": "clients of all releases side by side",
+    "test-seeds": "the simulated tests with the seeds of this night",
+    "simulate-more": "a million seeds, larger models and more properties",
+    "simulate-more-npm": "the npm package with 100,000 seeds, and the faults of an earlier one",
+    "test-more-faults": "all drivers in all scenarios, and in random plans",
+    "test-containers": "the harness with servers in containers",
+    "accuracy": "whether the harness finds planted bugs, and spares correct clients",
+    "check-crates": "each crate with only its own features and dependencies",
+    "fuzz": "random bytes for each parser",
+    "test-release": "the crates, the image and the action as a release has them",
+}
+ALONE = Stage("", "prepare", not_beside=" ".join(RECIPES), has_tests=False)
+NIGHTLY = {name: replace(ALONE, about=about) for name, about in RECIPES.items()}
 
+STAGES = TEST | REST | NIGHTLY
 
-@dataclass
-class Result:
-    stage: str
-    lines: list[str] = field(default_factory=list)
-    has_failed: bool = False
-    seconds: float = 0
+# Each job has a machine, on which it also runs the stages that its own need.
+GATE_JOBS = {
+    "test": " ".join(TEST),
+    "rust": "other-rust",
+    "faults": "live test-faults simulate",
+    "checks": "check-rust lint prove test-site",
+    "npm": "other-npm other-seeds",
+    "clients": "test-conformance test-promises",
+}
+NIGHTLY_JOBS = {"test": " ".join(TEST)} | {name: name for name in NIGHTLY}
 
-    def passed(self) -> int:
-        is_simulated = self.stage == "simulator" and not self.has_failed
-        pattern = PROFILE if is_simulated else PASSED
-        return sum(bool(pattern.search(line)) for line in self.lines)
-
-    def failures(self) -> list[str]:
-        # Other stages also show runs of planted bugs, which have to fail.
-        is_exact = self.stage in TEST or self.has_failed
-        lines = (line for line in self.lines if is_exact or line.startswith("test "))
-        matches = filter(None, map(FAILED.search, lines))
-        return list(dict.fromkeys("".join(filter(None, it.groups())) for it in matches))
-
-    def reason(self, test: str) -> list[str]:
-        """Returns the first lines of a test's error. CI may show no more than the summary."""
-        if not test:
-            # A build or a check has failed, and those end with their error.
-            return self.lines[-MAX_REASON_LINES:]
-
-        lines, is_reason = [], False
-        for line in self.lines:
-            if failure := FAILED.search(line):
-                is_reason = test in failure.groups()
-            elif heading := CARGO_OUTPUT.search(line):
-                is_reason = heading[1] == test
-            elif PASSED.search(line) or line == "failures:":
-                is_reason = False
-            elif is_reason and line:
-                lines.append(line)
-        return lines[:MAX_REASON_LINES]
-
-
-class Stages:
-    def __init__(self, just: str, test: str | None) -> None:
-        self.just, self.test = just, test
-        # Where cargo has put each program, and the folder of its package.
-        self.programs: dict[str, tuple[str, Path]] = {}
-
-    def run(self, stage: str) -> Result:
-        say(stage, f"begins: {STAGES[stage].about}")
-        result, begun = Result(stage), time.monotonic()
-        (LOGS / f"{stage}.log").write_text("")
-        for command, folder in self.commands(stage):
-            result.has_failed |= not self.execute(command, folder, result)
-        result.seconds = time.monotonic() - begun
-        # A run of nothing shows nothing.
-        result.has_failed |= STAGES[stage].has_tests and not result.passed()
-        result.has_failed |= bool(result.failures())
-        say(stage, "FAILED" if result.has_failed else f"done after {result.seconds:.0f} s")
-        return result
-
-    def commands(self, stage: str) -> Iterable[tuple[list[str], Path]]:
-        test = self.test
-        for tests in CARGO_TESTS.get(stage, {}).values():
-            for program, folder in map(self.programs.__getitem__, tests):
-                yield [program, *(["--exact", test] if test else [])], folder
-        if stage == "setup":
-            yield ["scripts/setup.sh", "basic"], ROOT
-        elif stage == "build":
-            yield build_command(), ROOT
-        elif stage == "package":
-            yield ["node", NPM, "--prepare"], ROOT
-        elif stage == "edge":
-            # A failure outside of all tests has the name of the file.
-            is_test = test and not test.endswith(".js")
-            chosen = [f"--test-name-pattern={re.escape(test or '')}"] if is_test else []
-            reporter = f"--test-reporter={REPORTER}"
-            yield ["node", NPM, "--prepared", reporter, *chosen, "edge.test.js"], ROOT
-        elif stage == "npm":
-            if not test or test.isdigit():
-                yield ["scripts/sim-npm.sh", *(["--seed", test] if test else [])], ROOT
-            if not test or not test.isdigit():
-                for file in SIMULATED:
-                    yield ["node", f"--test-reporter={REPORTER}", file], ROOT
-        elif stage == "simulator":
-            seeds = [f"--first={BASE_SEED * 1_000_000}", "--seeds=500", "--max-seeds=20000"]
-            yield [self.programs["redlatch-harness"][0], "sim", *seeds], ROOT
-        elif stage == "live":
-            chosen = ["--scenario", test] if test else ["--smoke"]
-            yield [self.programs["redlatch-harness"][0], "live", "--seed", "1", *chosen], ROOT
-        elif stage == "build-tests":
-            yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()], ROOT
-        elif stage == "other-rust":
-            # The example of a property leaves its seed to proptest, as users want it.
-            seed = f"PROPTEST_RNG_SEED={BASE_SEED}"
-            yield ["env", seed, *CARGO_TEST, *other_tests()], ROOT
-            yield [*CARGO_TEST, "--doc"], ROOT
-        elif stage == "other-npm":
-            files = {it.name for it in REPORTER.parents[1].glob("*.test.js")} - {"edge.test.js"}
-            yield ["node", NPM, "--prepared", f"--test-reporter={REPORTER}", *sorted(files)], ROOT
-        elif stage in ("test-conformance", "test-promises"):
-            # Packing again would replace the package that other stages are testing.
-            yield [self.just, "--no-deps", stage], ROOT
-        elif stage in REST:
-            yield [self.just, stage], ROOT
-
-    def execute(self, command: list[str], folder: Path, result: Result) -> bool:
-        stage, log = STAGES[result.stage], (LOGS / f"{result.stage}.log").open("a")
-        if stage.is_background:
-            can_idle = subprocess.getstatusoutput("chrt --idle 0 true")[0] == 0
-            command = [*(["chrt", "--idle", "0"] if can_idle else ["nice", "-n19"]), *command]
-        with (
-            log,
-            subprocess.Popen(
-                command,
-                cwd=folder,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-                errors="replace",
-            ) as process,
-        ):
-            for line in process.stdout or []:
-                if result.stage == "build" and line.startswith("{"):
-                    self.note_program(json.loads(line))
-                    continue
-                result.lines.append(line.rstrip())
-                print(line.rstrip(), file=log, flush=True)
-                if line.strip() and (stage.is_needed or FAILED.search(line)):
-                    say(result.stage, line.rstrip().removeprefix("setup: "))
-        return process.returncode == 0
-
-    def note_program(self, message: dict) -> None:
-        if message.get("executable"):
-            folder = Path(message["manifest_path"]).parent
-            self.programs[message["target"]["name"]] = message["executable"], folder
+Command = list[str]
 
 
 def main() -> None:
-    just, only, test = [*sys.argv[1:], "", ""][:3]
-    groups = {"test": TEST, "rest": REST}
-    if only not in {*groups, *STAGES}:
-        sys.exit(f"there is no stage {only!r}; choose from {', '.join(STAGES)}")
-    LOGS.mkdir(parents=True, exist_ok=True)
-    # Everything is built once.
-    os.environ.setdefault("CARGO_INCREMENTAL", "0")
-    wanted = groups.get(only) or with_needs(only)
-    threads = (3 if "prepare" in wanted else 4) * (os.cpu_count() or 1)
-    os.environ.setdefault("RUST_TEST_THREADS", str(threads))
-    results = run_all(Stages(just, test or None).run, [it for it in STAGES if it in wanted])
-    report(results, os.path.relpath(just) if Path(just).is_relative_to(ROOT) else "just")
-    sys.exit(any(result.has_failed for result in results))
+    unassigned = (TEST | REST).keys() - with_needs(" ".join(GATE_JOBS.values()))
+    if unassigned:
+        sys.exit(f"no job runs {', '.join(sorted(unassigned))}; add it to GATE_JOBS")
+
+    jobs = {"gate": GATE_JOBS, "nightly": NIGHTLY_JOBS}.get(sys.argv[-1])
+    if jobs is None:
+        sys.exit(__doc__)
+    print(json.dumps(list(jobs)))
 
 
-def with_needs(stage: str) -> set[str]:
-    return {stage}.union(*map(with_needs, STAGES[stage].needs.split()))
+def with_needs(stages: str) -> set[str]:
+    """Returns these stages, and all that they need."""
+    names = stages.split()
+    return set(names).union(*(with_needs(STAGES[name].needs) for name in names))
 
 
-def build_command() -> list[str]:
-    """One call for all programs, so that they share their dependencies."""
+def environment(stage: str) -> dict[str, str]:
+    # The stages `build` and `prepare` have made it.
+    glue = {"REDLATCH_GLUE": str(ROOT / "target/debug/redlatch-glue")}
+    if stage in TEST:
+        return glue | {"REDLATCH_QUICK": "1", "PROPTEST_CASES": "8"}
+    # The example of a property leaves its seed to proptest, as users want it.
+    return glue | {"PROPTEST_RNG_SEED": str(BASE_SEED)}
+
+
+def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> Iterable[Command]:
+    """Yields the commands of a stage, or of one of its tests. `wanted` are all stages that run."""
+    reporter = f"--test-reporter={REPORTER}"
+    if stage == "setup":
+        yield ["scripts/setup.sh", "basic"]
+    elif stage == "build":
+        yield build_command(wanted)
+    elif stage == "module":
+        yield ["scripts/wasm.sh", "--compile-only"]
+    elif stage == "package":
+        yield ["node", NPM, "--prepare"]
+    elif stage == "edge":
+        # A failure outside of all tests has the name of the file.
+        is_test = test and not test.endswith(".js")
+        chosen = [f"--test-name-pattern={re.escape(test or '')}"] if is_test else []
+        yield ["node", NPM, "--prepared", reporter, *chosen, "edge.test.js"]
+    elif stage == "npm":
+        is_seed = test and test.isdigit()
+        yield ["scripts/sim-npm.sh", f"--seed={test}" if is_seed else "--seeds=500"]
+    elif stage == "simulator":
+        yield [
+            HARNESS,
+            "sim",
+            f"--first={BASE_SEED * 1_000_000}",
+            "--seeds=100",
+            "--max-seeds=20000",
+        ]
+    elif stage == "live":
+        yield [HARNESS, "live", "--seed", "1", *(["--scenario", test] if test else ["--smoke"])]
+    elif stage == "build-tests":
+        yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
+    elif stage == "other-rust":
+        yield [*CARGO_TEST, *other_tests()]
+        yield [*CARGO_TEST, "--doc"]
+    elif stage == "other-seeds":
+        yield ["scripts/sim-npm.sh"]
+        for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
+            yield ["node", reporter, str(file)]
+    elif stage == "other-npm":
+        files = {it.name for it in REPORTER.parents[1].glob("*.test.js")} - {"edge.test.js"}
+        yield ["node", NPM, "--prepared", reporter, *sorted(files)]
+    elif stage in ("test-conformance", "test-promises"):
+        # Packing again would replace the package that other stages are testing.
+        yield [just, "--no-deps", stage]
+    else:
+        yield [just, stage]
+
+
+def build_command(stages: Iterable[str]) -> Command:
+    """Returns one call of cargo for the programs of these stages."""
     command = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics"]
-    command += ["--bin=redlatch-harness", *(f"--test={name}" for name in sorted(tests()))]
-    # If `just test-rest` follows, one build with its features serves both.
-    if os.environ.get("REDLATCH_ALL_FEATURES"):
-        return [*command, "--workspace", "--all-features"]
+    # The packages decide the features of the dependencies, so they are the same for any stage.
+    command += [f"--package={name}" for name in PACKAGES.split()]
+    for stage in stages:
+        command += [f"--test={name}" for name in TEST_PROGRAMS.get(stage, [])]
+        command += [f"--bin={COMMANDS[stage]}"] if stage in COMMANDS else []
+    # With an example, as with a test, the dependencies have the features that tests switch on.
+    if not any(it.startswith("--test=") for it in command):
+        command.append("--example=quick_start")
 
     # These few seeds and calls save less time than the optimizer takes.
-    for name in "redlatch", "redlatch-simulator":
+    for name in "redlatch", "redlatch-core", "redlatch-node", "redlatch-simulator":
         command.append(f"--config=profile.dev.package.{name}.opt-level=0")
-    packages = {name for packages in CARGO_TESTS.values() for name in packages}
-    return command + [f"--package={name}" for name in sorted(packages | {"redlatch-harness"})]
-
-
-def tests() -> set[str]:
-    return {test for stage in CARGO_TESTS.values() for names in stage.values() for test in names}
+    return command
 
 
 def other_tests() -> Iterable[str]:
     """Yields the arguments with which cargo selects the tests that `just test` does not run."""
     command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
+    done = {name for names in TEST_PROGRAMS.values() for name in names} - SHORTENED
     yield "--lib"
     for package in json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]:
         for it in package["targets"]:
@@ -311,71 +246,8 @@ def other_tests() -> Iterable[str]:
             # Building the programs that have no tests, and their dependencies, would take minutes.
             if it["kind"] == ["bin"] and any("#[cfg(test)]" in text for text in sources):
                 yield f"--bin={it['name']}"
-            elif it["kind"] == ["test"] and it["name"] not in tests():
+            elif it["kind"] == ["test"] and it["name"] not in done:
                 yield f"--test={it['name']}"
-
-
-def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
-    """Runs each stage as soon as it may, unless a stage that it needs has failed."""
-    waiting = list(stages)
-    running: dict[Future[Result], str] = {}
-    results: dict[str, Result] = {}
-
-    def may_begin(stage: str) -> bool:
-        needs = STAGES[stage].needs.split()
-        has_needs = all(it in results and not results[it].has_failed for it in needs)
-        return has_needs and all(may_overlap(stage, other) for other in running.values())
-
-    with ThreadPoolExecutor(len(stages)) as pool:
-        while True:
-            while stage := next(filter(may_begin, waiting), None):
-                waiting.remove(stage)
-                running[pool.submit(run, stage)] = stage
-            if not running:
-                return [results[it] for it in stages if it in results]
-
-            for future in wait(running, return_when=FIRST_COMPLETED).done:
-                results[running.pop(future)] = future.result()
-
-
-def may_overlap(one: str, other: str) -> bool:
-    # Background stages take turns, so that those that others need end first.
-    if STAGES[one].is_background and STAGES[other].is_background:
-        return False
-    is_excluded = other in STAGES[one].not_beside.split() or one in STAGES[other].not_beside.split()
-    return not is_excluded
-
-
-def report(results: list[Result], just: str) -> None:
-    failed = [result for result in results if result.has_failed]
-    for result in failed:
-        print(f"\n----- {result.stage} -----")
-        print(*(line for line in result.lines if not PASSED.search(line)), sep="\n")
-
-    print(f"\n{'stage':<17}{'tests':>6}{'time':>7}")
-    for it in results:
-        count = it.passed() + len(it.failures()) if STAGES[it.stage].has_tests else ""
-        word = "FAILED" if it.has_failed else "ok"
-        print(f"{it.stage:<17}{count:>6}{it.seconds:>5.0f} s  {word:<7} {STAGES[it.stage].about}")
-    print(f"{'all':<23}{time.monotonic() - BEGUN:>5.0f} s")
-    failures = sum(max(1, len(result.failures())) for result in failed)
-    print(f"{sum(result.passed() for result in results)} passed, {failures} failed")
-
-    for result in failed:
-        log = (LOGS / f"{result.stage}.log").relative_to(ROOT)
-        for test in result.failures() or [""]:
-            print(f"\nFAILED {result.stage}: {test or STAGES[result.stage].about} (see {log})")
-            for line in result.reason(test):
-                print("   ", line)
-            chosen = [test] if test and result.stage in TEST else []
-            seed = [f"REDLATCH_BASE_SEED={BASE_SEED}"] if BASE_SEED else []
-            print("   ", shlex.join([*seed, just, "test-stage", result.stage, *chosen]))
-
-
-def say(stage: str, text: str) -> None:
-    minutes, seconds = divmod(int(time.monotonic() - BEGUN), 60)
-    with PRINTING:
-        print(f"{minutes:>2}:{seconds:02} {stage:<16} {text}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Makes the wasm module of the npm package, target/wasm/core.wasm: cargo builds it, wasm-opt makes
 # it smaller. The same sources give the same bytes, wherever the tree lies.
+#
+#   --compile-only   stops after the compiler
+#   REDLATCH_QUICK   leaves the module as large as it is, which saves half a minute
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
@@ -20,7 +23,15 @@ fi
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }
 build_for_wasm rustc -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm \
     -- "${flags[@]}"
-cargo run --locked -p redlatch-glue -- "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
+if [ "${1:-}" = --compile-only ]; then exit 0; fi
+
+make_glue "$target_dir/$wasm_target/wasm/redlatch_wasm.wasm" "$out"
+if [ -n "${REDLATCH_QUICK:-}" ]; then
+    rm -f "$out/input"
+    cp "$out/core_bg.wasm" "$out/core.wasm"
+    exit 0
+fi
+
 # wasm-opt takes long, and gives the same bytes for the same input.
 input=$(cat "$out/core_bg.wasm" scripts/wasm.sh crates/redlatch-wasm/npm/package-lock.json | cksum)
 if [ -e "$out/core.wasm" ] && [ "$input" = "$(cat "$out/input" 2>/dev/null)" ]; then exit 0; fi

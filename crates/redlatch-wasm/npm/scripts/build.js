@@ -60,7 +60,8 @@ const hiddenMembers = ["platform", "ready", "withDefaults", "acquireLock", "acqu
 
 // Zopfli deflates better than Node does. It has a process of its own, because loading it changes
 // how errors are printed.
-const zopfli = `require("@gfx/zopfli").deflate(require("fs").readFileSync("dist/core.wasm"), { numiterations: 60 }, (_, out) => console.log(Buffer.from(out).toString("base64")))`;
+const iterations = process.env.REDLATCH_QUICK ? 1 : 60;
+const zopfli = `require("@gfx/zopfli").deflate(require("fs").readFileSync("dist/core.wasm"), { numiterations: ${iterations} }, (_, out) => console.log(Buffer.from(out).toString("base64")))`;
 const deflated = execFileSync(process.execPath, ["-e", zopfli], { cwd: here, encoding: "utf8" }).trim();
 writeFileSync(join(dist, "core_deflated.js"), `export default "${deflated}";\n`);
 
