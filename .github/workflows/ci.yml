@@ -1,3 +1,4 @@
+# Runs the stages of .ci/run, in several jobs at once.
 name: CI
 
 on:
@@ -13,12 +14,53 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  test:
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 5
+    outputs:
+      jobs: ${{ steps.list.outputs.jobs }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Read the jobs from scripts/stages.py
+        id: list
+        run: |
+          jobs=$(python3 scripts/stages.py gate)
+          echo "jobs=$jobs" >>"$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.job }}
+    needs: list
+    strategy:
+      fail-fast: false # a failure hides no other job
+      matrix:
+        job: ${{ fromJSON(needs.list.outputs.jobs) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests build clients of earlier commits
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@779680da715d629ac1d338a641029a2f4372abb5 # v2.8.2
+        with:
+          key: ${{ matrix.job }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      # Of target/, only cargo's dependencies are cached whole. Setup must not find half of a tool.
+      - run: rm -rf target/{adapters,just,npm,servers,tools}
+      - run: python3 -m pip install --quiet --upgrade --target target/just -r scripts/just.txt
+      - run: target/just/bin/just test-job "$JOB"
+        env:
+          JOB: ${{ matrix.job }}
+
+  # A rule for a branch can require this one check, whichever jobs there are.
+  test:
+    if: always()
+    needs: run
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - run: test "$RESULT" = success
+        env:
+          RESULT: ${{ needs.run.result }}

@@ -13,7 +13,30 @@ concurrency:
   group: nightly
 
 jobs:
-  test:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      jobs: ${{ steps.list.outputs.jobs }}
+      seed: ${{ steps.list.outputs.seed }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Read the jobs from scripts/stages.py
+        id: list
+        run: |
+          jobs=$(python3 scripts/stages.py nightly)
+          echo "jobs=$jobs" >>"$GITHUB_OUTPUT"
+          echo "seed=$(date --utc +%Y%m%d)" >>"$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.job }}
+    needs: list
+    strategy:
+      fail-fast: false # a failure hides no other job
+      matrix:
+        job: ${{ fromJSON(needs.list.outputs.jobs) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -22,19 +45,18 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the tests build clients of earlier commits
       - run: python3 -m pip install --quiet --upgrade --target target/just -r scripts/just.txt
-      - name: Run the nightly recipe with the date as its base seed
+      - name: Run the job with the date as its base seed
         env:
-          REDLATCH_ALL_FEATURES: 1 # all steps share one build
+          JOB: ${{ matrix.job }}
+          REDLATCH_BASE_SEED: ${{ needs.list.outputs.seed }}
         run: |
-          REDLATCH_BASE_SEED=$(date --utc +%Y%m%d)
-          export REDLATCH_BASE_SEED
-          echo "repeat it: REDLATCH_BASE_SEED=$REDLATCH_BASE_SEED just test-nightly"
-          target/just/bin/just test-nightly
+          echo "repeat it: REDLATCH_BASE_SEED=$REDLATCH_BASE_SEED just test-job $JOB"
+          target/just/bin/just test-job "$JOB"
       # No seed repeats the fuzzer, or the timing of real servers.
       - if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: findings
+          name: findings-${{ matrix.job }}
           path: |
             target/fuzz/found
             target/redlatch-harness
