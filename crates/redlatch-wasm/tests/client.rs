@@ -558,3 +558,32 @@ fn calls_that_are_not_polled_keep_no_slots() {
         assert!(parked.all(|result| ready(result.is_ok())).await);
     });
 }
+
+/// Work that keeps `N` bytes across an `await`.
+async fn work_of<const N: usize>(_: LeaseView) -> Result<usize, Error> {
+    let buffer = [1_u8; N];
+    std::future::ready(()).await;
+    Ok(std::hint::black_box(&buffer).len())
+}
+
+/// Returns the sizes of the futures of `using`, `once`, `lead` and a semaphore's `using`.
+fn sizes<const N: usize>(redlatch: &Redlatch) -> [usize; 4] {
+    let (ttl, semaphore) =
+        (Duration::from_secs(30), redlatch.semaphore("exports", 2).expect("a name"));
+    [
+        size_of_val(&redlatch.using("report", ttl, work_of::<N>)),
+        size_of_val(&redlatch.once("report", 1, ttl, work_of::<N>)),
+        size_of_val(&redlatch.lead("scheduler", ttl, std::future::pending(), work_of::<N>)),
+        size_of_val(&semaphore.using(ttl, work_of::<N>)),
+    ]
+}
+
+/// With several copies in each call, a few nested calls overflow the stack.
+#[test]
+fn a_call_keeps_one_copy_of_its_work() {
+    const WORK: usize = 16 * 1_024;
+    let redlatch = World::of(1).client();
+    for (empty, full) in sizes::<0>(&redlatch).into_iter().zip(sizes::<WORK>(&redlatch)) {
+        assert!(full - empty <= WORK + WORK / 20, "{empty} bytes became {full}");
+    }
+}

@@ -150,8 +150,7 @@ impl Redlatch {
     {
         let options = self.options(options).renewed_up_to(Options::MAX_HOLD);
         let guard = self.acquire(resources, options).await?;
-        let lease = guard.view();
-        guard.run_and_release(async { work(lease).await }).await
+        guard.run_and_release(work).await
     }
 
     /// Takes over a lock that was [taken out of its guard](Guard::into_parts), here or in another

@@ -4,8 +4,8 @@ use std::fmt;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -222,22 +222,32 @@ impl Guard {
     /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost or
     /// the work panics, drops the work at once, and passes that on after the releases.
     ///
-    /// Call the application's closure inside `work`: it may block before it returns a future.
-    pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> Result<(Self, T), Error> {
-        match AssertUnwindSafe(self.poll_while_held(work)).catch_unwind().await {
+    /// `work` is a closure, because each function that takes a future keeps a copy of it.
+    pub(crate) async fn run<T>(
+        self,
+        work: impl AsyncFnOnce(LeaseView) -> T,
+    ) -> Result<(Self, T), Error> {
+        // The payload of a panic is not `Sync`, which this future has to be.
+        let ended =
+            AssertUnwindSafe(self.poll_while_held(work)).catch_unwind().await.map_err(Mutex::new);
+        match ended {
             Ok(Some(output)) => Ok((self, output)),
             Ok(None) => {
                 let loss = self.lost().await;
                 let resources = self.resources.clone();
                 Err(self.fail(Error::Lost { resources, loss }).await)
             }
-            Err(panic) => resume_unwind(self.fail(panic).await),
+            Err(panic) => {
+                let panic = self.fail(panic).await;
+                resume_unwind(panic.into_inner().unwrap_or_else(PoisonError::into_inner))
+            }
         }
     }
 
     /// Returns `None` if the lock is lost before `work` is done.
-    async fn poll_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let mut work = pin!(work);
+    async fn poll_while_held<T>(&self, work: impl AsyncFnOnce(LeaseView) -> T) -> Option<T> {
+        // The closure may block before it returns a future, so calling it is part of the work.
+        let mut work = pin!(async { work(self.view()).await });
         let mut lost = pin!(self.lost());
         poll_fn(|context| {
             // Before the check: either `shutdown` sees this, or the check sees the loss.
@@ -263,7 +273,7 @@ impl Guard {
     /// Like [`run`](Self::run), and also fails if the release shows that the lock was lost.
     pub(crate) async fn run_and_release<T>(
         self,
-        work: impl Future<Output = T>,
+        work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
         let (guard, output) = self.run(work).await?;
         match guard.release().await {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch::fake::Cause;
-use redlatch::{Error, Guard, LockState, Loss, Options, Outcome, Redlatch, Vote};
+use redlatch::{Error, Guard, LeaseView, LockState, Loss, Options, Outcome, Redlatch, Vote};
 use tokio::time::sleep;
 
 /// Longer than any test runs: what takes a share of this does not end within a test at all.
@@ -353,4 +353,37 @@ fn a_builder_shows_its_nodes_and_no_password() {
     let shown = format!("{builder:?}");
     assert!(shown.contains("a:1") && !shown.contains("sesame"), "{shown}");
     builder.build_fake_on_tokio().expect_err("there is no runtime");
+}
+
+/// Work that keeps `N` bytes across an `await`.
+async fn work_of<const N: usize>(_: LeaseView) -> Result<usize, Error> {
+    let buffer = [1_u8; N];
+    std::future::ready(()).await;
+    Ok(std::hint::black_box(&buffer).len())
+}
+
+/// Returns the sizes of the futures of `using`, `once`, `lead` and a semaphore's `using`.
+fn sizes<const N: usize>(redlatch: &Redlatch) -> [usize; 4] {
+    fn size(future: impl Future + Send + Sync) -> usize {
+        size_of_val(&future)
+    }
+
+    let (ttl, semaphore) =
+        (Duration::from_secs(30), redlatch.semaphore("exports", 2).expect("a name"));
+    [
+        size(redlatch.using("report", ttl, work_of::<N>)),
+        size(redlatch.once("report", 1, ttl, work_of::<N>)),
+        size(redlatch.lead("scheduler", ttl, std::future::pending(), work_of::<N>)),
+        size(semaphore.using(ttl, work_of::<N>)),
+    ]
+}
+
+/// With several copies in each call, a few nested calls overflow the stack.
+#[test]
+fn a_call_keeps_one_copy_of_its_work_and_is_send_and_sync() {
+    const WORK: usize = 16 * 1_024;
+    let (redlatch, _fake) = Redlatch::fake().expect("a client");
+    for (empty, full) in sizes::<0>(&redlatch).into_iter().zip(sizes::<WORK>(&redlatch)) {
+        assert!(full - empty <= WORK + WORK / 20, "{empty} bytes became {full}");
+    }
 }

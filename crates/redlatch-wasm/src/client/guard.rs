@@ -178,7 +178,12 @@ impl Guard {
 
     /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost,
     /// drops the work at once, and fails after the releases.
-    pub(super) async fn run<T>(self, work: impl Future<Output = T>) -> Result<(Self, T), Error> {
+    ///
+    /// `work` is a closure, because each function that takes a future keeps a copy of it.
+    pub(super) async fn run<T>(
+        self,
+        work: impl AsyncFnOnce(LeaseView) -> T,
+    ) -> Result<(Self, T), Error> {
         match self.poll_while_held(work).await {
             Some(output) => Ok((self, output)),
             None => {
@@ -189,9 +194,9 @@ impl Guard {
     }
 
     /// Returns `None` if the lock is lost before `work` is done.
-    async fn poll_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn poll_while_held<T>(&self, work: impl AsyncFnOnce(LeaseView) -> T) -> Option<T> {
         let lost = pin!(self.lost());
-        let mut work = pin!(work);
+        let mut work = pin!(async { work(self.view()).await });
 
         // Check the lease at each poll: the work may wake before the loss is reported.
         let work = std::future::poll_fn(|context| {
@@ -213,8 +218,7 @@ impl Guard {
         self,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        let lease = self.view();
-        let (guard, output) = self.run(async { work(lease).await }).await?;
+        let (guard, output) = self.run(work).await?;
         match guard.release_after_work().await {
             Some(Err(error @ Error::Lost { .. })) => Err(error),
             // The work is done, whether or not a majority confirms the release.

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{FusedFuture, FutureExt};
+use futures_util::future::{Either, FusedFuture, FutureExt, select};
 use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
@@ -77,12 +77,10 @@ impl Redlatch {
             };
             has_led = true;
 
-            let lease = guard.view();
-            let term = guard.run_and_release(async {
-                tokio::select! {
-                    biased;
-                    () = &mut stop => None,
-                    output = async { work(lease).await } => Some(output),
+            let term = guard.run_and_release(async |lease| {
+                match select(&mut stop, pin!(async { work(lease).await })).await {
+                    Either::Left(_) => None,
+                    Either::Right((output, _)) => Some(output),
                 }
             });
             match term.await {

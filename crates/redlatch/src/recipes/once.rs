@@ -88,8 +88,7 @@ impl Redlatch {
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
 
-        let lease = guard.view();
-        let (guard, result) = guard.run(async { work(lease).await }).await?;
+        let (guard, result) = guard.run(work).await?;
         match result {
             Ok(output) => {
                 self.mark_done(guard, keep.ttl).await?;

@@ -117,8 +117,7 @@ impl Semaphore {
     {
         let guard =
             self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
-        let lease = guard.view();
-        guard.run_and_release(async { work(lease).await }).await
+        guard.run_and_release(work).await
     }
 
     /// Compares the number of permits with that of other clients, once and in the background.

@@ -39,7 +39,7 @@ impl Redlatch {
         loop {
             let mut latest = None;
             let elect = self.elect(&role, &options, pause, &mut latest);
-            let Some(guard) = unless_stopped(&mut stop, elect).await.transpose()? else {
+            let Some(guard) = unless_stopped(&mut stop, pin!(elect)).await.transpose()? else {
                 // The request may end next, and an attempt may have taken the lock.
                 if let Some(lock) = latest {
                     lock.cleaned_up().await;
@@ -48,8 +48,9 @@ impl Redlatch {
             };
             pause = lead::SHORT_PAUSE;
 
-            let lease = guard.view();
-            let term = guard.run(unless_stopped(&mut stop, async { work(lease).await })).await;
+            let lead =
+                async |lease| unless_stopped(&mut stop, pin!(async { work(lease).await })).await;
+            let term = guard.run(lead).await;
             // An unconfirmed release does not matter: the keys expire anyway.
             if let Ok((guard, output)) = term
                 && !matches!(guard.release().await, Err(Error::Lost { .. }))
@@ -91,8 +92,11 @@ impl Redlatch {
 }
 
 /// Runs `step`, or drops it when `stop` completes.
-async fn unless_stopped<T>(stop: impl Future + Unpin, step: impl Future<Output = T>) -> Option<T> {
-    match select(stop, pin!(step)).await {
+async fn unless_stopped<T>(
+    stop: impl Future + Unpin,
+    step: impl Future<Output = T> + Unpin,
+) -> Option<T> {
+    match select(stop, step).await {
         Either::Left(_) => None,
         Either::Right((output, _)) => Some(output),
     }

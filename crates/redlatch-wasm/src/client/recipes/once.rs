@@ -58,8 +58,7 @@ impl Redlatch {
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
         };
 
-        let lease = guard.view();
-        let (guard, result) = guard.run(async { work(lease).await }).await?;
+        let (guard, result) = guard.run(work).await?;
         match result {
             Ok(output) => {
                 let mark = mark_done(self.inner.clone(), guard, keep.ttl);
