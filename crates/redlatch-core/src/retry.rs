@@ -76,14 +76,15 @@ impl Retry {
     }
 
     /// As many attempts as fit into `wait`. The first attempt is made in any case and gets its full
-    /// time; every later one ends when the wait ends.
+    /// time; every later one ends when the wait ends. While a burst holds back the first attempt in
+    /// an `Endpoint`, only an outage uses up the wait.
     #[must_use]
     pub const fn within(wait: Duration) -> Self {
         Self { wait_nanos: nanos(wait), ..Self::attempts(NonZeroU32::MAX) }
     }
 
     /// The same, with a first attempt that ends when the wait ends, too: nothing is granted after
-    /// it.
+    /// it. The wait counts from the call, also in an `Endpoint` that holds the call back.
     ///
     /// ```
     /// use core::time::Duration;
@@ -132,6 +133,12 @@ impl Retry {
 
     pub(crate) const fn is_exact(&self) -> bool {
         self.is_exact
+    }
+
+    /// Whether nothing is granted after the wait.
+    #[cfg(feature = "alloc")]
+    pub(crate) const fn ends_in_time(&self) -> bool {
+        matches!(self.first, First::WithTheWait)
     }
 
     /// Whether there is more than one attempt, free ones aside.

@@ -1,6 +1,7 @@
 //! Many locks at once on two endpoints: the first has byte streams, and the second requests.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId, RequestId};
@@ -12,15 +13,20 @@ use crate::seed::first_seed;
 
 /// The first node has its fault during this time.
 const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
+/// The default for the ttl of these locks.
+const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 const STEADY: Load = Load {
     nodes: 3,
     trip: MS,
     calls: 2_000,
     gap: 10 * MS,
     names: 2_000,
+    taken: 0,
+    start: 0,
     hold: MS,
     fault: None,
     wait: 0,
+    retry: None,
     side: |call| call as usize % 2,
     send_time: 0,
 };
@@ -35,10 +41,16 @@ struct Load {
     gap: u64,
     /// With fewer names than calls, these compete and wait.
     names: u64,
+    /// Another client holds so many of the names, with keys on only the first two nodes.
+    taken: u64,
+    /// The time of the first call.
+    start: u64,
     hold: u64,
     fault: Option<Fault>,
     /// The wait of calls that do not compete, in seconds.
     wait: u64,
+    /// Replaces the wait of all calls.
+    retry: Option<Retry>,
     /// The endpoint of each call.
     side: fn(u64) -> usize,
     /// How long the transport needs for each command, one after the other.
@@ -177,6 +189,68 @@ fn an_outage_fails_only_the_calls_whose_wait_it_outlasts() {
     }
 }
 
+#[test]
+fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
+    let (wait, three) = (Duration::from_secs(1), NonZeroU32::new(3).expect("not zero"));
+    let of_attempts = 3 * (NODE_TIMEOUT + Retry::MAX_DELAY);
+    // Each with the time that its attempts may take, and whether that counts from the call.
+    let forms = [
+        (Retry::never(), NODE_TIMEOUT, false),
+        (Retry::attempts(three), of_attempts, false),
+        (Retry::attempts(three).exactly(), of_attempts, false),
+        (Retry::attempts(three).with_free_attempts(0), of_attempts, false),
+        (Retry::within(wait), wait, false),
+        (Retry::within(wait).exactly(), wait, false),
+        (Retry::within(wait).with_delays(wait / 4, wait / 2), wait, false),
+        (Retry::within(60 * wait).with_max_attempts(three), of_attempts, false),
+        (Retry::within(wait).ending_in_time(), wait, true),
+        (Retry::within(wait / 50).ending_in_time(), wait / 50, true),
+        (Retry::within(wait).with_max_attempts(three).ending_in_time(), wait, true),
+    ];
+    let steady = Load { nodes: 1, calls: 400, names: 400, gap: 20 * MS, ..STEADY };
+    let burst = Load { calls: 1_500, names: 1_500, gap: 0, send_time: MS, side: |_| 1, ..steady };
+    let rivals = Load { names: 20, hold: 500 * MS, ..steady };
+
+    for (retry, allowed, is_final) in forms {
+        for (load, fault) in [steady, burst, rivals].into_iter().flat_map(with_and_without_outage) {
+            let load = Load { retry: Some(retry), fault, ..load };
+            let run = World::run(load);
+
+            // A burst holds calls back. So does an outage, until two attempts have confirmed it and
+            // it has used up their time.
+            let backlog = Duration::from_nanos(3 * load.calls * load.send_time);
+            let outage = if fault.is_some() { allowed + 2 * NODE_TIMEOUT } else { Duration::ZERO };
+            let limit = if is_final { allowed } else { allowed + backlog + outage };
+            let slowest = Duration::from_nanos(run.slowest_outcome);
+            assert!(slowest <= limit + Duration::from_millis(5), "{load:?}: {slowest:?}");
+
+            // One node splits no vote, so no attempt is free.
+            assert!(run.retries.values().all(|it| *it < retry.max_attempts()), "{load:?}");
+            let may_fail = fault.is_some() || load.names < load.calls || is_final && load.gap == 0;
+            assert_eq!((!run.failed.is_empty(), run.unbacked), (may_fail, 0), "{load:?}");
+        }
+    }
+}
+
+fn with_and_without_outage(load: Load) -> [(Load, Option<Fault>); 3] {
+    [None, Some(Fault::Hang), Some(Fault::Down)].map(|fault| (load, fault))
+}
+
+/// For the names that are taken, the hung node has the deciding vote.
+#[test]
+fn attempts_that_wait_for_a_hung_node_do_not_hold_up_a_free_lock() {
+    for (gap, retry) in [(0, Retry::never()), (MS, Retry::within(Duration::from_secs(1)))] {
+        for side in [|_| 0, |_| 1] {
+            let load = Load { calls: 100, names: 100, taken: 75, gap, side, ..STEADY };
+            let load = Load { start: FAULT.start, retry: Some(retry), ..load };
+            let run = World::run(Load { fault: Some(Fault::Hang), ..load });
+            assert_eq!((run.served.len(), run.unbacked), (25, 0), "{load:?}");
+            // A new endpoint gives the last node 25 ms (R20).
+            assert!(run.slowest_grant < 100 * MS, "{load:?}: {}", run.slowest_grant);
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 enum Route {
     Stream(ConnectionId),
@@ -200,6 +274,12 @@ struct Run {
     unbacked: usize,
     /// The longest time from a call to the end of its release.
     slowest: u64,
+    /// The longest time from a call to its grant or failure.
+    slowest_outcome: u64,
+    /// The same for grants alone.
+    slowest_grant: u64,
+    /// How often each lock has tried again.
+    retries: BTreeMap<LockId, u32>,
     most_connections: usize,
     /// The time of each granted call, in the order of the grants.
     served: Vec<u64>,
@@ -233,8 +313,15 @@ impl World {
             sending: [0; 2],
             run: Run::default(),
         };
+        for name in 0..load.taken {
+            let command = format!("SET {name} {} NX PX 600000", "a".repeat(40));
+            let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+            for (node, _) in &mut world.nodes[..2] {
+                node.execute(world.kernel.wall(), &args, &mut no_listener);
+            }
+        }
         for call in (0..load.calls).rev() {
-            world.kernel.at(call * load.gap, (load.side)(call), Own::Call(call));
+            world.kernel.at(load.start + call * load.gap, (load.side)(call), Own::Call(call));
         }
         while let Some((side, due)) = world.kernel.advance() {
             world.handle(side, due);
@@ -258,7 +345,8 @@ impl World {
                 };
                 let config = Config::new(endpoint.quorum(), Ttl::from_millis(10_000).expect("ttl"));
                 let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
-                let config = config.with_retry(Retry::within(Duration::from_secs(wait)));
+                let retry = self.load.retry.unwrap_or(Retry::within(Duration::from_secs(wait)));
+                let config = config.with_retry(retry);
                 let (name, time) = (name.to_string(), Duration::from_nanos(EPOCH_MS * MS + at));
                 let random = [(); 16].map(|()| self.kernel.dice.next() as u8);
                 let lock = endpoint.acquire(now, &name, config, random, time).expect("a name");
@@ -295,8 +383,15 @@ impl World {
     fn drain(&mut self, side: usize) {
         let at = self.kernel.now();
         while let Some((lock, event)) = self.endpoints[side].poll_event() {
+            if let Event::Granted(_) | Event::Failed { .. } = event {
+                self.run.slowest_outcome = self.run.slowest_outcome.max(at - self.locks[&lock].1);
+            } else if let Event::Retrying { .. } = event {
+                *self.run.retries.entry(lock).or_default() += 1;
+            }
+
             if let Event::Granted(lease) = event {
                 self.kernel.at(at + self.load.hold, side, Own::Release(lock, lease));
+                self.run.slowest_grant = self.run.slowest_grant.max(at - self.locks[&lock].1);
                 self.run.served.push(self.locks[&lock].1);
             } else if let Event::Failed { .. } | Event::Lost { .. } = event {
                 self.run.failed.push(at);

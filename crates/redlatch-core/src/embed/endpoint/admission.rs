@@ -6,6 +6,9 @@
 //!             └──▶ behind other waiters ──▶ window of retries ───────────┘   │ a timer
 //!                  for its key                      ▲────────────────────────┘
 //! ```
+//!
+//! A call that counts its attempts skips the line and the window of retries. It may have no wait
+//! that would end its time there.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -39,8 +42,21 @@ pub(super) struct Call {
 enum Place {
     /// Behind another waiter for its key.
     InLine,
-    /// Here only an outage uses up its wait, so that a burst gets slower and does not fail.
+    /// Here only an outage uses up its wait, so that a burst gets slower and does not fail. It
+    /// fails at `until`: as overloaded, or because it has to end in time.
     BeforeWindow { wait: Duration, outages_before: Duration, until: Instant },
+}
+
+impl Call {
+    /// Returns what is left of its wait if all time since its arrival counts.
+    fn rest_of_wait(&self, now: Instant, config: &Config) -> Duration {
+        config.retry().give_up_at(self.arrived_at).saturating_duration_since(now)
+    }
+
+    /// Whether it has to end in time, and that time has come.
+    fn is_overdue(&self, now: Instant, config: &Config) -> bool {
+        config.retry().ends_in_time() && self.rest_of_wait(now, config).is_zero()
+    }
 }
 
 impl Admission {
@@ -79,6 +95,17 @@ impl Admission {
         }
     }
 
+    /// Frees the slot of an attempt whose majority has answered, but does not agree. It may now wait
+    /// for a node that hangs, and a few such attempts would hold up all other calls.
+    pub(super) fn note_split(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
+        if !session.is_waiting() && is_split(session) {
+            let timeout = session.config().node_timeout();
+            self.first_attempts.note_answer(now, lock, timeout);
+            self.retries.note_answer(now, lock, timeout);
+            self.free_slot(lock);
+        }
+    }
+
     pub(super) fn free_slot(&mut self, lock: LockId) {
         self.first_attempts.free_slot(lock);
         self.retries.free_slot(lock);
@@ -91,8 +118,10 @@ impl Admission {
         }
     }
 
-    fn place_before_window(&self, now: Instant, wait: Duration) -> Place {
-        let until = now.saturating_add(wait.max(load::MAX_ADMISSION));
+    fn place_before_window(&self, now: Instant, config: &Config, wait: Duration) -> Place {
+        let patience = wait.min(time_of_attempts(config)).max(load::MAX_ADMISSION);
+        let patience = if config.retry().ends_in_time() { patience.min(wait) } else { patience };
+        let until = now.saturating_add(patience);
         Place::BeforeWindow { wait, outages_before: self.outages.total(now), until }
     }
 
@@ -116,7 +145,7 @@ impl Endpoint {
         let config = entry.session.config();
         let place = if skips_line(config) || admission.lines.enter(&entry.key, lock) {
             admission.first_attempts.enqueue(lock);
-            admission.place_before_window(self.now, config.retry().wait())
+            admission.place_before_window(self.now, config, config.retry().wait())
         } else {
             Place::InLine
         };
@@ -140,14 +169,20 @@ impl Endpoint {
     pub(super) fn handle_timer(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get(&lock) else { return };
 
+        let config = entry.session.config();
+        let is_retry = entry.session.is_waiting() && self.now < entry.session.give_up_at();
+
         if let Some(call) = entry.call {
             match call.place {
                 Place::InLine => self.end_wait_in_line(lock),
+                Place::BeforeWindow { .. } if call.is_overdue(self.now, config) => {
+                    self.refuse(lock, self.error_of(entry, entry, Cause::DeadlineExceeded));
+                }
                 Place::BeforeWindow { .. } => {
                     self.refuse(lock, Error::overloaded(entry.resource(&self.key_prefix)));
                 }
             }
-        } else if entry.session.is_waiting() && self.now < entry.session.give_up_at() {
+        } else if is_retry && !config.retry().is_counted() {
             self.admission.retries.enqueue(lock);
         } else {
             self.input(self.now, lock, Session::handle_timeout);
@@ -208,9 +243,12 @@ impl Endpoint {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let Some(call) = &mut entry.call else { return };
 
-        let give_up_at = entry.session.config().retry().give_up_at(call.arrived_at);
-        let wait = give_up_at.saturating_duration_since(self.now);
-        call.place = self.admission.place_before_window(self.now, wait);
+        let config = entry.session.config();
+        call.place = self.admission.place_before_window(
+            self.now,
+            config,
+            call.rest_of_wait(self.now, config),
+        );
         self.admission.retries.enqueue(lock);
         // This replaces the timer that it had in the line.
         self.drain(lock);
@@ -298,7 +336,10 @@ impl Endpoint {
 
         if let Some(call) = entry.call.take() {
             let config = *entry.session.config();
-            let wait = self.admission.wait_left(self.now, &call, Duration::MAX);
+            let wait = match config.retry().ends_in_time() {
+                true => call.rest_of_wait(self.now, &config),
+                false => self.admission.wait_left(self.now, &call, Duration::MAX),
+            };
             entry.session = Session::new(config.with_retry(config.retry().with_wait(wait)));
             entry.session.retry_only_on_timeout();
             let _is_new = entry.session.acquire_on(self.now, &self.list, call.random, proposal);
@@ -333,6 +374,17 @@ fn time_of_attempts(config: &Config) -> Duration {
     let retry = config.retry();
     let (_, max_delay) = retry.delays();
     config.node_timeout().saturating_add(max_delay).saturating_mul(retry.max_attempts() - 1)
+}
+
+/// Whether a majority has voted, but no majority has accepted.
+fn is_split(session: &Session<Failure>) -> bool {
+    let accepted = session.responses().filter(|it| matches!(it, Response::Accepted)).count();
+    let is_against =
+        |it: &_| matches!(it, Response::Rejected { .. } | Response::Quarantined { .. });
+    let against = session.responses().filter(is_against).count();
+
+    let majority = session.config().quorum().majority();
+    accepted < majority && accepted + against >= majority
 }
 
 fn has_met_outage(session: &Session<Failure>) -> bool {

@@ -139,6 +139,7 @@ impl Endpoint {
         self.admission.note_answer(self.now, lock, &entry.session);
         entry.session.set_silent(self.requests.silent(self.now));
         entry.session.handle_answer(self.now, &mut self.list, command.id, reply, hints);
+        self.admission.note_split(self.now, lock, &entry.session);
         entry.has_met_other_list |= self.list.poll_warning().is_some();
 
         self.advance(lock);
