@@ -77,7 +77,7 @@ pub enum Cause {
 /// Why a lease ended without a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
-    /// It was not extended in time.
+    /// It was not extended in time, or a shutdown of its client has ended it.
     Expired,
     /// A node rejected its extension, and those that may still have it are no majority: its keys
     /// were deleted, or another client has taken them.
@@ -91,7 +91,7 @@ impl Loss {
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Expired => "it was not extended in time",
+            Self::Expired => "it was not extended in time, or its client was shut down",
             Self::Rejected => "most nodes do not have it any more",
             Self::MaxHold => "it reached the maximum time that it may be held",
         }

@@ -17,6 +17,10 @@ pub const RECORD_HOLDER: &str =
 /// node from one that was restarted or flushed.
 pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
+/// Explains a missing quorum if enough nodes have answered. A Worker's clock stands still while it
+/// computes, so there the next answer only seems late.
+pub const LATE_TEXT: &str =
+    "the answers came after the node timeout, because the nodes were slow or the program was busy";
 
 /// The content of a lock's key on one node. Later variants are less likely to go away.
 #[repr(u32)]
@@ -157,4 +161,10 @@ impl Replacement {
                 Old::AnyText => true,
             }
     }
+}
+
+/// Whether only late answers explain that an attempt on so many `nodes` had no quorum.
+#[must_use]
+pub const fn is_late(nodes: usize, accepted: usize, failed: usize) -> bool {
+    failed == 0 || accepted > nodes / 2
 }

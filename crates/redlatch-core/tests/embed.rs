@@ -90,6 +90,17 @@ fn a_refused_login_ends_the_wait_and_its_error_has_no_secret() {
 }
 
 #[test]
+fn an_answer_after_the_node_timeout_is_named_as_the_reason() {
+    let mut endpoint = Endpoint::new(&["a:1"]).expect("a node");
+    let lock = endpoint.acquire(after(0), "job", config(1), [1; 16], WALL).expect("a name");
+    let request = endpoint.poll_request().expect("an acquire");
+    endpoint.handle_reply(after(2_000), request.id, &yes(&request.args));
+
+    let error = endpoint.outcome(lock).expect("an outcome").expect_err("it is late");
+    assert!(error.to_string().contains("came after the node timeout"), "{error}");
+}
+
+#[test]
 fn other_data_is_not_blamed_on_another_client() {
     for (left, holder, says) in
         [(9, 7, "another client"), (9, 0, "another library"), (-1, 7, "never expires")]

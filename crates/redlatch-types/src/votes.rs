@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::inspection::Content;
+use redlatch_core::inspection::{Content, LATE_TEXT, is_late};
 use redlatch_core::wire::Diagnosis;
 use redlatch_core::{Response, Session};
 
@@ -147,6 +147,10 @@ impl Votes {
         let needed = self.nodes.len() / 2 + 1;
         let failed = self.failures().count();
         let left = all - failed;
+        let accepted = self.iter().filter(|(_, vote)| **vote == Vote::Accepted).count();
+        if is_late(all, accepted, failed) {
+            return format!("{LATE_TEXT}{}", self.reasons());
+        }
         if left >= needed {
             return format!("too few nodes agreed in time{}{}", self.reasons(), self.advice());
         }

@@ -52,3 +52,17 @@ fn a_holder_is_named_with_the_time_since_its_grant() {
     let last = Fence::new(Fence::MAX);
     assert_eq!(Holder::new("worker-7".into(), last).to_string(), "worker-7");
 }
+
+#[test]
+fn a_missing_quorum_of_nodes_that_accepted_is_blamed_on_late_answers() {
+    let down = Vote::Failed("connection refused".into());
+    for (votes, is_late) in [
+        (vec![Vote::Accepted], true),
+        (vec![Vote::Accepted, Vote::Accepted, down.clone()], true),
+        (vec![Vote::Accepted, down.clone(), down], false),
+    ] {
+        let summary =
+            Votes::new(votes.into_iter().map(|it| ("node".into(), it)).collect()).summary();
+        assert_eq!(summary.contains("came after the node timeout"), is_late, "{summary}");
+    }
+}

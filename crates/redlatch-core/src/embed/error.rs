@@ -6,7 +6,9 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::node::Node;
-use crate::inspection::{Content, FOREIGN_HOLDER, QUARANTINE_TEXT, RECORD_HOLDER};
+use crate::inspection::{
+    Content, FOREIGN_HOLDER, LATE_TEXT, QUARANTINE_TEXT, RECORD_HOLDER, is_late,
+};
 use crate::load::OVERLOADED;
 use crate::recipes::is_suspension;
 use crate::wire::Diagnosis;
@@ -66,6 +68,7 @@ impl Error {
                 "it is locked, and another client uses different nodes; use one list for all clients"
             }
             Cause::Contended { .. } => "another client holds it",
+            Cause::NoQuorum if has_late_answers(session) => LATE_TEXT,
             Cause::NoQuorum => "too many nodes have failed",
             Cause::TooLate => "the nodes took longer than the ttl allows",
             Cause::Quarantined { .. } => QUARANTINE_TEXT,
@@ -95,6 +98,13 @@ impl Error {
         let is_denied = session.is_denied() && !is_suspended;
         Self { message, cause: Some(cause), is_denied }
     }
+}
+
+fn has_late_answers(session: &Session<Failure>) -> bool {
+    let accepted = session.explanation().filter(|it| matches!(it, Response::Accepted));
+    let failed =
+        session.explanation().filter(|it| matches!(it, Response::Failed(_) | Response::Overdue));
+    is_late(session.explanation().count(), accepted.count(), failed.count())
 }
 
 impl fmt::Display for Error {

@@ -11,7 +11,7 @@ import { FakeRedlatch } from "redlatch/testing";
 import { freed, startFleet } from "./lib/fleet.js";
 import { run, until } from "./lib/processes.js";
 import { limitConnections } from "./lib/stub.js";
-import { freezeTime, useVirtualTime } from "./lib/time.js";
+import { block, freezeTime, useVirtualTime } from "./lib/time.js";
 import { ask, startWorkerd } from "./lib/worker.js";
 
 useVirtualTime();
@@ -162,6 +162,12 @@ describe("errors", () => {
         link([0, 1, 2], () => [400, "ERR max requests limit exceeded. Limit: 500000"]);
         await assert.rejects(client().acquire("quota", MINUTE, { wait: DAY }), { name: "NoQuorumError", message: /limit exceeded/ });
         await assert.rejects(once(client(), "quota", 1, DAY, { wait: DAY / 2 }, assert.fail), NoQuorumError);
+    });
+
+    test("an answer that came after the timeout is named as the reason", async () => {
+        const late = (...request) => fetch(...request).finally(() => block(2000));
+        const redlatch = new Redlatch([upstash({ ...access[0], fetch: late })]);
+        await assert.rejects(redlatch.tryAcquire("late", MINUTE), { name: "NoQuorumError", message: /came after the node timeout/ });
     });
 
     test("nodes that are too slow for the timeout make the error name it", async () => {

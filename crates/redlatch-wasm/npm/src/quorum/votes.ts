@@ -1,5 +1,5 @@
 // Turns what the module reports about the nodes into votes, errors and warnings.
-import { Answer, Failure } from "../base/constants.js";
+import { Answer, Failure, LATE_TEXT } from "../base/constants.js";
 import {
     type AcquireError,
     DeadlineExceededError,
@@ -74,9 +74,15 @@ export function mayHaveKey(vote: Vote): boolean {
 
 export function noQuorum(core: Core, names: string, votes: readonly Vote[]): AcquireError {
     const failed = votes.filter(({ error }) => error).length;
-    const count =
-        votes.length > 1 && failed > 0 ? `, because ${failed} of ${votes.length} nodes failed` : "";
-    return withAdvice(core, new NoQuorumError(`${names} cannot be locked${count}`, votes));
+    const accepted = votes.filter(({ vote }) => vote === "accepted").length;
+
+    let reason = "";
+    if (failed === 0 || 2 * accepted > votes.length) {
+        reason = `: ${LATE_TEXT}`;
+    } else if (votes.length > 1) {
+        reason = `, because ${failed} of ${votes.length} nodes failed`;
+    }
+    return withAdvice(core, new NoQuorumError(`${names} cannot be locked${reason}`, votes));
 }
 
 function withAdvice(core: Core, error: AcquireError): AcquireError {
