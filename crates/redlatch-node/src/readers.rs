@@ -138,17 +138,13 @@ impl<const R: usize> Readers<R> {
             let fence = proposal.and(Fence::new(cell.fence));
             return Reply::Rejected { remaining: Some(Duration::from_millis(left)), fence };
         }
+        let is_first = cell.owner(now) != Some(Token::READERS);
         if let Some(proposal) = proposal {
-            // The first reader after a writer raises the fence, and the others share it.
-            cell.fence = match cell.fence {
-                0 => proposal.fence().get(),
-                fence => fence + u64::from(fence != self.fence),
-            };
+            cell.fence = self.fence_of_reader(cell.fence, proposal.fence().get(), is_first);
             self.fence = cell.fence;
         }
         cell.queue.leave(&reader.token.nonce());
-        let (is_first, writer) =
-            (cell.owner(now) != Some(Token::READERS), cell.queue.first_writer());
+        let writer = cell.queue.first_writer();
         if is_first || writer.is_some() || self.wanted(now).is_none() {
             self.bring_in(cell, now, notify);
         }
@@ -158,6 +154,22 @@ impl<const R: usize> Readers<R> {
         }
         cell.key = self.key(now);
         Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
+    }
+
+    /// Returns the fence of a reader that finds the number `stored` at `time`, in microseconds.
+    /// The first reader after a writer raises the number, and readers that overlap share it.
+    fn fence_of_reader(&self, stored: u64, time: u64, is_first: bool) -> u64 {
+        // The node may have come back with an older number.
+        let whole_second = time - time % 1_000_000;
+        if stored == 0 {
+            time
+        } else if stored != self.fence {
+            (stored + 1).max(whole_second)
+        } else if is_first {
+            stored.max(whole_second)
+        } else {
+            stored
+        }
     }
 
     /// Adds a reader, or fails with the milliseconds after which it should retry.

@@ -180,8 +180,13 @@ impl Plan {
         assume::forgets_fences(self)
     }
 
-    /// Returns the first time at which a node may go back to older data, as opposed to none.
-    pub(crate) fn first_rollback_us(&self) -> Option<u64> {
+    /// Returns the first time at which a node may go back to older data, as opposed to none, and
+    /// vote again before the clocks order a reader's fence.
+    pub(crate) fn first_unguarded_rollback_us(&self) -> Option<u64> {
+        if assume::is_guard_long_enough(self, assume::READER_APART_MS) {
+            return None;
+        }
+
         let rolls_back =
             |kind| matches!(kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
         let forgetful = self.faults.iter().filter(|fault| assume::is_forgetful(fault));
@@ -195,7 +200,7 @@ impl Plan {
 
     /// Whether each fence has to be larger than all before it, however fast they follow each other.
     pub(crate) fn keeps_fences(&self) -> bool {
-        !self.forgets_fences() || assume::is_guard_long_enough(self)
+        !self.forgets_fences() || assume::is_guard_long_enough(self, APART_MS)
     }
 }
 

@@ -65,7 +65,7 @@ pub const INSPECT_SEVERAL: Script =
 pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e");
+pub const SHARED: Script = script!("shared.lua", "4af366ec1ed1b1b0fbaacd6faa017053bb351e7b");
 
 /// Replaces the value of a lock, to revoke it or to note that its job is done.
 #[doc(hidden)]
@@ -100,7 +100,7 @@ pub(super) const BATCH_D5DDF26: Script =
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// How many of the latest releases have the current text.
+    /// How many of the latest sets of released scripts have the current text.
     pub unchanged_in: u8,
     /// The other hashes, the latest first. Edge workers need not carry the texts.
     pub released: &'static [&'static str],
@@ -126,42 +126,43 @@ macro_rules! versions {
 }
 
 versions! {
-    "acquire": ACQUIRE, 0
+    "acquire": ACQUIRE, 1
         => released!("d5ddf26/acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43"),
            released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
-    "seal": SEAL, 1
+    "seal": SEAL, 2
         => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
-    "extend": EXTEND, 1
+    "extend": EXTEND, 2
         => released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
-    "release": RELEASE, 0
+    "release": RELEASE, 1
         => released!("d5ddf26/release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c"),
            released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
            RELEASE_45A02A2;
-    "inspect": INSPECT, 1
+    "inspect": INSPECT, 2
         => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
-    "acquire_several": ACQUIRE_SEVERAL, 0
+    "acquire_several": ACQUIRE_SEVERAL, 1
         => released!("d5ddf26/acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531"),
            released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
-    "seal_several": SEAL_SEVERAL, 1
+    "seal_several": SEAL_SEVERAL, 2
         => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
-    "extend_several": EXTEND_SEVERAL, 1
+    "extend_several": EXTEND_SEVERAL, 2
         => released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
-    "release_several": RELEASE_SEVERAL, 0
+    "release_several": RELEASE_SEVERAL, 1
         => released!("d5ddf26/release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974"),
            released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
-    "inspect_several": INSPECT_SEVERAL, 1
+    "inspect_several": INSPECT_SEVERAL, 2
         => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
-    "declare_fresh": DECLARE_FRESH, 0
+    "declare_fresh": DECLARE_FRESH, 1
         => released!("d5ddf26/declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399"),
            released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
-    "peek": PEEK, 0
+    "peek": PEEK, 1
         => released!("d5ddf26/peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
-    "replace": REPLACE, 1 =>;
-    "mark": MARK, 0 =>;
+    "replace": REPLACE, 2 =>;
+    "mark": MARK, 1 =>;
     "shared": SHARED, 0
-        => released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
+        => released!("04acbc6/shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e"),
+           released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
            released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
-    "lists": LISTS, 1
+    "lists": LISTS, 2
         => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 }
 

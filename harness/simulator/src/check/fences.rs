@@ -93,8 +93,8 @@ impl Checker {
         }
     }
 
-    /// Whether the fence of `token` has to exceed those of earlier writers. A node that has gone
-    /// back to older data gives readers an older number, however long its quarantine was (R19).
+    /// Whether the fence of `token` has to exceed those of earlier writers. After a node has gone
+    /// back to older data, readers need a guard that is a second longer than that of writers (R19).
     fn is_ordered(&self, token: &Token, now: TrueTime) -> bool {
         let has_latest_numbers = self.keeps_fences && self.rollback.is_none_or(|at| now < at);
         !token.is_shared() || has_latest_numbers

@@ -124,7 +124,7 @@ pub struct Checker {
     accepted: Vec<Option<(u64, Token)>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
-    /// When a node first goes back to older data.
+    /// When a node first goes back to older data, if the restart guard is too short for readers.
     rollback: Option<TrueTime>,
     /// For each resource, whether readers that overlap must have the same fence.
     shares_fences: Vec<bool>,
@@ -151,7 +151,7 @@ impl Checker {
             fences: (0..resources).map(Fences::new).collect(),
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
-            rollback: plan.first_rollback_us().map(|at_us| at_us.saturating_mul(1_000)),
+            rollback: plan.first_unguarded_rollback_us().map(|at_us| at_us.saturating_mul(1_000)),
             shares_fences: vec![plan.has_one_list() && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),

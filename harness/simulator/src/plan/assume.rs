@@ -8,6 +8,8 @@ use crate::plan::{Fault, FaultKind, Plan, PlanError, Profile, Shape, Target};
 /// between nodes. It is twice the error that a node tolerates in a client's clock, plus 2 ms for
 /// rounding.
 pub(crate) const APART_MS: u64 = 2 * 250 + 2;
+/// The same for a reader after older data has come back: it takes the time in whole seconds.
+pub(super) const READER_APART_MS: u64 = APART_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
@@ -83,7 +85,7 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
 
 /// Whether fences stay in order even if nodes lose data: the restart guard must keep such a node
 /// from voting until the clocks of all nodes have passed the lost fence numbers (R15, R16).
-pub(super) fn is_guard_long_enough(plan: &Plan) -> bool {
+pub(super) fn is_guard_long_enough(plan: &Plan, apart_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms.filter(|_| *profile == Profile::Synchronous) else {
         return false;
@@ -91,7 +93,7 @@ pub(super) fn is_guard_long_enough(plan: &Plan) -> bool {
     let drifted_us = u64::from(shape.horizon_ms) * u64::from(shape.drift_ppm) / 1_000;
     let jumped_us: u64 = node_jumps(plan).map(i64::unsigned_abs).sum();
     let skew_us = 2 * u64::from(shape.clocks.wall_skew_ms) * 1_000;
-    u64::from(guard_ms) * 1_000 > APART_MS * 1_000 + skew_us + drifted_us + jumped_us
+    u64::from(guard_ms) * 1_000 > apart_ms * 1_000 + skew_us + drifted_us + jumped_us
 }
 
 /// Returns the size of each jump of a node's clock, in microseconds.

@@ -6,6 +6,8 @@ use redlatch_simulator::plan::Profile::{Asynchronous, Lossy, Synchronous};
 use redlatch_simulator::plan::{
     Direction, Fault, FaultKind, Keep, Older, Plan, Profile, ResourceMode, Retries, Target,
 };
+use redlatch_simulator::sim::{Sessions, check};
+use redlatch_simulator::system::Shared;
 
 use crate::passes;
 use crate::seed::{first_seed, seeds};
@@ -57,6 +59,23 @@ fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
         plan.shape.clocks.wall_skew_ms = 19;
         assert!(Invariant::FenceUnique.holds_under(plan));
     });
+}
+
+/// Each snapshot is older than some writer's fence.
+#[test]
+fn readers_come_after_all_writers_although_nodes_come_back_with_older_data() {
+    let mut coverage = Coverage::default();
+    for (seed, nodes) in seeds(100).zip([1, 3].into_iter().cycle()) {
+        let mut plan = Plan::calm(seed, Synchronous);
+        (plan.shape.nodes, plan.shape.clients) = (nodes, 3);
+        (plan.shape.restart_guard_ms, plan.shape.horizon_ms) = (Some(1_600), 4_000);
+        let crash = FaultKind::Crash { keep: Keep::Synced };
+        plan.faults.extend((0..nodes).map(|node| fault(1_900, 1, Target::Node(node), crash)));
+
+        let outcome = check(&plan, &Shared::new(Sessions::default()));
+        coverage = coverage.union(outcome.unwrap_or_else(|it| panic!("{it}")).coverage);
+    }
+    assert!(coverage.contains(NodeForgot));
 }
 
 /// The clock of one client was a year ahead once. Then the lock was free for days, and the nodes

@@ -28,14 +28,17 @@ async fn wanted(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last_has_left() {
+async fn readers_share_a_higher_fence_and_keep_everybody_else_out_until_the_last_has_left() {
     let (cluster, redlatch) = one_node().await;
     let writer = redlatch.acquire("db", endless()).await.unwrap();
     let written = writer.fence();
     assert!(read(&redlatch).await.unwrap_err().is_contended());
     writer.release().await.unwrap();
-    for reader in [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()] {
-        assert_eq!(reader.fence(), written.map(|fence| fence + 1));
+    let readers = [read(&redlatch).await.unwrap(), read(&redlatch).await.unwrap()];
+    let shared = readers[0].fence();
+    assert!(shared > written);
+    for reader in readers {
+        assert_eq!(reader.fence(), shared);
         assert!(redlatch.try_acquire("db", endless()).await.unwrap_err().is_contended());
         assert_eq!(cluster[0].query::<Option<String>>(&["SET", "db", "theirs", "NX"]), None);
         assert!(matches!(redlatch.inspect("db").await.unwrap().state, LockState::Shared { .. }));
@@ -45,10 +48,28 @@ async fn readers_share_the_next_fence_and_keep_everybody_else_out_until_the_last
         adopted.release().await.unwrap();
     }
     assert_eq!(cluster[0].query::<u8>(&["EXISTS", "db", QUEUE, "redlatch:readers:{db}"]), 0);
-    assert!(
-        redlatch.try_acquire("db", endless()).await.unwrap().fence()
-            > written.map(|fence| fence + 1)
-    );
+    assert!(redlatch.try_acquire("db", endless()).await.unwrap().fence() > shared);
+}
+
+/// R19. The snapshot has the number of a writer, or that of readers.
+#[test]
+fn a_reader_comes_after_a_writer_whose_fence_the_node_has_lost() {
+    for older in [endless(), endless().shared()] {
+        in_virtual_time(async {
+            let (cluster, redlatch) = one_node().await;
+            cluster.release(redlatch.acquire("db", older).await.unwrap()).await;
+            cluster.command(&["SAVE"]);
+            let writer = redlatch.acquire("db", endless()).await.unwrap();
+            let written = writer.fence();
+            cluster.release(writer).await;
+
+            cluster[0].restart();
+            assert_eq!(cluster[0].query::<u8>(&["EXISTS", "redlatch:fence:{db}"]), 1);
+            sleep(Duration::from_millis(1_500)).await;
+            let reader = redlatch.acquire("db", endless().shared()).await.unwrap();
+            assert!(reader.fence() > written, "{:?} after {written:?}", reader.fence());
+        });
+    }
 }
 
 #[tokio::test]

@@ -110,11 +110,14 @@ if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation
 end
 local proposal = number
 --@include is_clock_off
--- The first reader after a writer raises the number, and all readers until the next writer share
--- it: one that stores its fence must reject the late writer, but not another reader (R19). A step
--- of one is the same on all nodes, whichever reader comes first.
-if proposal > 0 and not is_of_readers then
-  fence = fence > 0 and fence + 1 or is_clock_off and now * 1000 or proposal
+-- The first reader after a writer raises the number, and readers that overlap share it: one that
+-- stores its fence must reject the late writer, but not another reader (R19). A step of one is the
+-- same on all nodes, whichever reader comes first.
+if proposal > 0 and not (is_of_readers and held == READERS_TOKEN) then
+  local time = is_clock_off and now * 1000 or proposal
+  if not is_of_readers then fence = fence > 0 and fence + 1 or time end
+  -- The node may have come back with an older number. Racing readers agree on the whole second.
+  fence = math.max(fence, time - time % 1000000)
 end
 -- NX, because a repeated acquire must not replace the expiry that an extension has set.
 redis.call('ZADD', READERS, 'NX', now + TTL, TOKEN)
