@@ -1,6 +1,7 @@
 //! A shop that runs in several replicas, which share their work with locks. The README says how to
 //! run it, and what to try.
 
+use std::convert::Infallible;
 use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, process};
@@ -12,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use deadpool_postgres::tokio_postgres::{Config, NoTls};
 use deadpool_postgres::{Manager, Pool, PoolError, tokio_postgres};
-use redlatch::{Builder, Redlatch, Semaphore};
+use redlatch::{Builder, LeaseView, Redlatch, Semaphore};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -97,14 +98,14 @@ async fn create_tables(shop: &Shop) -> Result<(), Error> {
 
 // One replica at a time works on an order.
 
-/// Stores the fence before it reads, so that replicas that had the lock earlier cannot change the
-/// order any more.
-const READ_ORDER: &str = "
+/// Claims the order before it reads, so that replicas that had the lock earlier cannot change it
+/// any more. Each fence can claim it only once, so it is safe even if Redis repeats a fence.
+const CLAIM_ORDER: &str = "
     INSERT INTO orders (id, fence) VALUES ($1, $2)
-    ON CONFLICT (id) DO UPDATE SET fence = $2 WHERE orders.fence <= $2
+    ON CONFLICT (id) DO UPDATE SET fence = $2 WHERE orders.fence < $2
     RETURNING items";
-/// Changes nothing if another replica has had the lock since.
-const WRITE_ORDER: &str = "UPDATE orders SET items = $3, price = $4 WHERE id = $1 AND fence <= $2";
+/// Changes nothing if another replica has claimed the order since.
+const WRITE_ORDER: &str = "UPDATE orders SET items = $3, price = $4 WHERE id = $1 AND fence = $2";
 
 /// Adds an item to an order, and returns the new price. A client that gets no answer can repeat the
 /// request.
@@ -117,7 +118,7 @@ async fn add_item(
     let lock = shop.redlatch.acquire(format!("order:{id}"), TTL).await?;
     let fence = lock.fence().map(u64::cast_signed); // PostgreSQL has no unsigned numbers
 
-    let order = shop.db.get().await?.query_opt(READ_ORDER, &[&id, &fence]).await?;
+    let order = shop.db.get().await?.query_opt(CLAIM_ORDER, &[&id, &fence]).await?;
     let mut items: Vec<String> = order.ok_or(Error::Outdated)?.get("items");
     if !items.contains(&item) {
         items.push(item);
@@ -149,34 +150,52 @@ async fn export(State(shop): State<Shop>) -> Result<String, Error> {
 // The leader writes the invoices, because their numbers must have no gaps.
 
 async fn write_invoices(shop: &Shop, stop: &CancellationToken) {
-    let lead = shop.redlatch.lead("invoices", TTL, stop.cancelled(), async |lock| {
-        println!("process {} is the leader now", process::id());
-        loop {
-            if let Err(error) = write_new_invoices(&shop.db, lock.fence()).await {
-                eprintln!("cannot write invoices: {error}");
-            }
-            sleep(Duration::from_secs(1)).await;
+    loop {
+        let term = |lock: LeaseView| serve_term(&shop.db, lock.fence().map(u64::cast_signed));
+        match shop.redlatch.lead("invoices", TTL, stop.cancelled(), term).await {
+            Ok(Some(Err(error))) => eprintln!("process {} steps down: {error}", process::id()),
+            Ok(None) => return,
+            Err(error) => return eprintln!("cannot take part in elections: {error}"),
         }
-    });
-    if let Err(error) = lead.await {
-        eprintln!("cannot take part in elections: {error}");
+        stop.run_until_cancelled(sleep(Duration::from_secs(1))).await;
     }
 }
 
-/// Changes nothing if another leader has been elected since. Otherwise it locks the row, so that
-/// the next leader waits for the commit.
-const BEGIN_TERM: &str = "
+/// Changes nothing if a leader has had this fence, or a higher one.
+const CLAIM_TERM: &str = "
     INSERT INTO leaders (role, fence) VALUES ('invoices', $1)
-    ON CONFLICT (role) DO UPDATE SET fence = $1 WHERE leaders.fence <= $1";
+    ON CONFLICT (role) DO UPDATE SET fence = $1 WHERE leaders.fence < $1";
+
+/// Writes invoices until another leader has claimed the role.
+async fn serve_term(db: &Pool, fence: Option<i64>) -> Result<Infallible, Error> {
+    // A claim cannot be repeated, even if its answer was lost. The next term has a new fence.
+    if db.get().await?.execute(CLAIM_TERM, &[&fence]).await? == 0 {
+        return Err(Error::Outdated);
+    }
+    println!("process {} is the leader now", process::id());
+
+    loop {
+        match write_new_invoices(db, fence).await {
+            Ok(()) => {}
+            Err(Error::Outdated) => return Err(Error::Outdated),
+            Err(error) => eprintln!("cannot write invoices: {error}"),
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Finds no row if another leader has claimed the role. Otherwise it locks the row, so that the
+/// next leader's claim waits for the commit.
+const CHECK_TERM: &str = "SELECT FROM leaders WHERE role = 'invoices' AND fence = $1 FOR UPDATE";
 const WRITE_INVOICES: &str = "
     INSERT INTO invoices (number, order_id)
     SELECT (SELECT count(*) FROM invoices) + row_number() OVER (ORDER BY id), id
     FROM orders WHERE NOT EXISTS (SELECT FROM invoices WHERE order_id = orders.id)";
 
-async fn write_new_invoices(db: &Pool, fence: Option<u64>) -> Result<(), Error> {
+async fn write_new_invoices(db: &Pool, fence: Option<i64>) -> Result<(), Error> {
     let mut db = db.get().await?;
     let transaction = db.transaction().await?;
-    if transaction.execute(BEGIN_TERM, &[&fence.map(u64::cast_signed)]).await? == 0 {
+    if transaction.execute(CHECK_TERM, &[&fence]).await? == 0 {
         return Err(Error::Outdated);
     }
     transaction.execute(WRITE_INVOICES, &[]).await?;

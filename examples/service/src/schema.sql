@@ -2,7 +2,7 @@ CREATE TABLE IF NOT EXISTS orders (
     id bigint PRIMARY KEY,
     items text[] NOT NULL DEFAULT '{}',
     price bigint NOT NULL DEFAULT 0,
-    fence bigint NOT NULL -- of the last replica that had the lock
+    fence bigint NOT NULL -- of the last replica that has claimed the order
 );
 
 CREATE TABLE IF NOT EXISTS leaders (

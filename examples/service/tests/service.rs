@@ -200,17 +200,19 @@ impl Shop {
         self.query(&format!("SELECT count(*) {others} AND query LIKE '%{text}%' AND {doing}")).await
     }
 
-    /// Two replicas add an item to an order. The first is paused after it has read the order, until
-    /// the second is done. Returns the status of the first, and the items that the order has in the
-    /// end.
-    async fn pause_between_read_and_write(&self, order: i64) -> (Option<u16>, Vec<String>) {
-        let [first, second, _] = &self.replicas[..] else { panic!("there are three") };
-        let add = |item| format!("PUT /orders/{order}/items/{item}");
-        assert_eq!(first.send(&add("tea")).await, Some(200));
+    /// The first replica adds sugar to an order of tea. It is paused after it has read the order,
+    /// and loses its lock. `meanwhile` gets its fence. Returns the status of the first replica.
+    async fn pause_between_read_and_write(
+        &self,
+        order: i64,
+        meanwhile: impl AsyncFnOnce(i64),
+    ) -> Option<u16> {
+        let first = &self.replicas[0];
+        assert_eq!(self.add(0, order, "tea").await, Some(200));
 
         // While we have the row, the first replica waits for the order.
         self.execute(&format!("BEGIN; SELECT FROM orders WHERE id = {order} FOR UPDATE")).await;
-        let meanwhile = async {
+        let pause = async {
             let read = "RETURNING items";
             until("the replica waits", async || self.count(WAITING, read).await == 1).await;
             first.process().pause().expect("it runs");
@@ -220,11 +222,19 @@ impl Shop {
             // As if the lease had ended, without the wait.
             let lock = format!("order:{order}");
             assert!(self.redlatch.revoke_now(lock).await.expect("a majority"), "it has the lock");
-            assert_eq!(second.send(&add("milk")).await, Some(200));
+            meanwhile(self.query(&format!("SELECT fence FROM orders WHERE id = {order}")).await)
+                .await;
             first.process().resume().expect("it is paused");
         };
-        let (status, ()) = join(first.send(&add("sugar")), meanwhile).await;
-        (status, self.query(&format!("SELECT items FROM orders WHERE id = {order}")).await)
+        join(self.add(0, order, "sugar"), pause).await.0
+    }
+
+    async fn add(&self, replica: usize, order: i64, item: &str) -> Option<u16> {
+        self.replicas[replica].send(&format!("PUT /orders/{order}/items/{item}")).await
+    }
+
+    async fn items(&self, order: i64) -> Vec<String> {
+        self.query(&format!("SELECT items FROM orders WHERE id = {order}")).await
     }
 
     /// Adds an item to one order after the other, and returns their number.
@@ -262,19 +272,64 @@ fn start_replica(port: &Port, urls: &[String], postgres: &Postgres) -> Process {
 #[tokio::test]
 async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
     let shop = Shop::open().await;
-    let (status, items) = shop.pause_between_read_and_write(1).await;
-    assert_eq!((status, items), (Some(409), vec!["tea".to_owned(), "milk".to_owned()]));
+    let add_milk = async |order| assert_eq!(shop.add(1, order, "milk").await, Some(200));
+    assert_eq!(shop.pause_between_read_and_write(1, async |_| add_milk(1).await).await, Some(409));
+    assert_eq!(shop.items(1).await, ["tea", "milk"]);
 
-    // The canary: the database forgets the fences, so that it accepts any.
-    shop.execute(
-        "CREATE FUNCTION forget_fence() RETURNS trigger LANGUAGE plpgsql
-             AS 'BEGIN NEW.fence = 0; RETURN NEW; END';
-         CREATE TRIGGER forget_fence BEFORE INSERT OR UPDATE ON orders
-             FOR EACH ROW EXECUTE FUNCTION forget_fence()",
-    )
+    // The canary: the database forgets the second replica's claim.
+    let forget = async |fence| {
+        add_milk(2).await;
+        shop.execute(&format!("UPDATE orders SET fence = {fence} WHERE id = 2")).await;
+    };
+    assert_eq!(shop.pause_between_read_and_write(2, forget).await, Some(200));
+    assert_eq!(shop.items(2).await, ["tea", "sugar"]);
+}
+
+#[tokio::test]
+async fn of_two_holders_with_the_same_fence_only_one_writes() {
+    /// Far ahead of the clock, so that the nodes count on from the number that they have.
+    const FUTURE: i64 = 1 << 52;
+    let shop = Shop::open().await;
+    let nodes = shop.nodes.as_ref().expect("its own servers");
+
+    // On a slow machine, the second replica may need two attempts, and then has a higher fence.
+    let mut orders = 1..;
+    until("two replicas have had the same fence", async || {
+        let order = orders.next().expect("a number");
+        let key = format!("redlatch:fence:{{lock:order:{order}}}");
+        nodes.command(&["SET", &key, &FUTURE.to_string()]);
+
+        let mut second = None;
+        let repeat_fence = async |fence: i64| {
+            nodes.command(&["SET", &key, &(fence - 1).to_string()]);
+            second = shop.add(1, order, "milk").await;
+        };
+        let first = shop.pause_between_read_and_write(order, repeat_fence).await;
+        assert!(matches!((first, second), (Some(200), Some(409)) | (Some(409), Some(200))));
+        if second == Some(200) {
+            return false;
+        }
+
+        // The low fence has cost one retry.
+        assert_eq!(shop.add(1, order, "milk").await, Some(200));
+        assert_eq!(shop.items(order).await, ["tea", "sugar", "milk"]);
+        true
+    })
     .await;
-    let (status, items) = shop.pause_between_read_and_write(2).await;
-    assert_eq!((status, items), (Some(200), vec!["tea".to_owned(), "sugar".to_owned()]));
+}
+
+#[tokio::test]
+async fn a_leader_steps_down_when_another_has_claimed_its_role() {
+    let shop = Shop::open().await;
+    until("a leader has claimed", async || shop.query("SELECT count(*) > 0 FROM leaders").await)
+        .await;
+
+    // No term has this fence, so only a new one can write.
+    let claimed: i64 = shop.query("UPDATE leaders SET fence = fence + 1 RETURNING fence").await;
+    assert_eq!(shop.add(0, 1, "tea").await, Some(200));
+    until("there is an invoice", async || shop.query("SELECT count(*) > 0 FROM invoices").await)
+        .await;
+    assert!(shop.query::<i64>("SELECT fence FROM leaders").await > claimed);
 }
 
 #[tokio::test]
