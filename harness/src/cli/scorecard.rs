@@ -1,11 +1,12 @@
 //! `scorecard`: every client in every scenario, as a table.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::{AdapterCommand, Limits};
 use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::node::Ability;
@@ -14,7 +15,7 @@ use redlatch_harness::live::run::{Run, RunError, Setup};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{
-    Cell, Column, MIN_SEEN, Scorecard, from_json, html, json, markdown,
+    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown,
 };
 use redlatch_harness::plan::parse_seed;
 use redlatch_harness::report::{self, Case};
@@ -251,6 +252,10 @@ impl Table<'_> {
                 cell.add_named(finding.headline(), &finding.story);
             }
         }
+        let remarks = remarks(&run, &words);
+        for (headline, story) in &remarks {
+            cell.add_remark(headline, story);
+        }
         match (&run.unknown, words.is_empty()) {
             // Findings count even if the rest of the run was inconclusive.
             (None, _) | (_, false) => {
@@ -263,7 +268,7 @@ impl Table<'_> {
         let text = if words.is_empty() { "passed".to_owned() } else { words.join(", ") };
         let text = run.unknown.as_ref().map_or(text.clone(), |why| format!("{text} ({why})"));
         say!("{:<18}{:<22}{}", name, job.plan.scenario, text.lines().next().unwrap_or_default());
-        let telling = words.len() + 1;
+        let telling = words.len() + remarks.len() + 1;
         if self.pictures.get(&(column, row)).is_none_or(|before| *before < telling) {
             self.pictures.insert((column, row), telling);
             self.picture(&run, column, row);
@@ -303,6 +308,21 @@ impl Table<'_> {
         }
         jobs
     }
+}
+
+/// Returns what a run has shown besides its `failures`, each headline with a story. The verdict
+/// excuses two holders of a client with fences, but the table must not hide them.
+fn remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
+    let findings = run.judgement.findings.iter();
+    let overlaps =
+        findings.filter(|it| matches!(it.invariant, Invariant::Mutex | Invariant::Witness));
+    let mut remarks: BTreeMap<_, _> = overlaps.map(|it| (it.headline(), &*it.story)).collect();
+    remarks.retain(|headline, _| !failures.contains(headline));
+
+    if run.judgement.counts.rejected_writes > 0 {
+        remarks.insert(WRITE_REJECTED, "the resource rejected the fence of a former holder");
+    }
+    remarks
 }
 
 fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {

@@ -11,6 +11,10 @@ use super::scenario::{Breaks, SCENARIOS, Scenario};
 /// A failure that happens only once may be an accident of a busy machine.
 pub const MIN_SEEN: usize = 2;
 
+/// The opposite of the failure "late write accepted".
+#[doc(hidden)]
+pub const WRITE_REJECTED: &str = "late write rejected";
+
 /// The table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Scorecard {
@@ -58,6 +62,7 @@ pub struct Cell {
     /// How many runs were conclusive.
     pub runs: usize,
     /// Each finding, in how many of them, and the story of one; the gravest first.
+    #[serde(flatten, with = "by_verdict")]
     pub found: Vec<Found>,
     /// Why no run was conclusive, if none was.
     pub unknown: Option<String>,
@@ -78,6 +83,9 @@ pub struct Found {
     pub story: String,
     #[serde(skip)]
     rank: usize,
+    /// The table shows it, but it does not count for the client's verdict.
+    #[serde(skip)]
+    is_remark: bool,
 }
 
 impl Column {
@@ -96,15 +104,14 @@ impl Cell {
     /// A run found something with this [headline](Finding::headline).
     #[doc(hidden)]
     pub fn add_named(&mut self, headline: &str, story: &str) {
-        match self.found.iter_mut().find(|found| found.problem == headline) {
-            Some(found) => found.seen += 1,
-            None => {
-                let rank = Finding::headlines().iter().position(|it| it.0 == headline).unwrap_or(0);
-                let (problem, story) = (headline.to_owned(), story.to_owned());
-                self.found.push(Found { problem, seen: 1, story, rank });
-            }
-        }
-        self.found.sort_by_key(|found| found.rank);
+        self.count(headline, story, false);
+    }
+
+    /// A run showed something that does not fail this client, such as two holders whose fences
+    /// protected the resource. The table still shows it.
+    #[doc(hidden)]
+    pub fn add_remark(&mut self, headline: &str, story: &str) {
+        self.count(headline, story, true);
     }
 
     /// Whether something was seen, but not often enough to be told.
@@ -113,41 +120,91 @@ impl Cell {
         self.found.iter().any(|found| found.seen < MIN_SEEN)
     }
 
-    /// Returns the findings that were seen often enough to be reported.
+    /// Returns the findings that fail the client, and were seen often enough to be reported.
     pub fn told(&self) -> impl Iterator<Item = &Found> {
-        self.found.iter().filter(|found| found.seen >= MIN_SEEN)
+        self.shown().filter(|found| !found.is_remark)
     }
 
-    /// As it stands in the table.
+    /// As it stands in the table. An event has the same words and the same mark for each client,
+    /// whatever that client claims.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut words: Vec<&str> = self.told().map(|found| found.problem.as_str()).collect();
+        let mut words: Vec<&str> = self.shown().map(|found| found.problem.as_str()).collect();
         // Two holders cannot both have a majority.
         if words.contains(&"two holders") {
             words.retain(|word| *word != "holder without a majority");
         }
-        match (words.is_empty(), &self.unknown) {
-            (false, _) => format!("❌ {}", words.join(", ")),
-            (true, None) => "✅".to_owned(),
-            (true, Some(_)) => "–".to_owned(),
+
+        let mark = match (self.shows_failure(), &self.unknown) {
+            (true, _) => "❌",
+            (false, None) => "✅",
+            (false, Some(_)) => "–",
+        };
+        format!("{mark} {}", words.join("; ")).trim_end().to_owned()
+    }
+
+    fn shown(&self) -> impl Iterator<Item = &Found> {
+        self.found.iter().filter(|found| found.seen >= MIN_SEEN)
+    }
+
+    fn shows_failure(&self) -> bool {
+        self.shown().any(|found| found.problem != WRITE_REJECTED)
+    }
+
+    fn count(&mut self, headline: &str, story: &str, is_remark: bool) {
+        match self.found.iter_mut().find(|found| found.problem == headline) {
+            Some(found) => found.seen += 1,
+            None => {
+                let rank = Finding::headlines().iter().position(|it| it.0 == headline);
+                let rank = rank.unwrap_or(usize::MAX);
+                let (problem, story) = (headline.to_owned(), story.to_owned());
+                self.found.push(Found { problem, seen: 1, story, rank, is_remark });
+            }
         }
+        self.found.sort_by_key(|found| found.rank);
+    }
+}
+
+/// In JSON, `found` has only what counts for the verdict, and `remarks` has the rest.
+mod by_verdict {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::Found;
+
+    #[derive(Serialize, Deserialize)]
+    struct Lists {
+        found: Vec<Found>,
+        #[serde(default)]
+        remarks: Vec<Found>,
+    }
+
+    pub(super) fn serialize<S: Serializer>(all: &[Found], to: S) -> Result<S::Ok, S::Error> {
+        let (remarks, found) = all.iter().cloned().partition(|it| it.is_remark);
+        Lists { found, remarks }.serialize(to)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Found>, D::Error> {
+        let Lists { found, remarks } = Lists::deserialize(from)?;
+        let remarks = remarks.into_iter().map(|it| Found { is_remark: true, ..it });
+        Ok(found.into_iter().chain(remarks).collect())
     }
 }
 
 const INTRODUCTION: &str = "\
 How well do Redis lock clients cope with failures? `redlatch-harness scorecard` runs each client against real Redis servers while it
-causes one kind of failure, and writes this page. ✅ means passed, and ❌ says what went wrong in at least two runs.
+causes one kind of failure, and writes this page. ✅ means passed, and ❌ says what went wrong in at least two runs. One rule judges all clients, whatever they claim.
 There is a table for [five servers](scorecard.md), and one for [one server](scorecard-one-server.md).
 ";
 
 const NOTES: &str = "
 ¹ Nodes lose data. Only clients with a restart guard claim to stay exclusive.\\
-² Keys disappear before their ttl has passed. No client can stay exclusive; fencing tokens still protect the resource.\\
+² Keys disappear before their ttl has passed. No client can stay exclusive. With fencing tokens, the resource rejects the former holder's late write, and `live` passes such a client.\\
 – The failure does not affect this client, or is not possible with these nodes.
 
 A failure in one of these rows may not matter to you: many applications need less. \
 Clients have their default timeouts. On a faster or busier machine, results may differ.
 Where nodes hang, the ttl is 2 s: to be slow is no failure. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
+If the votes are split, node-redlock waits for a hung node without a timeout. That fails `node-hung`, whose outage is longer than a call may take, but not `two-hung`, whose outage is shorter.
 ";
 
 /// As Markdown.
@@ -283,10 +340,10 @@ pub fn html(card: &Scorecard) -> String {
 }
 
 fn html_cell(cell: &Cell, out: &mut String) {
-    let class = match (cell.told().next(), &cell.unknown) {
-        (Some(_), _) => "failed",
-        (None, None) => "passed",
-        (None, Some(_)) => "none",
+    let class = match (cell.shows_failure(), &cell.unknown) {
+        (true, _) => "failed",
+        (false, None) => "passed",
+        (false, Some(_)) => "none",
     };
     let mut title = cell.replay.clone();
     for found in &cell.found {

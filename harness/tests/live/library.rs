@@ -119,7 +119,7 @@ fn the_scorecard_tells_what_was_seen_twice() {
     cell.add(Problem::Violated, "and again");
     assert_eq!(
         (cell.text().as_str(), cell.is_in_doubt()),
-        ("❌ two holders, key left behind", false)
+        ("❌ two holders; key left behind", false)
     );
     cell.found.clear();
     cell.unknown = Some("nothing struck".to_owned());
@@ -128,5 +128,26 @@ fn the_scorecard_tells_what_was_seen_twice() {
     let column = Column { adapter: "mine".to_owned(), cells: vec![cell], ..Column::default() };
     let card = Scorecard { clients: vec![column], ..Scorecard::default() };
     let back = scorecard::from_json(&scorecard::json(&card)).expect("what it wrote");
+    assert_eq!(scorecard::markdown(&back), scorecard::markdown(&card));
+}
+
+#[test]
+fn the_scorecard_shows_two_holders_of_a_client_that_passes_and_its_json_keeps_the_verdict() {
+    let mut cell = Cell { runs: 2, ..Cell::default() };
+    for _ in 0..2 {
+        cell.add_remark(scorecard::WRITE_REJECTED, "its fence was too low");
+    }
+    assert_eq!(cell.text(), "✅ late write rejected");
+    for _ in 0..2 {
+        cell.add_remark("two holders", "the keys were evicted");
+    }
+    assert_eq!(cell.text(), "❌ two holders; late write rejected");
+    assert_eq!(cell.told().count(), 0);
+
+    let column = Column { cells: vec![cell], ..Column::default() };
+    let card = Scorecard { clients: vec![column], ..Scorecard::default() };
+    let json: serde_json::Value = serde_json::from_str(&scorecard::json(&card)).expect("JSON");
+    assert_eq!(json["clients"][0]["cells"][0]["found"], serde_json::json!([]));
+    let back = scorecard::from_json(&json.to_string()).expect("what it wrote");
     assert_eq!(scorecard::markdown(&back), scorecard::markdown(&card));
 }
