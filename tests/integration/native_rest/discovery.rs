@@ -178,6 +178,32 @@ async fn the_restart_guard_sees_a_failover() {
     drop(guard);
 }
 
+/// R16. The client without a guard is the canary.
+#[tokio::test]
+async fn the_restart_guard_keeps_one_holder_when_a_primary_crashes_before_its_replica_has_the_lock()
+{
+    let watched = Watched::start().await;
+    let [primary, replica] = &watched.servers[..] else { panic!("there are two") };
+    let guarded = || client_builder().node(watched.url()).restart_guard(FOREVER);
+    let [first, second] = [guarded(), guarded()].map(|it| it.build().expect("a client"));
+    first.declare_fresh().await;
+    eventually("the replica follows", async || replica.query::<u64>(&["DBSIZE"]) > 0).await;
+
+    replica.command(&["CONFIG", "SET", "masterauth", "wrong"]);
+    replica.command(&["CLIENT", "KILL", "TYPE", "master"]);
+    let held = first.try_acquire("job", options()).await.expect("a free lock");
+    primary.kill();
+    watched.fail_over().await;
+
+    let is_quarantined = async || {
+        let error = second.try_acquire("job", options()).await.expect_err("it has a holder");
+        matches!(error, Error::Quarantined { .. })
+    };
+    eventually("the new primary answers", is_quarantined).await;
+    assert_granted(new_client([watched.url()]).acquire("job", options())).await;
+    assert!(held.is_valid());
+}
+
 #[tokio::test]
 async fn a_sentinel_that_hangs_or_is_down_is_in_nobodys_way() {
     let watched = Watched::start().await;
