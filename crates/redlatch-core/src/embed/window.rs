@@ -61,7 +61,11 @@ impl Window {
         if !self.slots.is_empty() && is_swamped() {
             return None;
         }
+        self.admit_beyond_size(now)
+    }
 
+    /// Gives the first lock in the queue a slot, even if none is free.
+    pub(super) fn admit_beyond_size(&mut self, now: Instant) -> Option<LockId> {
         let (_, lock) = self.queue.pop_first()?;
         self.tickets.remove(&lock);
         self.slots.insert(lock, now);
@@ -156,6 +160,11 @@ impl Outages {
             outage.swept_at = Some(now);
         }
         is_due
+    }
+
+    /// Whether the latest attempt that has ended got too few answers.
+    pub(super) const fn is_suspected(&self) -> bool {
+        self.current.is_some()
     }
 
     pub(super) fn end(&mut self, now: Instant) {

@@ -179,6 +179,17 @@ fn waiters_for_many_names_do_not_swamp_a_slow_transport() {
 }
 
 #[test]
+fn waiters_that_count_their_attempts_do_not_swamp_a_slow_transport() {
+    let load = Load { nodes: 1, calls: 600, names: 600, taken: 500, gap: 5 * MS, ..STEADY };
+    let counted = Retry::attempts(NonZeroU32::new(30).expect("not zero"));
+    for retry in [counted, Retry::within(Duration::from_secs(5)).exactly()] {
+        let run = World::run(Load { retry: Some(retry), send_time: MS, side: |_| 1, ..load });
+        assert_eq!((run.served.len(), run.unbacked), (100, 0), "{retry:?}");
+        assert!(run.slowest_grant < 500 * MS, "{retry:?}: {}", run.slowest_grant);
+    }
+}
+
+#[test]
 fn an_outage_fails_only_the_calls_whose_wait_it_outlasts() {
     for fault in [Fault::Hang, Fault::Down, Fault::Partition].map(Some) {
         let load = Load { nodes: 1, gap: MS, fault, ..STEADY };
@@ -316,7 +327,7 @@ impl World {
         for name in 0..load.taken {
             let command = format!("SET {name} {} NX PX 600000", "a".repeat(40));
             let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-            for (node, _) in &mut world.nodes[..2] {
+            for (node, _) in world.nodes.iter_mut().take(2) {
                 node.execute(world.kernel.wall(), &args, &mut no_listener);
             }
         }

@@ -7,8 +7,9 @@
 //!                  for its key                      ▲────────────────────────┘
 //! ```
 //!
-//! A call that counts its attempts skips the line and the window of retries. It may have no wait
-//! that would end its time there.
+//! A call that counts its attempts skips the line and the window of retries, because it may have
+//! no wait that would end its time there. Its retries have a third window, which only protects a
+//! slow transport, and so holds nothing back in an outage.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -25,6 +26,7 @@ pub(super) struct Admission {
     lines: Lines,
     first_attempts: Window,
     retries: Window,
+    counted_retries: Window,
     outages: Outages,
     /// The first waiters for keys that this endpoint has just released.
     woken: VecDeque<LockId>,
@@ -65,6 +67,7 @@ impl Admission {
             lines: Lines::default(),
             first_attempts: Window::new(),
             retries: Window::new(),
+            counted_retries: Window::new(),
             outages: Outages::default(),
             woken: VecDeque::new(),
         }
@@ -77,12 +80,13 @@ impl Admission {
                 Some(entry.session.config().retry().give_up_at(arrived_at))
             }
             Some(Call { place: Place::BeforeWindow { until, .. }, .. }) => Some(until),
-            None if entry.session.is_waiting() => {
-                self.retries.is_queued(lock).then(|| entry.session.give_up_at())
-            }
+            None if entry.session.is_waiting() => self
+                .retries_of(entry.session.config())
+                .is_queued(lock)
+                .then(|| entry.session.give_up_at()),
             None => {
                 // It was woken for a reservation, which is too short to wait for a slot.
-                self.retries.dequeue(lock);
+                self.retries_of(entry.session.config()).dequeue(lock);
                 None
             }
         }
@@ -91,7 +95,7 @@ impl Admission {
     /// Notes an answer to a waiter between two attempts, such as that to a peek.
     pub(super) fn note_answer(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
         if session.is_waiting() {
-            self.retries.note_answer(now, lock, session.config().node_timeout());
+            self.note_speed(now, lock, session.config());
         }
     }
 
@@ -99,16 +103,15 @@ impl Admission {
     /// for a node that hangs, and a few such attempts would hold up all other calls.
     pub(super) fn note_split(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
         if !session.is_waiting() && is_split(session) {
-            let timeout = session.config().node_timeout();
-            self.first_attempts.note_answer(now, lock, timeout);
-            self.retries.note_answer(now, lock, timeout);
+            self.note_speed(now, lock, session.config());
             self.free_slot(lock);
         }
     }
 
     pub(super) fn free_slot(&mut self, lock: LockId) {
-        self.first_attempts.free_slot(lock);
-        self.retries.free_slot(lock);
+        for window in self.windows() {
+            window.free_slot(lock);
+        }
     }
 
     /// Lets the first waiter for a key try at once, instead of at its next peek.
@@ -116,6 +119,32 @@ impl Admission {
         if let Some(first) = self.lines.first(key) {
             self.woken.push_back(first);
         }
+    }
+
+    const fn windows(&mut self) -> [&mut Window; 3] {
+        [&mut self.first_attempts, &mut self.retries, &mut self.counted_retries]
+    }
+
+    const fn retries_of(&mut self, config: &Config) -> &mut Window {
+        if config.retry().is_counted() { &mut self.counted_retries } else { &mut self.retries }
+    }
+
+    /// Tells the window in which a lock has its slot that the nodes have answered.
+    fn note_speed(&mut self, now: Instant, lock: LockId, config: &Config) {
+        for window in self.windows() {
+            window.note_answer(now, lock, config.node_timeout());
+        }
+    }
+
+    /// Returns a lock that has got a slot.
+    fn next(&mut self, now: Instant, is_swamped: impl Fn() -> bool) -> Option<LockId> {
+        if self.outages.is_suspected()
+            && !is_swamped()
+            && let Some(lock) = self.counted_retries.admit_beyond_size(now)
+        {
+            return Some(lock);
+        }
+        self.windows().into_iter().find_map(|window| window.admit(now, &is_swamped))
     }
 
     fn place_before_window(&self, now: Instant, config: &Config, wait: Duration) -> Place {
@@ -138,7 +167,7 @@ impl Endpoint {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let admission = &mut self.admission;
         // Without attempts, the endpoint has not seen whether an outage has ended.
-        if admission.first_attempts.is_idle() && admission.retries.is_idle() {
+        if admission.windows().iter().all(|window| window.is_idle()) {
             admission.outages.end(self.now);
         }
 
@@ -156,8 +185,9 @@ impl Endpoint {
 
     /// Takes an acquire that is decided or cancelled out of the windows and its line.
     pub(super) fn withdraw(&mut self, lock: LockId, key: &str) {
-        self.admission.first_attempts.dequeue(lock);
-        self.admission.retries.dequeue(lock);
+        for window in self.admission.windows() {
+            window.dequeue(lock);
+        }
         self.admission.free_slot(lock);
 
         if let Some(next) = self.admission.lines.leave(key, lock) {
@@ -182,8 +212,8 @@ impl Endpoint {
                     self.refuse(lock, Error::overloaded(entry.resource(&self.key_prefix)));
                 }
             }
-        } else if is_retry && !config.retry().is_counted() {
-            self.admission.retries.enqueue(lock);
+        } else if is_retry {
+            self.admission.retries_of(config).enqueue(lock);
         } else {
             self.input(self.now, lock, Session::handle_timeout);
         }
@@ -196,9 +226,7 @@ impl Endpoint {
             let is_swamped = || self.requests.is_swamped(self.now);
             if let Some(lock) = self.admission.woken.pop_front() {
                 self.notify(lock);
-            } else if let Some(lock) = self.admission.first_attempts.admit(self.now, is_swamped) {
-                self.use_slot(lock);
-            } else if let Some(lock) = self.admission.retries.admit(self.now, is_swamped) {
+            } else if let Some(lock) = self.admission.next(self.now, is_swamped) {
                 self.use_slot(lock);
             } else {
                 return;
@@ -208,31 +236,31 @@ impl Endpoint {
 
     /// Ends an attempt, which has failed for this `cause` or was granted.
     pub(super) fn note_verdict(&mut self, lock: LockId, entry: &Entry, cause: Option<Cause>) {
-        let Admission { lines, first_attempts, retries, outages, .. } = &mut self.admission;
+        let admission = &mut self.admission;
         let timeout = entry.session.config().node_timeout();
 
         match cause {
             // The attempt was cut short, so it says nothing about the nodes.
             Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
             Some(Cause::NoQuorum) if has_met_outage(&entry.session) => {
-                lines.set_held(&entry.key, false);
-                let asked_at = first_attempts.note_outage(lock, timeout);
-                let asked_at = asked_at.or(retries.note_outage(lock, timeout));
+                admission.lines.set_held(&entry.key, false);
+                let asked_at =
+                    admission.windows().into_iter().find_map(|it| it.note_outage(lock, timeout));
 
                 // Nodes that answer late may only be working off this endpoint's own backlog.
                 let timeouts = if self.requests.is_swamped(self.now) { 10 } else { 1 };
                 let min_length = timeout.saturating_mul(timeouts);
                 if let Some(asked_at) = asked_at
-                    && outages.note(self.now, asked_at, min_length)
+                    && admission.outages.note(self.now, asked_at, min_length)
                 {
                     self.refuse_for_outage(entry);
                 }
             }
             None | Some(_) => {
-                lines.set_held(&entry.key, matches!(cause, None | Some(Cause::Contended { .. })));
-                first_attempts.note_answer(self.now, lock, timeout);
-                retries.note_answer(self.now, lock, timeout);
-                outages.end(self.now);
+                let is_held = matches!(cause, None | Some(Cause::Contended { .. }));
+                admission.lines.set_held(&entry.key, is_held);
+                admission.note_speed(self.now, lock, entry.session.config());
+                admission.outages.end(self.now);
             }
         }
         self.admission.free_slot(lock);
