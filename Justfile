@@ -266,8 +266,9 @@ test-more-faults: build-plugin (harness "stress --for 1m --seed $(first_seed) --
 test-containers: (harness "live --random 10 --backend containers") (harness "live --smoke --backend containers") \
     (harness "live --smoke --backend containers --adapter wasm")
 
-# Builds each crate as crates.io gets it, and runs a release for this machine in an empty container.
+# Builds each package as its users get it, and runs a release for this machine in an empty container.
 [private]
 test-release:
     cargo publish --workspace --dry-run --locked --allow-dirty
+    env -u REDLATCH_GLUE npm pack --dry-run --silent ./{{ npm }}
     scripts/dist-test.sh quick

@@ -189,13 +189,8 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         is_seed = test and test.isdigit()
         yield ["scripts/sim-npm.sh", f"--seed={test}" if is_seed else "--seeds=500"]
     elif stage == "simulator":
-        yield [
-            HARNESS,
-            "sim",
-            f"--first={BASE_SEED * 1_000_000}",
-            "--seeds=100",
-            "--max-seeds=20000",
-        ]
+        seeds = [f"--first={BASE_SEED * 1_000_000}", "--seeds=100", "--max-seeds=20000"]
+        yield [HARNESS, "sim", "--profile=synchronous", *seeds]
     elif stage == "live":
         yield [HARNESS, "live", "--seed", "1", *(["--scenario", test] if test else ["--smoke"])]
     elif stage == "build-tests":
@@ -208,7 +203,8 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
             yield ["node", reporter, str(file)]
     elif stage == "other-npm":
-        files = {it.name for it in REPORTER.parents[1].glob("*.test.js")} - {"edge.test.js"}
+        # With those of the stage `edge`, which had a module that was not optimized.
+        files = (it.name for it in REPORTER.parents[1].glob("*.test.js"))
         yield ["node", NPM, "--prepared", reporter, *sorted(files)]
     elif stage in ("test-conformance", "test-promises"):
         # Packing again would replace the package that other stages are testing.

@@ -1,4 +1,4 @@
-// Reports each test in one line, which scripts/stages.py reads, and a failure with its error.
+// Reports each test in one line, which scripts/run_stages.py reads, and a failure with its error.
 import { inspect } from "node:util";
 
 export default async function* report(events) {
