@@ -352,8 +352,9 @@ impl Problem {
                 Severity::Advice,
                 format!(
                     "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
-                     still exclude each other. But with those of 0.1.0, clients do not notice holders with another list of nodes, pollers \
-                     have no place in the queues, and a reader's fence may equal the last writer's",
+                     still exclude each other. But a reader's fence can be too low after a node has lost data. With \
+                     those of 0.1.0, clients also miss holders with another list of nodes, and pollers have no place \
+                     in the queues",
                     scripts.join(", ")
                 ),
                 "run `redlatch load-scripts` of this version as a user with +script|load, after each start of \
