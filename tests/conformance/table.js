@@ -154,6 +154,8 @@ export const table = {
                 ["LOADING Redis is loading the dataset in memory", "outage", "wait until it has loaded"],
                 ["BUSY Redis is busy running a script.", "outage", "SCRIPT KILL"],
                 ["MISCONF Errors writing to the AOF file", "outage", "write to its disk"],
+                ["MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.", "outage", "connect to a primary"],
+                ["CROSSSLOT Keys in request don't hash to the same slot", "outage", "restart guard"],
                 ["NOREPLICAS Not enough good replicas to write.", "outage", "min-replicas-to-write"],
                 ["ERR max number of clients reached", "outage", "raise `maxclients`"],
                 ["ERR max daily request limit exceeded", "outage", "raise the limit of the database"],

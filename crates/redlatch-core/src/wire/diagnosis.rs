@@ -24,7 +24,10 @@ pub enum Diagnosis {
     Quota,
     /// The server is a part of a cluster, and another part has the key.
     Cluster,
+    /// The keys of one script are in different slots of a cluster.
+    CrossSlot,
     Full,
+    /// The server is a replica.
     ReadOnly,
     Loading,
     Busy,
@@ -70,8 +73,12 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("has no permissions", Rights),
         ("MOVED", Cluster),
         ("ASK", Cluster),
+        ("CROSSSLOT", CrossSlot),
         ("OOM", Full),
         ("READONLY", ReadOnly),
+        // A replica that has no link to its primary.
+        ("MASTERDOWN", ReadOnly),
+        ("stale replica", ReadOnly),
         ("LOADING", Loading),
         ("BUSY", Busy),
         ("MISCONF", CannotSave),
@@ -132,14 +139,21 @@ impl Diagnosis {
             Self::Cluster => {
                 "list the whole Redis Cluster as one node, with redis+cluster:// or a cluster client"
             }
+            Self::CrossSlot => {
+                "the restart guard does not work with a Redis Cluster, and resources of one lock need the same {hash tag}"
+            }
             Self::Full => "free memory, or raise `maxmemory`",
-            Self::ReadOnly => "connect to a primary instead",
+            Self::ReadOnly => {
+                "it is a replica: wait for the end of a failover, or else connect to a primary"
+            }
             Self::Loading => "wait until it has loaded its data",
             Self::Busy => "end the script that blocks it (`SCRIPT KILL`)",
             Self::CannotSave => {
                 "let the server write to its disk again: its log says why it cannot"
             }
-            Self::NoReplicas => "set `min-replicas-to-write 0`",
+            Self::NoReplicas => {
+                "wait for its replicas, or repair them: `min-replicas-to-write` stops a primary that has none, so that a replaced one grants no locks"
+            }
             Self::TooManyClients => "raise `maxclients`, or close connections that are not used",
             Self::WrongType => "the key has other data: give locks a key prefix",
         }

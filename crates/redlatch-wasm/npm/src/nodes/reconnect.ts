@@ -45,7 +45,7 @@ export class Reconnect {
         this.#sent.add(command[1]);
     }
 
-    /** Leaves a server that has answered `READONLY`. */
+    /** Leaves a server that has answered as a replica. */
     leaveReplica(): void {
         // This closes only our half, so pending commands get their answers, and are not repeated.
         if (this.#tryBegin()) this.#client.disconnect(true);

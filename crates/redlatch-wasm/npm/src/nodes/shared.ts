@@ -16,9 +16,10 @@ export function firstKey(args: readonly string[]): string | undefined {
     return args[args[0]?.startsWith("EVAL") ? 3 : 1];
 }
 
-/** Whether a replica has refused to write. Redis 6 has the code in the middle of the message. */
+/** Whether only a replica gives this error. Redis 6 has the code in the middle of the message. */
 export function isReadOnly(error: unknown): boolean {
-    return /\b(READONLY|ReadOnly:)/.test(`${(error as Error | undefined)?.message}`);
+    const message = `${(error as Error | undefined)?.message}`;
+    return /\b(READONLY|ReadOnly:|MASTERDOWN|MasterDown:|stale replica)/.test(message);
 }
 
 /** Says what to do about a connection to a former primary. */
