@@ -65,7 +65,7 @@ fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
         Command::Revoke(args) => block_on(status::revoke(args)),
         Command::Doctor(args) => block_on(doctor::doctor(args)),
         Command::DeclareFresh(args) => block_on(status::declare_fresh(args)),
-        Command::LoadScripts(args) => block_on(status::load_scripts(args)),
+        Command::LoadScripts(args) => block_on(status::load_scripts(args, log)),
         Command::Completions { shell } => generate::completions(shell),
         Command::Man { command } => generate::man(command.as_deref()),
     }

@@ -11,7 +11,7 @@ use crate::args::{DeclareFreshArgs, LoadScriptsArgs, RevokeArgs, StatusArgs};
 use crate::config::Settings;
 use crate::document::VERSION;
 use crate::exit::{Exit, Failure};
-use crate::output::{self, human, millis};
+use crate::output::{self, Log, human, millis};
 
 /// The JSON of `status`.
 #[derive(Serialize)]
@@ -216,12 +216,23 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     }
 }
 
-/// Loads the scripts of Redlatch into the nodes.
-pub(crate) async fn load_scripts(args: LoadScriptsArgs) -> Result<Exit, Failure> {
+/// Loads the scripts of Redlatch into the nodes, and warns of replicas that lack them.
+pub(crate) async fn load_scripts(args: LoadScriptsArgs, log: Log) -> Result<Exit, Failure> {
     let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
-    let results = redlatch.load_scripts().await;
-    let failed = results.into_iter().filter_map(|(node, result)| Some((node, result.err()?)));
-    let failed: Vec<_> = failed.map(|(node, error)| format!("{node}: {error}")).collect();
+
+    let mut failed = Vec::new();
+    for (node, result) in redlatch.load_scripts_and_list_replicas().await {
+        match result {
+            Ok(left_out) => left_out.iter().for_each(|replica| {
+                log.warn(format_args!(
+                    "{node}: not loaded into {replica}; before a failover, run this with the \
+                     address of each replica"
+                ));
+            }),
+            Err(error) => failed.push(format!("{node}: {error}")),
+        }
+    }
+
     if failed.is_empty() {
         Ok(Exit::Done)
     } else {

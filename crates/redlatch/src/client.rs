@@ -221,8 +221,18 @@ impl Redlatch {
     /// Loads the scripts of Redlatch into the nodes, for users who may not send scripts themselves.
     /// Returns the name of each node, and why it does not have them.
     ///
-    /// A server forgets its scripts when it restarts.
+    /// A server forgets its scripts when it restarts, and does not pass them on to its replicas.
+    /// With Sentinel or a cluster, this also loads the replicas that it can reach.
     pub async fn load_scripts(&self) -> Vec<(Arc<str>, Result<(), String>)> {
+        let results = self.load_scripts_and_list_replicas().await.into_iter();
+        results.map(|(node, result)| (node, result.map(drop))).collect()
+    }
+
+    /// As [`load_scripts`](Self::load_scripts), and returns the replicas that it has left out.
+    #[doc(hidden)]
+    pub async fn load_scripts_and_list_replicas(
+        &self,
+    ) -> Vec<(Arc<str>, Result<Vec<String>, String>)> {
         let nodes = self.inner.nodes.clone();
         let results = self.inner.engine.spawn(setup::load_scripts(nodes.clone())).await;
         let results = results.unwrap_or_else(|| vec![Err(Error::Closed.to_string()); nodes.len()]);

@@ -275,7 +275,8 @@ impl Problem {
                 warning(
                     "has_replicas",
                     format!("has {count} {replicas}; one that takes over may have forgotten locks"),
-                    "remove the replicas and automatic failover",
+                    "remove the replicas and automatic failover; with Sentinel you can keep them, if you \
+                     have both the restart guard and `min-replicas-to-write`",
                 )
             }
             Self::IsReplica => warning(

@@ -90,7 +90,7 @@ pub(crate) async fn check(
     let mut report = HealthReport { nodes: Vec::new(), diagnostics: Vec::new() };
     for (index, (node, answers)) in nodes.iter().zip(&results).enumerate() {
         let mut problems = match answers {
-            Ok(answers) => answers.problems(has_restart_guard, config.node_timeout()),
+            Ok(answers) => answers.problems(node, has_restart_guard, config.node_timeout()),
             Err(error) => vec![unreachable_problem(error)],
         };
         problems.extend(node.address_problem());
@@ -151,9 +151,14 @@ fn differing_clocks(
 }
 
 impl Answers {
-    fn problems(&self, has_restart_guard: bool, node_timeout: Duration) -> Vec<Problem> {
+    fn problems(
+        &self,
+        node: &Node,
+        has_restart_guard: bool,
+        node_timeout: Duration,
+    ) -> Vec<Problem> {
         let latency = self.latency;
-        let mut problems = self.info.problems(has_restart_guard);
+        let mut problems = node.problems_in(&self.info);
         // An old version does not matter if the trial lock has worked.
         problems.retain(|it| !(self.runs_scripts && matches!(it, Problem::OldServer { .. })));
         // Do not also report that a replica rejects locks.
@@ -201,7 +206,7 @@ impl Prober<'_> {
             obstacle.is_none() && matches!(trial.context.dialect, ClientDialect::Scripts(_));
         let mut problems = Vec::from_iter(obstacle);
         problems.extend(self.scripts_problem(trial).await);
-        if !trial.has_restart_guard && info.has_append_only_file() == Some(true) {
+        if !trial.has_restart_guard && info.has_append_only_file() {
             problems.extend(self.sync_problem().await?);
         }
         Ok(Answers { info, latency, clock, runs_scripts, problems })
@@ -319,22 +324,36 @@ impl Prober<'_> {
         Some(Problem::NoRestartGuard { error: self.try_guard(trial).await.err()?.to_string() })
     }
 
-    /// Finds whether the node may answer before it has synced its append-only file.
+    /// Finds whether a server of the node may answer before it has synced its append-only file.
     async fn sync_problem(&self) -> Result<Option<Problem>, NodeError> {
         let command = redis::cmd("CONFIG").arg("GET").arg("*appendfsync*").clone();
-        let unknown = |error| Some(unverified(Property::Sync, "CONFIG GET", &error));
-        let settings: HashMap<String, String> = match self.send(command).await? {
-            Ok(value) => redis::from_redis_value(value).unwrap_or_default(),
-            Err(error) => return Ok(unknown(error.into())),
-        };
-        let setting = |name| settings.get(name).map(String::as_str);
-        Ok(match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
-            (Some("always"), Some("yes")) => Some(Problem::NoSyncOnRewrite),
-            (Some("always"), _) => None,
-            (Some(other), _) => Some(Problem::SyncsLater { appendfsync: redact(other) }),
-            (None, _) => unknown(unexpected()),
-        })
+        let answers =
+            clock::timeout(self.node.ask_timeout(), self.connection.send_to_each(command));
+        match answers.await.map_err(|_| self.node.timed_out())? {
+            Ok(answers) => Ok(answers.into_iter().find_map(sync_problem_of)),
+            Err(error) if error.is_unrecoverable_error() => Err(error.into()),
+            Err(error) => Ok(Some(unknown_sync(&error.into()))),
+        }
     }
+}
+
+/// Finds the problem in one server's answer to `CONFIG GET`.
+fn sync_problem_of(answer: redis::Value) -> Option<Problem> {
+    let settings: HashMap<String, String> = match answer.extract_error() {
+        Ok(value) => redis::from_redis_value(value).unwrap_or_default(),
+        Err(error) => return Some(unknown_sync(&error.into())),
+    };
+    let setting = |name| settings.get(name).map(String::as_str);
+    match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
+        (Some("always"), Some("yes")) => Some(Problem::NoSyncOnRewrite),
+        (Some("always"), _) => None,
+        (Some(other), _) => Some(Problem::SyncsLater { appendfsync: redact(other) }),
+        (None, _) => Some(unknown_sync(&unexpected())),
+    }
+}
+
+fn unknown_sync(error: &NodeError) -> Problem {
+    unverified(Property::Sync, "CONFIG GET", error)
 }
 
 /// Compares the clock of a node with ours, which showed `wall` at `begin`, half-way between

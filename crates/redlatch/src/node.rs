@@ -8,6 +8,7 @@ mod endpoint;
 mod error;
 mod list_registry;
 pub(crate) mod lookup;
+mod replicas;
 mod reporter;
 mod resolve;
 pub(crate) mod resp;
@@ -63,8 +64,6 @@ use crate::trace;
 /// failure costs nothing: the server may have restarted in the meantime.
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// How often a sentinel is asked whether the primary has moved. A failover takes seconds.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a lock in the engine. Ids are never used again.
 pub(crate) type LockId = u64;
@@ -186,6 +185,14 @@ impl Connection {
         self.channel.socket()
     }
 
+    /// As [`Channel::send_to_each`].
+    pub(crate) async fn send_to_each(
+        &self,
+        command: redis::Cmd,
+    ) -> redis::RedisResult<Vec<redis::Value>> {
+        self.channel.send_to_each(command).await
+    }
+
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
         ServerInfo::ask(&*self.channel, self.server.as_deref()).await
     }
@@ -234,6 +241,18 @@ impl Node {
     /// Reports a problem of the node, once.
     pub(crate) fn report(&self, problem: Problem) {
         self.client.reporter.report(&self.name, problem);
+    }
+
+    /// Returns the problems that its server reports.
+    pub(crate) fn problems_in(&self, info: &ServerInfo) -> Vec<Problem> {
+        let has_guard = self.client.has_restart_guard;
+        let mut problems = info.problems(has_guard);
+
+        // The guard keeps the new primary from voting too early, and the setting stops the old one.
+        if self.endpoint.has_sentinels() && has_guard && info.needs_replicas() {
+            problems.retain(|problem| !matches!(problem, Problem::HasReplicas { .. }));
+        }
+        problems
     }
 
     /// The problem that its address has, if any.
@@ -401,23 +420,17 @@ impl Node {
         self.metrics.disconnected();
     }
 
-    /// Drops the connection after a failover. Ends with the connection or the sentinel; without the
-    /// sentinel, a failover is noticed a little later, when the connection breaks or the server
-    /// rejects a write.
+    /// Drops the connection after a failover. Ends with the connection.
     async fn watch_failover(node: Weak<Self>, connection: Connection, mut watch: FailoverWatch) {
+        let current = || node.upgrade().filter(|it| it.generation() == Some(connection.generation));
         loop {
-            clock::sleep(WATCH_INTERVAL).await;
-            let has_moved = clock::timeout(WATCH_INTERVAL, watch.has_moved()).await;
+            clock::sleep(FailoverWatch::INTERVAL).await;
+            let Some(timeout) = current().map(|node| node.client.connect_timeout) else { return };
 
-            let Some(node) = node.upgrade() else { return };
-            if node.generation() != Some(connection.generation) {
-                return;
-            }
-
-            match has_moved {
-                Ok(Ok(false)) | Err(_) => {}
-                Ok(Ok(true)) => return node.disconnect(&connection, None),
-                Ok(Err(_)) => return,
+            if watch.has_moved(timeout).await
+                && let Some(node) = current()
+            {
+                return node.disconnect(&connection, None);
             }
         }
     }
@@ -484,7 +497,10 @@ impl Node {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(NodeError::new("the code that connects to it panicked")),
             Err(_) => {
-                Err(NodeError::new(format!("not connected within {} ms", timeout.as_millis())))
+                let text = format!("not connected within {} ms", timeout.as_millis());
+                let named = self.endpoint.last_named();
+                let named = named.map(|it| format!(" (the sentinels last named {it})"));
+                Err(NodeError::new(text + &named.unwrap_or_default()))
             }
         }
     }
@@ -512,7 +528,7 @@ impl Node {
             return Err(NodeError::same_server(other));
         }
 
-        let problems = info.problems(self.client.has_restart_guard);
+        let problems = self.problems_in(&info);
         for problem in problems.into_iter().chain(self.address_problem()) {
             self.report(problem);
         }
@@ -533,7 +549,7 @@ impl Node {
             tokio::spawn(shards::allow_batches(node, generation, run_id.to_owned(), burst));
         }
 
-        let compare = Compare::of_server(info.server.as_bytes());
+        let compare = info.compare(self.endpoint.is_cluster());
         let connection = Connection { channel, server, generation, compare, keeps_order };
         if self.client.is_plain && compare == Compare::Script {
             // Refuse the node: `SET NX` would work, but each lock would stay for its ttl.

@@ -29,19 +29,32 @@ async fn declare_node_fresh(
     Ok(resp::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
 }
 
-/// Loads our scripts into the nodes.
-pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<(), String>> {
-    let load = |node| ask(node, |connection| load_node_scripts(node, connection));
-    let results = join_all(nodes.iter().map(load)).await;
+/// Loads our scripts into the nodes. Returns for each the replicas that it has left out.
+pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<Vec<String>, String>> {
+    let load = |text| Arc::new(redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
+    let commands: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
+
+    let results = join_all(nodes.iter().map(|node| load_node_scripts(node, &commands))).await;
     results.into_iter().map(|result| result.map_err(|error| error.to_string())).collect()
 }
 
-async fn load_node_scripts(node: &Node, connection: Connection) -> Result<(), NodeError> {
-    // Send all at once, or the round trips to a distant node would exceed the timeout.
-    let load = |text| node.send(&connection, redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
-    let loads: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
-    for result in join_all(loads).await {
+async fn load_node_scripts(
+    node: &Arc<Node>,
+    commands: &[Arc<redis::Cmd>],
+) -> Result<Vec<String>, NodeError> {
+    let connection = ask(node, |connection| send_all(node, connection, commands)).await?;
+    Ok(node.send_to_replicas(&connection, commands).await)
+}
+
+/// Sends all at once, or the round trips to a distant node would exceed the timeout.
+async fn send_all(
+    node: &Node,
+    connection: Connection,
+    commands: &[Arc<redis::Cmd>],
+) -> Result<Connection, NodeError> {
+    let sent = commands.iter().map(|command| node.send(&connection, redis::Cmd::clone(command)));
+    for result in join_all(sent).await {
         result?;
     }
-    Ok(())
+    Ok(connection)
 }

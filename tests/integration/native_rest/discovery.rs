@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use redis::Value;
 use redlatch::{Credentials, Error, InvalidInput, Redlatch};
+use redlatch_core::wire::ACQUIRE;
 use redlatch_tests::{
     Cluster, Owner, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
     eventually, new_client, redis_cluster,
@@ -205,6 +206,52 @@ async fn the_restart_guard_keeps_one_holder_when_a_primary_crashes_before_its_re
 }
 
 #[tokio::test]
+async fn the_doctor_accepts_replicas_with_the_guard_and_a_primary_that_needs_them() {
+    let watched = Watched::start().await;
+    for (has_guard, min_replicas, is_warned) in
+        [(true, "0", true), (false, "1", true), (true, "1", false)]
+    {
+        watched.servers[0].command(&["CONFIG", "SET", "min-replicas-to-write", min_replicas]);
+        let builder = client_builder().node(watched.url());
+        let builder = if has_guard { builder.restart_guard(FOREVER) } else { builder };
+        let kinds = problems(&builder.build().expect("a client")).await;
+        assert_eq!(kinds.contains(&"has_replicas"), is_warned, "{has_guard}, {min_replicas}");
+    }
+}
+
+async fn problems(redlatch: &Redlatch) -> Vec<&'static str> {
+    let report = redlatch.check_health(options()).await.expect("a report");
+    report.diagnostics.iter().map(|it| it.problem.kind()).collect()
+}
+
+#[tokio::test]
+async fn scripts_are_loaded_into_the_replicas_behind_sentinels_and_other_replicas_are_named() {
+    let watched = Watched::start().await;
+    let [primary, replica] = &watched.servers[..] else { panic!("there are two") };
+    let named = format!("its replica {}", replica.addr());
+
+    for (url, left_out, is_loaded) in [(primary.url(), vec![named], 0), (watched.url(), vec![], 1)]
+    {
+        let results = new_client([url]).load_scripts_and_list_replicas().await;
+        assert_eq!(results[0].1, Ok(left_out));
+        assert_eq!(replica.query::<Vec<u8>>(&["SCRIPT", "EXISTS", ACQUIRE.sha1]), [is_loaded]);
+    }
+}
+
+#[tokio::test]
+async fn an_error_names_the_primary_that_is_down_or_the_login_of_the_sentinels() {
+    let watched = Watched::start().await;
+    watched.servers[0].kill();
+    let without_login = watched.url().split('?').next().expect("a URL").to_owned();
+    let down = format!("the primary {}: Connection refused", watched.servers[0].addr());
+
+    for (url, expected) in [(watched.url(), &*down), (without_login, "sentinel_password")] {
+        let error = no_quorum(new_client([url]).try_acquire("job", options()).await).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_sentinel_that_hangs_or_is_down_is_in_nobodys_way() {
     let watched = Watched::start().await;
     let hung = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -293,6 +340,18 @@ async fn a_redis_cluster_is_one_node() {
 }
 
 /// `docs/permissions.md` adds this right for the servers of a Redis Cluster.
+#[tokio::test]
+async fn the_doctor_reads_the_settings_of_each_server_of_a_cluster() {
+    let servers = three_masters().await;
+    servers.command(&["CONFIG", "SET", "appendonly", "yes"]);
+    let redlatch = new_client([cluster_url(&servers)]);
+    assert_eq!(problems(&redlatch).await, ["one_node"]);
+
+    servers[1].command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "volatile-lru"]);
+    servers[2].command(&["CONFIG", "SET", "appendfsync", "everysec"]);
+    assert_eq!(problems(&redlatch).await, ["evicts", "syncs_later", "one_node"]);
+}
+
 #[tokio::test]
 async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     const RIGHTS: &str = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval \

@@ -1,30 +1,31 @@
 //! Connects to nodes. The address and the credentials are looked up for each connection.
 
-use std::collections::HashSet;
+#[cfg(feature = "cluster")]
+mod cluster;
+mod sentinel;
+
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, select_ok};
-use futures_util::stream::FuturesUnordered;
 use redis::aio::{AsyncPushSender, MultiplexedConnection};
 use redis::io::AsyncDNSResolver;
-use redis::{Client, ConnectionAddr, ConnectionInfo, ProtocolVersion, Value};
+use redis::{Client, ConnectionAddr, ConnectionInfo, ProtocolVersion};
 use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
 
+pub(crate) use self::sentinel::FailoverWatch;
 use super::Inbox;
-use super::endpoint::{Endpoint, Sentinels, display};
+use super::endpoint::Endpoint;
 use super::error::NodeError;
 use super::resolve::Resolver;
 use super::socket::{Channel, Limited, MAX_IN_FLIGHT, Multiplexed, Socket};
 #[cfg(feature = "tls-no-provider")]
 use super::tls::Tls;
 use crate::stream::Stream;
-use crate::sync::lock;
 
 /// A user and a password. `Debug` shows neither.
 #[derive(Clone)]
@@ -61,31 +62,6 @@ pub(crate) struct Connected {
     pub(crate) server: Option<Arc<Client>>,
     /// Notices a failover.
     pub(crate) watch: Option<FailoverWatch>,
-}
-
-/// The sentinel that named the primary. A primary that is replaced while it is healthy keeps
-/// serving for ten seconds and more, and no connection breaks until then.
-pub(crate) struct FailoverWatch {
-    sentinel: MultiplexedConnection,
-    primary: String,
-    address: (String, u16),
-}
-
-impl FailoverWatch {
-    /// Whether the sentinel names another server now.
-    pub(crate) async fn has_moved(&mut self) -> redis::RedisResult<bool> {
-        let named = ask_sentinel(&mut self.sentinel, &self.primary).await?;
-        Ok(named.is_some_and(|address| address != self.address))
-    }
-}
-
-async fn ask_sentinel(
-    sentinel: &mut MultiplexedConnection,
-    primary: &str,
-) -> redis::RedisResult<Option<(String, u16)>> {
-    let mut question = redis::cmd("SENTINEL");
-    question.arg("GET-MASTER-ADDR-BY-NAME").arg(primary);
-    question.query_async(sentinel).await
 }
 
 /// Makes the connections to all nodes of a client.
@@ -256,124 +232,6 @@ impl Connector {
         tokio::spawn(driver);
         Ok(connection)
     }
-
-    /// Asks all sentinels at once, so that a hung one does not matter. Connects to every server
-    /// that they name, and returns the first that says it is a primary.
-    async fn connect_to_primary(
-        &self,
-        login: Option<Credentials>,
-        sentinels: &Sentinels,
-        inbox: &Inbox,
-    ) -> Result<Connected, NodeError> {
-        let named = Mutex::default();
-        let ask = |sentinel| {
-            let (login, named) = (login.clone(), &named);
-            async move {
-                let result = self.connect_by(sentinel, login, sentinels, named, inbox).await;
-                result.map_err(|error| {
-                    let sentinel = display(sentinel.get_connection_info().addr());
-                    error.explained(&format!("sentinel {sentinel}"))
-                })
-            }
-        };
-        let mut results: FuturesUnordered<_> = sentinels.sentinels.iter().map(ask).collect();
-        let mut errors = Vec::new();
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(Some(connected)) => return Ok(connected),
-                Ok(None) => {}
-                Err(error) => errors.push(error),
-            }
-        }
-        let texts: Vec<_> = errors.iter().map(|error| &*error.text).collect();
-        let is_denied = errors.iter().all(|error| error.is_denied);
-        Err(NodeError { is_denied, ..NodeError::new(texts.join("; ")) })
-    }
-
-    /// Connects to the primary that `sentinel` names. Returns `None` if another sentinel has named
-    /// the same.
-    async fn connect_by(
-        &self,
-        sentinel: &Client,
-        login: Option<Credentials>,
-        sentinels: &Sentinels,
-        named: &Mutex<HashSet<(String, u16)>>,
-        inbox: &Inbox,
-    ) -> Result<Option<Connected>, NodeError> {
-        let mut sentinel = self.connect_multiplexed(sentinel, None).await?;
-        let Some(address) = ask_sentinel(&mut sentinel, &sentinels.primary).await? else {
-            return Err(NodeError::new(format!("knows no primary {}", sentinels.primary)));
-        };
-        if !lock(named).insert(address.clone()) {
-            return Ok(None);
-        }
-        let info = sentinels.server_at(address.0.clone(), address.1);
-        let name = display(info.addr());
-        let server = Client::open(info)?;
-        let channel = self.connect_to_server(login, &server, inbox).await?;
-        if is_replica(&*channel).await {
-            return Err(NodeError::new(format!("names {name}, which is a replica")));
-        }
-        let watch = FailoverWatch { sentinel, primary: sentinels.primary.clone(), address };
-        Ok(Some(Connected { channel, server: Some(Arc::new(server)), watch: Some(watch) }))
-    }
-
-    /// Tries the servers of the address side by side, because redis-rs would wait for all of them.
-    /// Each has a head start on the next, so that a healthy cluster gets one set of connections.
-    #[cfg(feature = "cluster")]
-    async fn connect_to_cluster(
-        &self,
-        login: Option<Credentials>,
-        seeds: &[ConnectionInfo],
-        timeout: Duration,
-    ) -> Result<redis::cluster_async::ClusterConnection, NodeError> {
-        const MAX_HEAD_START: Duration = Duration::from_millis(100);
-        let count = u32::try_from(seeds.len()).unwrap_or(u32::MAX);
-        let head_start = MAX_HEAD_START.min(timeout / 4 / count);
-        let connect = |(place, index): (u32, usize)| {
-            let seed = &seeds[index];
-            let connect = self.connect_by_seed(login.clone(), seed, timeout);
-            let password = login.as_ref().map(|it| &*it.password);
-            let password = password.or(seed.redis_settings().password()).map(str::to_owned);
-            Box::pin(async move {
-                crate::clock::sleep(head_start * place).await;
-                connect.await.map_err(|error| NodeError::of_login(&error, password.as_deref()))
-            })
-        };
-        Ok(select_ok((0..).zip(0..seeds.len()).map(connect)).await?.0)
-    }
-
-    #[cfg(feature = "cluster")]
-    async fn connect_by_seed(
-        &self,
-        login: Option<Credentials>,
-        seed: &ConnectionInfo,
-        timeout: Duration,
-    ) -> redis::RedisResult<redis::cluster_async::ClusterConnection> {
-        /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
-        const MAX_REDIRECTIONS: u32 = 4;
-        /// The minimum and maximum delay between redirections. The default exceeds a node timeout.
-        const RETRY_WAIT_MS: (u64, u64) = (10, 40);
-        let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
-        // Without a response timeout, a hung server would keep redis-rs from following a slot.
-        let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
-            // redis-rs waits for a hung server, and must still connect to the others in time.
-            .connection_timeout(timeout / 2)
-            .min_retry_wait(RETRY_WAIT_MS.0)
-            .max_retry_wait(RETRY_WAIT_MS.1)
-            .async_dns_resolver(self.resolver.clone())
-            .response_timeout(timeout)
-            .overall_response_timeout(None)
-            .retries(MAX_REDIRECTIONS)
-            .tcp_settings(tcp);
-        if let Some(Credentials { username, password }) = login {
-            cluster = cluster.password(password);
-            if let Some(username) = username {
-                cluster = cluster.username(username);
-            }
-        }
-        cluster.build()?.get_async_connection().await
-    }
 }
 
 /// Lets the system send a packet each minute, so that load balancers and NAT do not forget an idle
@@ -398,13 +256,4 @@ fn with_login(login: Option<Credentials>, client: &Client) -> ConnectionInfo {
         }
     }
     info.set_redis_settings(settings)
-}
-
-/// Whether the server says that it is a replica. If the user may not ask, the sentinels are
-/// believed: a replica would reject what we write.
-async fn is_replica(channel: &dyn Channel) -> bool {
-    match channel.send(Arc::new(redis::cmd("ROLE"))).await {
-        Ok(Value::Array(role)) => role.first() != Some(&Value::BulkString(b"master".to_vec())),
-        Ok(_) | Err(_) => false,
-    }
 }

@@ -1,6 +1,6 @@
 //! Where a node is.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use redis::aio::ConnectionLike;
@@ -12,7 +12,7 @@ pub(crate) enum Endpoint {
     /// One server.
     Client(Arc<Client>),
     /// The primary that these sentinels name.
-    Sentinels(Box<Sentinels>),
+    Sentinels(Arc<Sentinels>),
     /// The Redis Cluster that these servers belong to.
     #[cfg(feature = "cluster")]
     Cluster(Vec<ConnectionInfo>),
@@ -55,6 +55,16 @@ impl Endpoint {
         Some(client.get_connection_info())
     }
 
+    /// Returns the primary that a sentinel has named last.
+    pub(crate) fn last_named(&self) -> Option<String> {
+        let Self::Sentinels(sentinels) = self else { return None };
+        crate::sync::lock(&sentinels.last_named).clone()
+    }
+
+    pub(crate) const fn has_sentinels(&self) -> bool {
+        matches!(self, Self::Sentinels(_))
+    }
+
     pub(crate) const fn is_cluster(&self) -> bool {
         #[cfg(feature = "cluster")]
         return matches!(self, Self::Cluster(_));
@@ -69,6 +79,8 @@ pub(crate) struct Sentinels {
     pub(crate) primary: String,
     /// How to connect to the primary, except for its address.
     pub(crate) server: ConnectionInfo,
+    /// The server that a sentinel has named last, for messages.
+    pub(crate) last_named: Mutex<Option<String>>,
 }
 
 impl Sentinels {

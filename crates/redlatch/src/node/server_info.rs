@@ -1,9 +1,12 @@
-//! Reads a server's `INFO`, and finds problems in it.
+//! Reads the `INFO` of a node's servers, and finds problems in it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use redis::Value;
 use redlatch_core::lists::server_id;
+use redlatch_core::wire::Compare;
 use redlatch_types::redact;
 
 use super::error::NodeError;
@@ -14,66 +17,149 @@ use crate::diagnostic::{Problem, Property};
 /// channels.
 const MIN_VERSION: (u32, u32) = (6, 2);
 
+/// The `INFO` of each server behind a node: one, or the primaries of a cluster.
+pub(crate) struct ServerInfo {
+    servers: Vec<Server>,
+    /// Why a section is missing, if a server says so.
+    error: Option<String>,
+}
+
 /// Sections of `INFO`; empty where the server says nothing.
 #[derive(Default)]
-pub(crate) struct ServerInfo {
-    pub(crate) server: String,
+struct Server {
+    server: String,
     replication: String,
     memory: String,
     persistence: String,
     /// Whether the server writes to a log on several machines before it answers. Its replicas have
     /// forgotten nothing when they take over.
     has_shared_log: bool,
-    /// Why a section is missing, if the server says so.
-    error: Option<String>,
 }
 
 impl ServerInfo {
-    /// Queries the server on `channel`. Sections that the user may not read stay empty.
+    /// Queries the servers on `channel`. Sections that the user may not read stay empty.
     pub(crate) async fn ask(
         channel: &dyn Channel,
-        server: Option<&redis::Client>,
+        client: Option<&redis::Client>,
     ) -> Result<Self, NodeError> {
-        let has_shared_log = server.is_some_and(is_memory_db);
         let names = ["server", "replication", "memory", "persistence"];
         let answers = join_all(names.map(|name| ask_section(channel, name))).await;
-        let mut info = Self { has_shared_log, ..Self::default() };
-        let sections =
-            [&mut info.server, &mut info.replication, &mut info.memory, &mut info.persistence];
-        for (section, answer) in sections.into_iter().zip(answers) {
+
+        let mut servers: BTreeMap<String, Server> = BTreeMap::new();
+        let mut missing = None;
+        for (index, answer) in answers.into_iter().enumerate() {
             match answer {
-                Ok(Section::Text(text)) => *section = text,
-                Ok(Section::Missing(error)) => info.error = error,
+                Ok(Section::Texts(texts)) => {
+                    for (address, text) in texts {
+                        *servers.entry(address).or_default().sections()[index] = text;
+                    }
+                }
+                Ok(Section::Missing(error)) => missing = Some(error),
                 // Prefer an earlier error, which may say why the server has closed the connection.
-                Err(error) => return Err(info.error.map_or(error, NodeError::new)),
+                Err(error) => return Err(missing.map_or(error, NodeError::new)),
             }
         }
-        // Behind a custom host name, only this field identifies MemoryDB.
-        info.has_shared_log |= field(&info.server, "os:") == Some("Amazon MemoryDB");
-        Ok(info)
+
+        let mut servers: Vec<_> = servers.into_values().collect();
+        servers.resize_with(servers.len().max(1), Server::default);
+        for it in &mut servers {
+            // Behind a custom host name, only this field identifies MemoryDB.
+            it.has_shared_log = client.is_some_and(is_memory_db)
+                || field(&it.server, "os:") == Some("Amazon MemoryDB");
+        }
+        Ok(Self { servers, error: missing })
     }
 
     pub(crate) fn run_id(&self) -> Option<&str> {
-        str::from_utf8(server_id(self.server.as_bytes())?).ok()
+        self.only()?.run_id()
     }
 
     pub(crate) fn is_sentinel(&self) -> bool {
-        self.has_mode("sentinel")
+        self.servers.iter().any(|it| it.has_mode("sentinel"))
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.servers.iter().any(|it| it.has_mode("cluster"))
     }
 
     /// Whether the answer is that of a standalone server. Most proxies refuse `INFO`, name another
     /// mode, or have no `run_id`; [`shards`](super::shards) finds those that pass it on.
     pub(crate) fn is_standalone(&self) -> bool {
-        self.has_mode("standalone") && self.run_id().is_some() && self.age().is_none()
+        let is_recent = |it: &Server| it.run_id().is_some() && it.age().is_none();
+        self.only().is_some_and(|it| it.has_mode("standalone") && is_recent(it))
+    }
+
+    /// Returns how to compare tokens. A cluster may fail over to an older server, so it uses scripts.
+    pub(crate) fn compare(&self, is_cluster: bool) -> Compare {
+        let only = self.only().filter(|_| !is_cluster);
+        only.map_or(Compare::Script, |it| Compare::of_server(it.server.as_bytes()))
+    }
+
+    /// Name and version of the first server.
+    pub(crate) fn version(&self) -> Option<String> {
+        let (name, version) = self.servers.first()?.product()?;
+        Some(redact(&format!("{name} {version}")))
+    }
+
+    pub(crate) fn has_append_only_file(&self) -> bool {
+        self.servers.iter().all(|it| it.has_append_only_file() == Some(true))
+    }
+
+    /// Whether the server refuses writes unless replicas follow it (`min-replicas-to-write`).
+    pub(crate) fn needs_replicas(&self) -> bool {
+        self.only().and_then(|it| field(&it.replication, "min_slaves_good_slaves:")).is_some()
+    }
+
+    /// Returns the host and the port of each replica, or `None` if the server does not name them.
+    pub(crate) fn replicas(&self) -> Option<Vec<(String, u16)>> {
+        let address = |line: &str| {
+            let (_, details) = line.strip_prefix("slave")?.split_once(':')?;
+            let detail = |name| details.split(',').find_map(|it: &str| it.strip_prefix(name));
+            Some((detail("ip=")?.to_owned(), detail("port=")?.parse().ok()?))
+        };
+        let replication = Some(&self.only()?.replication).filter(|it| !it.is_empty())?;
+        Some(replication.lines().filter_map(address).collect())
+    }
+
+    /// Returns each problem that any server has, once.
+    pub(crate) fn problems(&self, has_restart_guard: bool) -> Vec<Problem> {
+        let count = self.servers.iter().filter_map(Server::risky_replicas).sum();
+        let mut problems = Vec::from_iter((count > 0).then_some(Problem::HasReplicas { count }));
+
+        for it in &self.servers {
+            let own = [it.replica(), it.eviction(), it.persistence(has_restart_guard), it.age()];
+            for problem in own.into_iter().flatten() {
+                if !problems.contains(&problem) {
+                    problems.push(problem);
+                }
+            }
+        }
+        problems
+    }
+
+    /// The properties that a server does not report although they matter.
+    pub(crate) fn unverified(&self, has_restart_guard: bool) -> Option<Problem> {
+        let mut unreported = self.servers.iter().map(|it| it.unreported(has_restart_guard));
+        let properties = unreported.find(|properties| !properties.is_empty())?;
+        Some(Problem::Unverified { properties, command: "INFO", error: self.error.clone() })
+    }
+
+    fn only(&self) -> Option<&Server> {
+        self.servers.first().filter(|_| self.servers.len() == 1)
+    }
+}
+
+impl Server {
+    const fn sections(&mut self) -> [&mut String; 4] {
+        [&mut self.server, &mut self.replication, &mut self.memory, &mut self.persistence]
+    }
+
+    fn run_id(&self) -> Option<&str> {
+        str::from_utf8(server_id(self.server.as_bytes())?).ok()
     }
 
     fn has_mode(&self, mode: &str) -> bool {
         ["redis_mode:", "server_mode:"].iter().any(|it| field(&self.server, it) == Some(mode))
-    }
-
-    /// Name and version of the server.
-    pub(crate) fn version(&self) -> Option<String> {
-        self.product().map(|(name, version)| redact(&format!("{name} {version}")))
     }
 
     /// Other servers also report a fixed `redis_version`, which says nothing about them.
@@ -84,48 +170,27 @@ impl ServerInfo {
         names.into_iter().find_map(|name| Some((name, version(name)?)))
     }
 
-    pub(crate) fn is_cluster(&self) -> bool {
-        self.has_mode("cluster")
-    }
-
-    pub(crate) fn has_append_only_file(&self) -> Option<bool> {
+    fn has_append_only_file(&self) -> Option<bool> {
         field(&self.persistence, "aof_enabled:").map(|enabled| enabled != "0")
     }
 
-    pub(crate) fn problems(&self, has_restart_guard: bool) -> Vec<Problem> {
-        let problems = [
-            self.replicas(),
-            self.replica(),
-            self.eviction(),
-            self.persistence(has_restart_guard),
-            self.age(),
-        ];
-        problems.into_iter().flatten().collect()
-    }
-
-    /// The properties that the server does not report although they matter.
-    pub(crate) fn unverified(&self, has_restart_guard: bool) -> Option<Problem> {
+    fn unreported(&self, has_restart_guard: bool) -> Vec<Property> {
         let memory = (field(&self.memory, "maxmemory:"), field(&self.memory, "maxmemory_policy:"));
         let reported = [
             (Property::Identity, self.run_id().is_some()),
-            (Property::Version, self.version().is_some()),
+            (Property::Version, self.product().is_some()),
             (Property::Replication, field(&self.replication, "role:").is_some()),
             (Property::Eviction, memory.0 == Some("0") || memory.0.and(memory.1).is_some()),
             (Property::Persistence, has_restart_guard || self.has_append_only_file().is_some()),
         ];
         let missing = reported.into_iter().filter(|(_, is_reported)| !is_reported);
-        let properties: Vec<_> = missing.map(|(property, _)| property).collect();
-        let error = self.error.clone();
-        (!properties.is_empty()).then_some(Problem::Unverified {
-            properties,
-            command: "INFO",
-            error,
-        })
+        missing.map(|(property, _)| property).collect()
     }
 
-    fn replicas(&self) -> Option<Problem> {
+    /// Counts the replicas that may have forgotten locks when they take over.
+    fn risky_replicas(&self) -> Option<u64> {
         let count = field(&self.replication, "connected_slaves:")?.parse().ok()?;
-        (count > 0 && !self.has_shared_log).then_some(Problem::HasReplicas { count })
+        (!self.has_shared_log).then_some(count)
     }
 
     fn replica(&self) -> Option<Problem> {
@@ -163,25 +228,36 @@ fn is_memory_db(server: &redis::Client) -> bool {
 }
 
 enum Section {
-    Text(String),
-    /// The section is missing, with the reason if known.
-    Missing(Option<String>),
+    /// The text of each server, by its address. That is empty unless the node is a cluster.
+    Texts(Vec<(String, String)>),
+    /// The reason why the section is missing.
+    Missing(String),
 }
 
 async fn ask_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeError> {
     let mut command = redis::cmd("INFO");
     command.arg(name);
-    match channel.send(Arc::new(command)).await.and_then(redis::Value::extract_error) {
-        Ok(redis::Value::BulkString(info)) => {
-            Ok(Section::Text(String::from_utf8_lossy(&info).into()))
+    match channel.send(Arc::new(command)).await.and_then(Value::extract_error) {
+        Ok(Value::Map(answers)) => {
+            let texts = answers.into_iter().map(|(address, info)| (text(address), text(info)));
+            Ok(Section::Texts(texts.collect()))
         }
-        Ok(redis::Value::VerbatimString { text, .. }) => Ok(Section::Text(text)),
-        // A connection to a cluster returns the answers of all its servers.
-        Ok(_) => Ok(Section::Missing(None)),
+        Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),
         Err(error) if error.is_unrecoverable_error() || error.code() == Some("NOAUTH") => {
             Err(error.into())
         }
-        Err(error) => Ok(Section::Missing(Some(NodeError::from(error).to_string()))),
+        Err(error) => Ok(Section::Missing(NodeError::from(error).to_string())),
+    }
+}
+
+/// Returns an empty text for any other value.
+fn text(value: Value) -> String {
+    if let Value::BulkString(bytes) = &value {
+        String::from_utf8_lossy(bytes).into()
+    } else if let Value::VerbatimString { text, .. } = value {
+        text
+    } else {
+        String::new()
     }
 }
 

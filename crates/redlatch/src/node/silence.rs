@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redlatch_core::Instant;
 
-use super::{Endpoint, Node, State};
+use super::{Connection, Endpoint, Node, State};
 use crate::{clock, trace};
 
 /// Load balancers and NAT do not drop a connection that is idle for less than this.
@@ -54,13 +54,30 @@ impl Node {
 
     async fn probe(self: Arc<Self>) {
         let since = clock::now().as_nanos();
-        let opened = self.open().await;
+        let Ok(new) = self.open().await else { return self.end_probe(None) };
+
+        // The healthy servers of a cluster go on answering, so they show nothing about the silent
+        // one. But a new connection helps only once that is replaced, and stalls all until then.
+        let is_better = match self.endpoint.is_cluster() {
+            true => self.has_all_primaries(&new).await,
+            false => self.answered_at.load(Ordering::Relaxed) < since,
+        };
+        self.end_probe(is_better.then_some(new));
+    }
+
+    /// Whether each primary of a cluster answers.
+    async fn has_all_primaries(&self, connection: &Connection) -> bool {
+        // The user needs the right to this command anyway.
+        let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
+        let answers = async { Ok(connection.send_to_each(command).await?) };
+        self.within_connect_timeout(answers).await.is_ok()
+    }
+
+    fn end_probe(&self, replacement: Option<Connection>) {
         let mut state = self.state();
         if let State::Up { connection, probe } = &mut *state {
             *probe = None;
-            if let Ok(new) = opened
-                && self.answered_at.load(Ordering::Relaxed) < since
-            {
+            if let Some(new) = replacement {
                 *connection = new;
                 self.replaced_at.store(clock::now().as_nanos(), Ordering::Relaxed);
                 self.metrics.connected();

@@ -43,6 +43,12 @@ const TOO_LONG: &str = "an answer of more than 256 KiB";
 pub(crate) trait Channel: Send + Sync {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>>;
 
+    /// Sends a command to each primary behind the channel, and returns when all have answered.
+    fn send_to_each(&self, command: redis::Cmd) -> BoxFuture<'static, RedisResult<Vec<Value>>> {
+        let answer = self.send(Arc::new(command));
+        Box::pin(async { Ok(vec![answer.await?]) })
+    }
+
     /// The socket, if this is one.
     fn socket(&self) -> Option<&Socket> {
         None

@@ -307,8 +307,13 @@ fn sentinels(url: &Hosts<'_>) -> Result<Address, String> {
     // The host does not matter: the sentinels name the server.
     let server = url.server(&url.hosts[0], database)?;
     let name = format!("{}/{primary}", names(sentinels.iter().map(Client::get_connection_info)));
-    let sentinels = Sentinels { sentinels, primary: primary.to_owned(), server };
-    let endpoint = Endpoint::Sentinels(Box::new(sentinels));
+    let sentinels = Sentinels {
+        sentinels,
+        primary: primary.to_owned(),
+        server,
+        last_named: Default::default(),
+    };
+    let endpoint = Endpoint::Sentinels(sentinels.into());
     Ok(Address { name: name.into(), endpoint, unused: Vec::new() })
 }
 
