@@ -57,6 +57,10 @@ test-conformance *ARGS: build-commands pack
     echo '{ "type": "module" }' >target/conformance/package.json
     {{ node_test }} --test-force-exit --test-timeout=900000 {{ ARGS }} tests/conformance/conformance.test.js
 
+# Test failovers of Sentinel, a cluster and a moving address, e.g. `just test-failovers cluster`
+test-failovers ROWS="": build-commands pack
+    {{ node_test }} --test-force-exit --test-name-pattern={{ quote(ROWS + ".*") }} tests/failovers/failovers.test.js
+
 # Test the programs, files and clients of earlier releases, e.g. `just test-promises -k Surface`
 test-promises *ARGS: build-commands pack
     python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}

@@ -7,4 +7,5 @@ set -euo pipefail
 # would build most of them twice.
 cargo build --locked --quiet --workspace --all-features --bin redlatch-harness --bin redlatch \
     --bin redlatch-conformance --bin redlatch-glue --example quick_start \
-    --example fred_adapter --example blocking_adapter --example tokio_adapter --example request_adapter
+    --example fred_adapter --example blocking_adapter --example tokio_adapter --example request_adapter \
+    --example failover_client

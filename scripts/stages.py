@@ -106,6 +106,7 @@ REST = {
     "test-promises": Stage(
         "earlier releases against today's", "build-promises", f"{REAL_TIME} test-conformance"
     ),
+    "failovers": Stage("one failover of each topology", "prepare", REAL_TIME),
     "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
 }
 
@@ -113,6 +114,7 @@ REST = {
 RECIPES = {
     "test-edge": "edge Rust in Node and Chromium",
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
+    "test-failovers": "each failover of each topology, with each client",
     "test-all-releases": "clients of all releases side by side",
     "test-seeds": "the simulated tests with the seeds of this night",
     "simulate-more": "a million seeds, larger models and more properties",
@@ -133,7 +135,7 @@ STAGES = TEST | REST | NIGHTLY
 GATE_JOBS = {
     "test": " ".join(TEST),
     "rust": "other-rust",
-    "faults": "live test-faults simulate",
+    "faults": "live test-faults failovers simulate",
     "checks": "check-rust lint prove test-site",
     "npm": "other-npm other-seeds",
     "clients": "test-conformance test-promises",
@@ -206,6 +208,9 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         # With those of the stage `edge`, which had a module that was not optimized.
         files = (it.name for it in REPORTER.parents[1].glob("*.test.js"))
         yield ["node", NPM, "--prepared", reporter, *sorted(files)]
+    elif stage == "failovers":
+        rows = "restart of the sentinels|cluster: a silent primary|without a link"
+        yield [just, "--no-deps", "test-failovers", rows]
     elif stage in ("test-conformance", "test-promises"):
         # Packing again would replace the package that other stages are testing.
         yield [just, "--no-deps", stage]

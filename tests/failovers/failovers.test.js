@@ -1,0 +1,93 @@
+// Each event on each topology, with all clients at once, on real servers: `just test-failovers`.
+// It prints the seconds from each promotion to each client's next lock, and the errors until then.
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { TTL, clients } from "./clients.js";
+import { Cluster, MovingAddress, Sentinel } from "./topologies.js";
+
+/** Only a client that never recovers takes this long. */
+const HANG_MS = 90_000;
+const common = ["a crash", "a silent primary", "a planned failover", "a rotated password"];
+const table = [
+    ["Sentinel", Sentinel, [...common, "a restart of the sentinels"]],
+    ["Sentinel with a restart guard", Sentinel, ["a crash"], { restartGuard: TTL }],
+    ["a cluster", Cluster, [...common, "a resharding", "a rotated password, then a resharding"]],
+    ["a moving address", MovingAddress, [...common, "a former primary without a link"]],
+];
+
+describe("failovers", { concurrency: 3 }, () => {
+    for (const [name, Topology, events, settings = {}] of table) {
+        for (const event of events) {
+            test(`${name}: ${event}`, async (t) => {
+                const topology = new Topology();
+                t.after(() => topology.close());
+                await topology.start(settings);
+                console.log((await play(t, topology, event)).map((line) => `${name}: ${event}: ${line}`).join("\n"));
+            });
+        }
+    }
+});
+
+/** Returns the lines of the report. */
+async function play(t, topology, event) {
+    // Only the Rust client has a provider of passwords.
+    const kinds = Object.keys(clients).filter((kind) => !event.includes("password") || kind.endsWith("Rust"));
+    const names = await topology.names(2 * kinds.length);
+    const cells = await Promise.all(kinds.map(async (kind, index) => {
+        const [held, other] = names.slice(2 * index);
+        const client = await clients[kind](topology, held);
+        t.after(() => stop(client.process));
+        return { kind, held, other, client };
+    }));
+    const held = cells.map((cell) => cell.held);
+    await topology.replicate(held);
+
+    // Without sentinels, a new process cannot find the primary.
+    const connected = cells.filter(({ kind }) => kind !== "command");
+    await topology[event]({
+        untilAllRenew: (timeLeft) => Promise.all(held.map((name) => untilRenewed(name, timeLeft))),
+        untilAllLock: () => Promise.all(connected.map((cell) => untilLocked(topology, cell))),
+    });
+
+    const promoted = performance.now();
+    const results = await Promise.allSettled(cells.map(async (cell) => {
+        const { kind, held, client } = cell;
+        try {
+            const errors = await untilLocked(topology, cell);
+            const seconds = ((performance.now() - promoted) / 1000).toFixed(1);
+            await untilRenewed(held, (name) => topology.primary.client.pttl(name));
+            await client.end();
+            return [`${kind}: ${seconds} s`, ...errors.map((error) => `${kind}: ${error}`)];
+        } catch (error) {
+            throw new Error(`${kind}: ${error.message}`);
+        }
+    }));
+    assert.deepEqual(results.flatMap(({ reason }) => reason?.message ?? []), []);
+    return results.flatMap(({ value }) => value);
+}
+
+/** Asks a client for a lock until the primary grants one. Returns each kind of error until then. */
+async function untilLocked(topology, { client, other }) {
+    const errors = new Map();
+    for (const limit = performance.now() + HANG_MS; performance.now() < limit; await sleep(50)) {
+        const answer = await client.lock(other);
+        if (answer === `fence ${await topology.primary.client.get(`redlatch:fence:{${other}}`)}`) return [...errors.values()];
+
+        const error = answer.startsWith("fence") ? "granted by the former primary" : answer;
+        errors.set(error.replaceAll(/[\d.]+( m?s)?/g, ""), error);
+    }
+    assert.fail(`no lock on the primary: ${[...errors.values()].join("; ")}`);
+}
+
+/** Waits until the time that a key has left grows. */
+async function untilRenewed(name, timeLeft) {
+    let least = await timeLeft(name);
+    await until(`${name} is renewed`, async () => {
+        await sleep(100);
+        const left = await timeLeft(name);
+        least = Math.min(least, left);
+        return left > least;
+    }, TTL);
+}

@@ -1,0 +1,29 @@
+// The JavaScript client of the table of failovers. `clients.js` describes its arguments and lines.
+import { createRequire } from "node:module";
+import { createInterface } from "node:readline";
+import { runInThisContext } from "node:vm";
+
+const require = createRequire(`${import.meta.dirname}/../../target/npm/fresh/`);
+const { Cluster, Redis } = require("ioredis");
+const { Redlatch, ioredis } = require("redlatch");
+
+const { documented, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
+const options = runInThisContext(`(${documented})`);
+const redis = seeds
+    ? new Cluster(seeds, { ...options, redisOptions: { ...options.redisOptions, ...login } })
+    : new Redis({ ...options, ...place, ...login });
+redis.on("error", () => {});
+const redlatch = new Redlatch([ioredis(redis)], { restartGuard });
+
+await redlatch.using(held, ttl, async () => {
+    console.log("held");
+    for await (const name of createInterface(process.stdin)) {
+        try {
+            console.log("fence", await redlatch.using(name, 5000, { wait: 1000 }, (_, lock) => `${lock.fence}`));
+        } catch (error) {
+            if (error.isDenied) console.error("denied:", error.message);
+            console.log("failed", error.message);
+        }
+    }
+});
+process.exit(0);

@@ -1,0 +1,23 @@
+// Reads the rights and the options that the manual gives, so that the table tests that advice.
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+
+/** Returns the code spans in the second column of the row whose first column begins with `label`. */
+function spans(page, label) {
+    const lines = readFileSync(`${import.meta.dirname}/../../docs/${page}`, "utf8").split("\n");
+    const row = lines.find((line) => line.startsWith(`| ${label}`));
+    assert.ok(row, `${page} has no row "${label}"`);
+    const cell = row.split(" | ")[1].replaceAll("\\|", "|");
+    return [...cell.matchAll(/`([^`]+)`/g)].map(([, code]) => code);
+}
+
+/** Returns the ACL rules of these rows, beside those of an ordinary lock. */
+export function rights(...uses) {
+    const rows = ["scripts", "to send the scripts", "queues", ...uses];
+    return rows.flatMap((row) => spans("permissions.md", row).flatMap((code) => code.split(" "))).filter((rule) => /^[~&+]./.test(rule));
+}
+
+/** Returns the options as source code. */
+export function ioredisOptions(topology) {
+    return spans("node-services.md", topology)[0];
+}
