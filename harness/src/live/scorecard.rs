@@ -198,7 +198,7 @@ There is a table for [five servers](scorecard.md), and one for [one server](scor
 
 const NOTES: &str = "
 ¹ Nodes lose data. Only clients with a restart guard claim to stay exclusive.\\
-² Keys disappear before their ttl has passed. No client can stay exclusive. With fencing tokens, the resource rejects the former holder's late write, and `live` passes such a client.\\
+² Keys disappear before their ttl has passed. No client can rule out a second holder. With fencing tokens, the resource rejects the former holder's late write, and `live` passes such a client. With one server, the eviction also removes the marker of the restart guard, which then keeps other clients out.\\
 – The failure does not affect this client, or is not possible with these nodes.
 
 A failure in one of these rows may not matter to you: many applications need less. \
