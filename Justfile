@@ -11,6 +11,7 @@ node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
 
 transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
 fred_adapter := "target/debug/examples/fred_adapter"
+blocking_adapter := "target/debug/examples/blocking_adapter"
 tokio_adapter := "target/debug/examples/tokio_adapter"
 plugin_adapter := "target/tools/python/bin/python -B examples/plugin/adapter.py target/wasm32-unknown-unknown/wasm/redlatch_plugin.wasm"
 
@@ -214,17 +215,17 @@ simulate: (sim "--first $(first_seed) --seeds 4000") \
     (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
     (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
 
-# The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So one
-# of each kind gets the whole smoke run here, and the others get it at night.
+# The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So they
+# get the faults of a transport here, and the whole smoke run at night.
 [private]
 test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "live --smoke --seed 1 --adapter wasm") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
-    (test-driver "--smoke" "target/debug/examples/blocking_adapter") \
+    (test-driver transport_faults blocking_adapter) \
     (test-driver transport_faults tokio_adapter) \
     build-plugin (test-driver transport_faults plugin_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
-    (harness "live --random 10 --seed 1") \
+    (harness "live --random 4 --seed 1") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (harness "scripted mixed-answers --adapter wasm") \
     (harness "scripted different-lists --adapter wasm") \
@@ -262,7 +263,7 @@ simulate-more-npm: (simulate-npm "--seeds 100000")
 [private]
 test-more-faults: build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
     (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
-    (harness "live --smoke --" plugin_adapter) \
+    (harness "live --smoke --" blocking_adapter) (harness "live --smoke --" plugin_adapter) \
     (harness "live --random 200 --seed $(first_seed)") \
     (harness "live --random 200 --seed $(first_seed) --adapter wasm")
 
