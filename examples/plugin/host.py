@@ -80,7 +80,8 @@ class Plugin:
             text = f"{getattr(error, 'status_code', None) or type(error).__name__} {error}"
 
         # After a failover, a new connection to the same address can reach the new primary.
-        if "READONLY" in text.upper() and time.monotonic() >= self.may_reconnect_at[node]:
+        is_replica = "READONLY" in text.upper() or "MASTERDOWN" in text.upper()
+        if is_replica and time.monotonic() >= self.may_reconnect_at[node]:
             self.may_reconnect_at[node] = time.monotonic() + 1
             await self.nodes[node].connection_pool.disconnect(inuse_connections=False)
 

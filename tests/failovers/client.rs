@@ -36,7 +36,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Err(error) => println!("failed {error}"),
         }
     }
-    Ok(held.release().await?)
+    match held.release().await {
+        Err(error @ Error::Lost { .. }) => Err(error.into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 async fn keep_locking(redlatch: Redlatch, name: String) {

@@ -8,7 +8,7 @@ import { TTL, clients } from "./clients.js";
 import { Cluster, MovingAddress, Sentinel } from "./topologies.js";
 
 /** Only a client that never recovers takes this long. */
-const HANG_MS = 90_000;
+const HANG_MS = TTL + 60_000;
 const common = ["a crash", "a silent primary", "a planned failover", "a rotated password"];
 const table = [
     ["Sentinel", Sentinel, [...common, "a restart of the sentinels"]],

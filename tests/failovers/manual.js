@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 
-/** Returns the code spans in the second column of the row whose first column begins with `label`. */
+/** Returns the code spans in the second column of the row that begins with `label`. */
 function spans(page, label) {
     const lines = readFileSync(`${import.meta.dirname}/../../docs/${page}`, "utf8").split("\n");
     const row = lines.find((line) => line.startsWith(`| ${label}`));

@@ -2,6 +2,7 @@
 //
 // An event returns when the server that has the locks from then on is known, as `primary`. It
 // gets functions that wait for the clients.
+import assert from "node:assert/strict";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import net from "node:net";
@@ -11,7 +12,7 @@ import { ioredisOptions, rights } from "./manual.js";
 
 const HOST = "127.0.0.1";
 const USER = "locker";
-/** A server counts as failed after this time, but only once an event begins: machines stall. */
+/** A server counts as failed after so short a time only during an event: machines stall. */
 const DETECTION_MS = 2000;
 const NEVER_MS = 600_000;
 
@@ -99,7 +100,10 @@ export class Sentinel extends Topology {
             this.sentinels.push(this.#launch(sentinel));
         }
         await this.#untilReady();
-        if (restartGuard) await run(`${import.meta.dirname}/../../target/debug/redlatch`, ["declare-fresh", "--config=/dev/null", "--node-timeout=1m", `--node=${this.url()}`]);
+        if (!restartGuard) return;
+
+        const fresh = await run(`${import.meta.dirname}/../../target/debug/redlatch`, ["declare-fresh", "--config=/dev/null", "--node-timeout=1m", `--node=${this.url()}`]);
+        assert.equal(fresh.code, 0, fresh.log);
     }
 
     url() {
@@ -123,9 +127,14 @@ export class Sentinel extends Topology {
     }
 
     async "a planned failover"() {
-        // Sentinels demote the former primary after 10 s. Here they cannot, so clients have to leave.
+        // Sentinels demote the former primary after 10 s. Here they cannot: clients have to leave.
         await this.primary.client.call("ACL", "SETUSER", "default", "-slaveof", "-replicaof");
-        await until("the failover begins", async () => (await this.#ask(this.sentinels[0], "FAILOVER")).startsWith("OK"));
+        await until("a replica is promoted", async () => {
+            // On a slow machine, the sentinel may give a failover up.
+            await this.#ask(this.sentinels[0], "FAILOVER");
+            await until("it has ended", async () => !(await this.#ask(this.sentinels[0], "MASTER")).includes("failover_in_progress") || this.#named(0));
+            return this.#named(0);
+        });
         await this.#untilPromoted();
     }
 
@@ -168,10 +177,13 @@ export class Sentinel extends Topology {
     }
 
     async #untilPromoted() {
-        this.primary = await until("a sentinel names a replica", async () => {
-            const named = await this.#ask(this.sentinels[1], "GET-MASTER-ADDR-BY-NAME");
-            return this.replicas.find(({ port }) => named.endsWith(`\n${port}\n`));
-        });
+        this.primary = await until("a sentinel names a replica", () => this.#named(1));
+    }
+
+    /** Returns the replica that a sentinel names as the primary, if it names one. */
+    async #named(index) {
+        const address = await this.#ask(this.sentinels[index], "GET-MASTER-ADDR-BY-NAME");
+        return this.replicas.find(({ port }) => address.endsWith(`\n${port}\n`));
     }
 }
 
@@ -280,7 +292,7 @@ export class Cluster extends Topology {
     }
 }
 
-/** As with a managed service: new connections reach the primary, and old ones stay where they are. */
+/** As with a managed service, new connections reach the primary, and old ones stay as they are. */
 export class MovingAddress extends Topology {
     #sockets = new Set();
     #listener = net.createServer({ noDelay: true }, (client) => this.#forward(client));

@@ -382,8 +382,8 @@ pub(crate) struct LoadScriptsArgs {
 /// How to ask for a lock.
 #[derive(Debug, Args)]
 pub(crate) struct AcquireFlags {
-    /// How long until the lock expires if it is not renewed. To outlast a failover, make it three
-    /// times as long as that takes [default: 30s]
+    /// How long until the lock expires if it is not renewed. To outlast a failover of Redis, take
+    /// three times its duration, such as 2m [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
     /// How long to wait if another client holds the lock; 0 tries once [default: 10s; with

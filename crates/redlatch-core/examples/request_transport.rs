@@ -263,7 +263,8 @@ impl Node {
 
         let is_useless = answer.as_ref().is_err_and(|error| match error.code() {
             Some(code) => {
-                let is_replica = code == "READONLY" || error.to_string().contains("READONLY");
+                let is_replica = matches!(code, "READONLY" | "MASTERDOWN")
+                    || error.to_string().contains("READONLY");
                 is_replica && now().saturating_duration_since(connection.opened_at) > MAX_ON_REPLICA
             }
             None => true,

@@ -71,6 +71,7 @@ impl Options {
 
     /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds. The lock expires
     /// after this time unless it is renewed, so that it becomes free when its holder crashes.
+    /// To outlast a failover of Redis, take three times the failover's duration, such as 2 min.
     #[must_use]
     pub const fn new(ttl: Duration) -> Self {
         Self {

@@ -222,7 +222,8 @@ impl Redlatch {
     /// Returns the name of each node, and why it does not have them.
     ///
     /// A server forgets its scripts when it restarts, and does not pass them on to its replicas.
-    /// With Sentinel or a cluster, this also loads the replicas that it can reach.
+    /// With Sentinel or a cluster, this also loads the replicas that it can reach; the result is
+    /// that of the primaries.
     pub async fn load_scripts(&self) -> Vec<(Arc<str>, Result<(), String>)> {
         let results = self.load_scripts_and_list_replicas().await.into_iter();
         results.map(|(node, result)| (node, result.map(drop))).collect()

@@ -300,7 +300,7 @@ impl Problem {
                 "not_persistent",
                 "has no append-only file, and there is no restart guard: it forgets locks when it restarts"
                     .into(),
-                "set `appendonly yes` and `appendfsync always`, or give all clients the same restart guard",
+                "set `appendonly yes` and `appendfsync always`, or, except on a cluster, give all clients the same restart guard",
             ),
             Self::SyncsLater { appendfsync } => warning(
                 "syncs_later",
@@ -308,14 +308,14 @@ impl Problem {
                     "answers before it has synced its append-only file (appendfsync {appendfsync}), and there \
                      is no restart guard: it forgets the latest locks when it crashes"
                 ),
-                "set `appendfsync always`, or give all clients the same restart guard",
+                "set `appendfsync always`, or, except on a cluster, give all clients the same restart guard",
             ),
             Self::NoSyncOnRewrite => warning(
                 "no_sync_on_rewrite",
                 "does not sync its append-only file while it saves in the background, and there is \
                  no restart guard: it forgets the latest locks if it crashes then"
                     .into(),
-                "set `no-appendfsync-on-rewrite no`, or give all clients the same restart guard",
+                "set `no-appendfsync-on-rewrite no`, or, except on a cluster, give all clients the same restart guard",
             ),
             Self::RejectsLocks { error } => {
                 warning("rejects_locks", format!("rejects locks: {error}"), advice(error))

@@ -194,6 +194,9 @@ struct Prober<'a> {
 
 impl Prober<'_> {
     async fn ask_all(self, trial: &Trial) -> Result<Answers, NodeError> {
+        let primaries = clock::timeout(self.node.ask_timeout(), self.connection.check_primaries());
+        primaries.await.unwrap_or_else(|_| Err(self.node.timed_out()))?;
+
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(self.node.ask_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;

@@ -193,6 +193,15 @@ impl Connection {
         self.channel.send_to_each(command).await
     }
 
+    /// Fails unless each primary of a cluster answers. Any other node passes.
+    pub(crate) async fn check_primaries(&self) -> Result<(), NodeError> {
+        let missing = self.channel.unreachable_primaries().await?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(NodeError::new(format!("no connection to its primary {}", missing.join(", "))))
+    }
+
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
         ServerInfo::ask(&*self.channel, self.server.as_deref()).await
     }

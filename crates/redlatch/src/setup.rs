@@ -56,5 +56,6 @@ async fn send_all(
     for result in join_all(sent).await {
         result?;
     }
+    connection.check_primaries().await?;
     Ok(connection)
 }

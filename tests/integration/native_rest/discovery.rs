@@ -353,6 +353,25 @@ async fn the_doctor_reads_the_settings_of_each_server_of_a_cluster() {
 }
 
 #[tokio::test]
+async fn a_dead_primary_of_a_cluster_is_named_without_advice_to_use_a_cluster() {
+    let servers = three_masters().await;
+    servers.command(&["CONFIG", "SET", "cluster-node-timeout", "600000"]);
+    // It has the slot of "job".
+    let dead = servers.iter().find(|it| it.try_query::<()>(&["EXISTS", "job"]).is_ok());
+    let dead = dead.expect("an owner");
+    dead.kill();
+    let (redlatch, address) = (new_client([cluster_url(&servers)]), dead.addr());
+
+    let error = no_quorum(redlatch.try_acquire("job", options()).await).to_string();
+    assert!(error.contains(&format!("to {address}, which cannot be reached")), "{error}");
+    assert!(!error.contains("redis+cluster"), "{error}");
+
+    let report = redlatch.check_health(options()).await.expect("a report");
+    let first = report.diagnostics[0].to_string();
+    assert!(first.contains(&format!("no connection to its primary {address}")), "{first}");
+}
+
+#[tokio::test]
 async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     const RIGHTS: &str = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval \
         +get +set +pttl +pexpire +del +time +zrem +zrange";

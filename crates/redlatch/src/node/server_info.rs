@@ -89,7 +89,7 @@ impl ServerInfo {
         self.only().is_some_and(|it| it.has_mode("standalone") && is_recent(it))
     }
 
-    /// Returns how to compare tokens. A cluster may fail over to an older server, so it uses scripts.
+    /// Returns how to compare tokens. The servers of a cluster may differ, so it uses scripts.
     pub(crate) fn compare(&self, is_cluster: bool) -> Compare {
         let only = self.only().filter(|_| !is_cluster);
         only.map_or(Compare::Script, |it| Compare::of_server(it.server.as_bytes()))

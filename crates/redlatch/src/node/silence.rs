@@ -59,18 +59,10 @@ impl Node {
         // The healthy servers of a cluster go on answering, so they show nothing about the silent
         // one. But a new connection helps only once that is replaced, and stalls all until then.
         let is_better = match self.endpoint.is_cluster() {
-            true => self.has_all_primaries(&new).await,
+            true => self.within_connect_timeout(new.check_primaries()).await.is_ok(),
             false => self.answered_at.load(Ordering::Relaxed) < since,
         };
         self.end_probe(is_better.then_some(new));
-    }
-
-    /// Whether each primary of a cluster answers.
-    async fn has_all_primaries(&self, connection: &Connection) -> bool {
-        // The user needs the right to this command anyway.
-        let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
-        let answers = async { Ok(connection.send_to_each(command).await?) };
-        self.within_connect_timeout(answers).await.is_ok()
     }
 
     fn end_probe(&self, replacement: Option<Connection>) {

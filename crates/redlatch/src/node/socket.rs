@@ -43,10 +43,15 @@ const TOO_LONG: &str = "an answer of more than 256 KiB";
 pub(crate) trait Channel: Send + Sync {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>>;
 
-    /// Sends a command to each primary behind the channel, and returns when all have answered.
+    /// Sends a command to each primary that the channel is connected to.
     fn send_to_each(&self, command: redis::Cmd) -> BoxFuture<'static, RedisResult<Vec<Value>>> {
         let answer = self.send(Arc::new(command));
         Box::pin(async { Ok(vec![answer.await?]) })
+    }
+
+    /// Returns the addresses of a cluster's primaries that the channel is not connected to.
+    fn unreachable_primaries(&self) -> BoxFuture<'static, RedisResult<Vec<String>>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// The socket, if this is one.

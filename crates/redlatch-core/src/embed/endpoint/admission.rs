@@ -99,7 +99,7 @@ impl Admission {
         }
     }
 
-    /// Frees the slot of an attempt whose majority has answered, but does not agree. It may now wait
+    /// Frees the slot of an attempt whose majority has answered, but does not agree. It may wait
     /// for a node that hangs, and a few such attempts would hold up all other calls.
     pub(super) fn note_split(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
         if !session.is_waiting() && is_split(session) {

@@ -6,7 +6,7 @@ import { corkOf } from "./cork.js";
 import { refuseLibrary } from "./library.js";
 import { watchLogin } from "./login.js";
 import { Reconnect } from "./reconnect.js";
-import { type Subscribe, isReadOnly, nameIfAny, onEnd } from "./shared.js";
+import { type Subscribe, isOfReplica, nameIfAny, onEnd } from "./shared.js";
 
 /** The part of an ioredis client or cluster that this package uses. */
 export interface IoredisLike {
@@ -123,7 +123,7 @@ function senderOf(client: any): Send {
                     ? afterRepetition(client, command, isRelease, reply)
                     : reply,
             (error) => {
-                if (isReadOnly(error)) reconnect.leaveReplica();
+                if (isOfReplica(error)) reconnect.leaveReplica();
                 throw error;
             },
         );

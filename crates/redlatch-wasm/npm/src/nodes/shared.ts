@@ -16,10 +16,14 @@ export function firstKey(args: readonly string[]): string | undefined {
     return args[args[0]?.startsWith("EVAL") ? 3 : 1];
 }
 
-/** Whether only a replica gives this error. Redis 6 has the code in the middle of the message. */
-export function isReadOnly(error: unknown): boolean {
-    const message = `${(error as Error | undefined)?.message}`;
-    return /\b(READONLY|ReadOnly:|MASTERDOWN|MasterDown:|stale replica)/.test(message);
+/** Whether a replica has refused to write. Redis 6 has the code in the middle of the message. */
+function isReadOnly(error: unknown): boolean {
+    return /\b(READONLY|ReadOnly:)/.test(`${(error as Error | undefined)?.message}`);
+}
+
+/** Whether only a replica gives this error, with or without a link to its primary. */
+export function isOfReplica(error: unknown): boolean {
+    return isReadOnly(error) || /\b(MASTERDOWN|stale replica)/.test(`${error}`);
 }
 
 /** Says what to do about a connection to a former primary. */

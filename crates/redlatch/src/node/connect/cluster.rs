@@ -1,12 +1,14 @@
 //! Connects to a Redis Cluster: one node, but many servers, each with its own settings.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
+use redis::aio::ConnectionLike;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo};
-use redis::{ConnectionInfo, RedisResult, Value};
+use redis::{ConnectionInfo, RedisError, RedisResult, Value};
 
 use super::{Connector, Credentials};
 use crate::clock;
@@ -18,16 +20,67 @@ pub(super) struct Cluster(ClusterConnection);
 
 impl Channel for Cluster {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
-        Channel::send(&self.0, command)
+        let mut connection = self.0.clone();
+        Box::pin(async move {
+            let answer = connection.req_packed_command(&command).await;
+            answer.and_then(Value::extract_error).map_err(explain_redirection)
+        })
     }
 
     fn send_to_each(&self, command: redis::Cmd) -> BoxFuture<'static, RedisResult<Vec<Value>>> {
-        let mut connection = self.0.clone();
-        let routing = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
-        Box::pin(async move {
-            let by_address = connection.route_command(command, routing).await?.into_map_iter();
-            Ok(by_address.into_iter().flatten().map(|(_, answer)| answer).collect())
+        let answers = fan_out(self.0.clone(), command);
+        Box::pin(async { Ok(answers.await?.into_iter().map(|(_, answer)| answer).collect()) })
+    }
+
+    fn unreachable_primaries(&self) -> BoxFuture<'static, RedisResult<Vec<String>>> {
+        // The user needs the right to this command anyway.
+        let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
+        let answers = fan_out(self.0.clone(), command);
+        Box::pin(async {
+            let answers = answers.await?;
+            let mut primaries = answers.first().map(|(_, it)| primaries(it)).unwrap_or_default();
+            // Servers may announce no host, so only their number shows whether one is missing.
+            if primaries.len() <= answers.len() {
+                return Ok(Vec::new());
+            }
+
+            primaries.retain(|primary| answers.iter().all(|(address, _)| address != primary));
+            Ok(primaries.into_iter().collect())
         })
+    }
+}
+
+/// Returns the address and the answer of each primary. redis-rs silently leaves out those that it
+/// could not connect to.
+async fn fan_out(
+    mut connection: ClusterConnection,
+    command: redis::Cmd,
+) -> RedisResult<Vec<(String, Value)>> {
+    let routing = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
+    let answers = connection.route_command(command, routing).await?;
+    let answers = answers.into_map_iter().into_iter().flatten();
+    answers.map(|(address, answer)| Ok((redis::from_redis_value(address)?, answer))).collect()
+}
+
+/// Reads the addresses of the primaries from an answer to `CLUSTER SLOTS`.
+fn primaries(slots: &Value) -> BTreeSet<String> {
+    let address = |range: &Value| {
+        let [host, port, ..] = range.as_sequence()?.get(2)?.as_sequence()? else { return None };
+        let host: String = redis::from_redis_value_ref(host).unwrap_or_default();
+        Some(format!("{host}:{}", redis::from_redis_value_ref::<u16>(port).ok()?))
+    };
+    slots.as_sequence().into_iter().flatten().filter_map(address).collect()
+}
+
+/// redis-rs follows `MOVED`, and returns it only if that leads nowhere. As it is, the error would
+/// advise the user to use a cluster client.
+fn explain_redirection(error: RedisError) -> RedisError {
+    match (error.code(), error.redirect_node()) {
+        (Some(code), Some((address, _))) => {
+            let detail = format!("to {address}, which cannot be reached (too many redirections)");
+            redis::make_extension_error(code.to_owned(), Some(detail))
+        }
+        _ => error,
     }
 }
 

@@ -132,11 +132,13 @@ impl Connector {
         };
 
         found.await.map_err(|error: NodeError| {
-            let error = match error.kind == NodeErrorKind::Denied {
+            let info = sentinel.get_connection_info();
+            let lacks_login = info.redis_settings().password().is_none();
+            let error = match lacks_login && error.kind == NodeErrorKind::Denied {
                 true => NodeError { text: format!("{error} {LOGIN}").into(), ..error },
                 false => error,
             };
-            error.explained(&format!("sentinel {}", display(sentinel.get_connection_info().addr())))
+            error.explained(&format!("sentinel {}", display(info.addr())))
         })
     }
 }
