@@ -38,6 +38,7 @@ UNRUNNABLE = {
     "webdis(": "a page, with Webdis",
     "await write(report": "a part of a program",
     "export const redlatch": "the module of a framework that connects",
+    "export const { redlatch": "the same, with a function that disconnects",
     '/locks.js"': "a handler that imports this module",
     "import Redlock": "only an import",
 }
