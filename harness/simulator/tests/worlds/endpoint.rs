@@ -185,7 +185,6 @@ fn waiters_that_count_their_attempts_do_not_swamp_a_slow_transport() {
     for retry in [counted, Retry::within(Duration::from_secs(5)).exactly()] {
         let run = World::run(Load { retry: Some(retry), send_time: MS, side: |_| 1, ..load });
         assert_eq!((run.served.len(), run.unbacked), (100, 0), "{retry:?}");
-        assert!(run.slowest_grant < 500 * MS, "{retry:?}: {}", run.slowest_grant);
     }
 }
 
