@@ -270,6 +270,7 @@ test-more-faults: build-plugin (harness "stress --for 1m --seed $(first_seed) --
 [private]
 test-containers: (harness "live --random 10 --backend containers") (harness "live --smoke --backend containers") \
     (harness "live --smoke --backend containers --adapter wasm")
+    cargo test --locked --quiet --workspace --all-features --test containers
 
 # Builds each package as its users get it, and runs a release for this machine in an empty container.
 [private]

@@ -239,7 +239,9 @@ def build_command(stages: Iterable[str]) -> Command:
 def other_tests() -> Iterable[str]:
     """Yields the arguments with which cargo selects the tests that `just test` does not run."""
     command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
-    done = {name for names in TEST_PROGRAMS.values() for name in names} - SHORTENED
+    elsewhere = {name for names in TEST_PROGRAMS.values() for name in names} - SHORTENED
+    # The nightly stage `test-containers` runs it.
+    elsewhere.add("containers")
     yield "--lib"
     for package in json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]:
         for it in package["targets"]:
@@ -247,7 +249,7 @@ def other_tests() -> Iterable[str]:
             # Building the programs that have no tests, and their dependencies, would take minutes.
             if it["kind"] == ["bin"] and any("#[cfg(test)]" in text for text in sources):
                 yield f"--bin={it['name']}"
-            elif it["kind"] == ["test"] and it["name"] not in done:
+            elif it["kind"] == ["test"] and it["name"] not in elsewhere:
                 yield f"--test={it['name']}"
 
 

@@ -8,7 +8,7 @@ import { createInterface } from "node:readline";
 import { run, start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 
 const programs = `${import.meta.dirname}/../../target/debug`;
-/** Several times as long as a failover takes here. Each client renews its lock after a third of it. */
+/** Several times as long as a failover takes here. Clients renew after a third of it. */
 export const TTL = 60_000;
 
 /** Each function starts a client of a topology, which holds the lock `held`. */
