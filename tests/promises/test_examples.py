@@ -100,9 +100,9 @@ def javascript(tree):
         found = blocks(text, "js") + added_lines(text)
         found += re.findall(r'(?s)<script type="module">(.*?)</', "".join(blocks(text, "html")))
         if page.name == "recipes.md":
-            # The first block connects for all others.
+            # The first block connects for all others. A recipe may open another connection.
             start, *recipes = found
-            end = "for (const client of clients) await client.quit();\n"
+            end = "for (const client of clients) await client.quit();\nprocess.exit();\n"
             found = [start + recipe + end for recipe in recipes]
         yield from ((page, code) for code in found if 'from "redlatch' in code)
 
@@ -251,6 +251,8 @@ class Examples(unittest.TestCase):
         folder.mkdir()
         rest = "declare const clients: any[], report: any, write: any;"
         rest += 'declare module "*/locks.js" { const redlatch: import("redlatch").Redlatch; }'
+        # ioredis declares a plain `Error` for the errors of sockets.
+        rest += "interface Error { code?: string }"
         # In JavaScript, Hono cannot know the type of a Worker's bindings.
         for module in "cloudflare:workers", "hono", "bullmq", "*/payments.js":
             rest += f'declare module "{module}";'
