@@ -36,6 +36,8 @@ pub enum Diagnosis {
     TooManyClients,
     /// A key of the lock holds something else than a text.
     WrongType,
+    /// The server does not have the database of the address.
+    Database,
 }
 
 /// Phrases that identify an error; the first match wins. Redis 6.2, proxies and client libraries
@@ -88,6 +90,10 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("HTTP 403:", Gateway),
         // Webdis refuses with this status alone.
         ("HTTP 403", Rights),
+        ("DB index", Database),
+        ("SELECT is not allowed", Database),
+        // The npm package's words for any other error of `SELECT`.
+        ("cannot select database", Database),
     ]
 };
 
@@ -113,6 +119,7 @@ impl Diagnosis {
                     | Self::NoTime
                     | Self::NoInfo
                     | Self::ScriptRefused
+                    | Self::Database
             )
     }
 
@@ -155,6 +162,7 @@ impl Diagnosis {
                 "wait for its replicas, or repair them: `min-replicas-to-write` stops a primary that has none, so that a replaced one grants no locks"
             }
             Self::TooManyClients => "raise `maxclients`, or close connections that are not used",
+            Self::Database => "correct the number of the database in the address",
             Self::WrongType => "the key has other data: give locks a key prefix",
         }
     }

@@ -54,7 +54,7 @@ impl Endpoint {
     }
 
     fn close(&mut self, now: Instant, id: ConnectionId, reason: &str) {
-        let is_denied = wire::is_denied(reason.as_bytes()) || reason.contains("DB index");
+        let is_denied = wire::is_denied(reason.as_bytes());
         for request in self.streams.close(id) {
             self.fail(now, request, reason, is_denied);
         }
