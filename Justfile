@@ -10,6 +10,7 @@ npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
 
 transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
+connect_adapter := "env NODE_PATH=target/npm/fresh/node_modules:target/npm/node_modules node harness/adapters/wasm/adapter.cjs --connect"
 fred_adapter := "target/debug/examples/fred_adapter"
 blocking_adapter := "target/debug/examples/blocking_adapter"
 tokio_adapter := "target/debug/examples/tokio_adapter"
@@ -215,11 +216,13 @@ simulate: (sim "--first $(first_seed) --seeds 4000") \
     (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
     (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
 
-# The drivers to copy and the plug-in stand on one `Endpoint`, and fred on the native driver. So they
-# get the faults of a transport here, and the whole smoke run at night.
+# The drivers to copy and the plug-in stand on one `Endpoint`, fred on the native driver, and ioredis
+# on the client of `connect`. So they get the faults of a transport here, and the smoke run at night.
 [private]
 test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
-    (harness "live --smoke --seed 1 --adapter wasm") \
+    (harness "live --smoke --seed 1 --" connect_adapter) \
+    (harness "scripted idle-connection-dropped --" connect_adapter) \
+    (harness "live" transport_faults "--seed 1 --adapter wasm") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
     (test-driver transport_faults blocking_adapter) \
     (test-driver transport_faults tokio_adapter) \
@@ -261,10 +264,12 @@ simulate-more-npm: (simulate-npm "--seeds 100000")
     scripts/sim-npm-canary.sh
 
 [private]
-test-more-faults: build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
+test-more-faults: pack build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
     (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
     (harness "live --smoke --" blocking_adapter) (harness "live --smoke --" plugin_adapter) \
+    (harness "live --smoke --adapter wasm") \
     (harness "live --random 200 --seed $(first_seed)") \
+    (harness "live --random 200 --seed $(first_seed) --" connect_adapter) \
     (harness "live --random 200 --seed $(first_seed) --adapter wasm")
 
 [private]

@@ -11,7 +11,8 @@ import { start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
 
 const target = join(import.meta.dirname, "../../target");
 /** The package as its users install it. */
-const npm = createRequire(join(target, "npm/fresh/"))("redlatch");
+const require = createRequire(join(target, "npm/fresh/"));
+const npm = { ...require("redlatch"), ...require("redlatch/connect") };
 const edge = await import(pathToFileURL(join(target, "conformance/core.js")));
 edge.initSync({ module: readFileSync(join(target, "conformance/core_bg.wasm")) });
 
@@ -46,14 +47,15 @@ export const clients = {
         return outcomeOf(await edge.run(args, work));
     },
 
-    async npm({ plain, restartGuard, fenceRetention, keyPrefix, defaultWait, defaultHold, ...call }, nodes, work) {
-        try {
-            const all = nodes.map(({ url, token }) => npm.upstash({ url, token, insecure: true }));
-            const redlatch = new npm.Redlatch(all, { plain, restartGuard, fenceRetention, keyPrefix, wait: defaultWait, renewUpTo: defaultHold });
-            return { outcome: await inJavaScript(redlatch, call, work) };
-        } catch (error) {
-            return { outcome: error.isDenied ? "denied" : (errors[error.name] ?? error.name), message: error.message };
-        }
+    npm(call, nodes, work) {
+        const node = ({ url, token }) => npm.upstash({ url, token, insecure: true });
+        return withClient((options) => new npm.Redlatch(nodes.map(node), options), call, work);
+    },
+
+    /** The npm package with its own connections. */
+    connect(call, nodes, work) {
+        const addresses = nodes.map(({ redis }) => redis);
+        return withClient((options) => npm.connect(addresses, { ...options, nodeTimeout: call.nodeTimeout }), call, work);
     },
 
     async command(call, nodes, work) {
@@ -86,6 +88,18 @@ const errors = {
 };
 
 const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 12: "denied", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
+
+async function withClient(create, { plain, restartGuard, fenceRetention, keyPrefix, defaultWait, defaultHold, ...call }, work) {
+    let redlatch;
+    try {
+        redlatch = await create({ plain, restartGuard, fenceRetention, keyPrefix, wait: defaultWait, renewUpTo: defaultHold });
+        return { outcome: await inJavaScript(redlatch, call, work) };
+    } catch (error) {
+        return { outcome: error.isDenied ? "denied" : (errors[error.name] ?? error.name), message: error.message };
+    } finally {
+        await redlatch?.close?.();
+    }
+}
 
 async function inJavaScript(redlatch, { op, name, ttl, permits, outerShared, now, foreign, duration, calls, names, exits: _, ...options }, steps) {
     const [work, controller] = [() => steps(), new AbortController()];

@@ -57,6 +57,7 @@ export class Scene {
     #toFormerPrimary;
     #lacksScripts = false;
     #url = (url) => url;
+    #database = "";
     #user;
     #password = PASSWORD;
     /** For each node, functions that get each command before the node does. */
@@ -192,6 +193,11 @@ export class Scene {
         this.#refusal = [status, Buffer.from(body.replace("TOKEN", PASSWORD))];
     }
 
+    /** The addresses of the servers name this database. */
+    select(database) {
+        this.#database = `/${database}`;
+    }
+
     /** The URLs of the proxies have this login. */
     logInByUrl(login) {
         this.#url = (url) => url.replace("//", `//${login}@`);
@@ -278,7 +284,7 @@ export class Scene {
         const proxy = await startUpstash(relay, PASSWORD, this.#user && { username: this.#user, password: PASSWORD });
         this.#closers.unshift(proxy.close);
         proxy.link.before = () => (this.#cut.includes(node) ? [502, "bad gateway"] : this.#refusal);
-        return { redis: `redis://${login}127.0.0.1:${relay}`, url: this.#url(proxy.url), token };
+        return { redis: `redis://${login}127.0.0.1:${relay}${this.#database}`, url: this.#url(proxy.url), token };
     }
 
     async #relay(node) {

@@ -75,7 +75,7 @@ const after = (command, step) => (scene) => scene.onCommand(command, () => step(
 
 const times = (count, value) => Array(count).fill(value);
 const all = (content) => times(3, content);
-const onSockets = Object.fromEntries(["native", "fred", "command", "endpoint"].map((client) => [client, "it uses sockets"]));
+const onSockets = Object.fromEntries(["native", "fred", "command", "endpoint", "connect"].map((client) => [client, "it uses sockets"]));
 const withoutLogin = { edge: "its proxy logs in", npm: "its proxy logs in", fred: "it logs in itself" };
 const withoutOwnConnections = { edge: "its proxy connects", npm: "its proxy connects", fred: "it connects itself" };
 const lock = { op: "lock", wait: 0 };
@@ -166,10 +166,11 @@ export const table = {
             [
                 ["a server that says why it hangs up", [], "ERR max number of clients reached", "outage", /^(?!.*TLS).*raise `maxclients`/],
                 ["a login that fails for a moment", [user("+@all ~*")], "ERR service is not available", "outage", /: ERR service is not available\s*$/],
-                ["a login that Kvrocks refuses", [user("+@all ~*")], "ERR Invalid password correct-password", "denied", /Invalid password \*\*\*; correct the user/],
+                ["a login that Kvrocks refuses", [user("+@all ~*")], "ERR Invalid password correct-password", "denied", /Invalid password (\*\*\*|…); correct the user/],
             ].map(([name, steps, error, outcome, message]) => [name, { given: [...steps, (scene) => scene.cut([0, 1, 2], `-${error}\r\n`)], call: lock, outcome, message, except: withoutLogin }]),
         ),
         "a wrong password": { given: [wrongPassword], call: lock, outcome: "denied", message: "correct the user and the password" },
+        "a database that is not there": { given: [(scene) => scene.select(99)], call: { ...lock, wait: HOUR }, outcome: "denied", message: "correct the number of the database", leaves: all("free"), except: withoutLogin },
         "a missing right": { given: [user("+@all ~other:*")], call: lock, outcome: "denied", message: "give the user the rights" },
         "scripts may not call TIME": { given: [user("+@all ~* &* -time")], call: lock, outcome: "denied", message: /may not call TIME.*plain dialect/ },
         "the plain dialect works then": { given: [user("+@all ~* &* -time")], call: { ...lock, plain: true }, outcome: "ran", leaves: all("free") },

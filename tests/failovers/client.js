@@ -1,4 +1,5 @@
-// The JavaScript client of the table of failovers. `clients.js` describes its arguments and lines.
+// The JavaScript clients of the table of failovers. `clients.js` describes the arguments and lines.
+import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { runInThisContext } from "node:vm";
@@ -6,14 +7,20 @@ import { runInThisContext } from "node:vm";
 const require = createRequire(`${import.meta.dirname}/../../target/npm/fresh/`);
 const { Cluster, Redis } = require("ioredis");
 const { Redlatch, ioredis } = require("redlatch");
+const { connect } = require("redlatch/connect");
 
-const { documented, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
-const options = runInThisContext(`(${documented})`);
-const redis = seeds
-    ? new Cluster(seeds, { ...options, redisOptions: { ...options.redisOptions, ...login } })
-    : new Redis({ ...options, ...place, ...login });
-redis.on("error", () => {});
-const redlatch = new Redlatch([ioredis(redis)], { restartGuard });
+const { url, passwordFile, documented, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
+const credentials = () => ({ password: readFileSync(passwordFile, "utf8") });
+const redlatch = url ? await connect(url, { credentials, restartGuard }) : withIoredis();
+
+function withIoredis() {
+    const options = runInThisContext(`(${documented})`);
+    const redis = seeds
+        ? new Cluster(seeds, { ...options, redisOptions: { ...options.redisOptions, ...login } })
+        : new Redis({ ...options, ...place, ...login });
+    redis.on("error", () => {});
+    return new Redlatch([ioredis(redis)], { restartGuard });
+}
 
 await redlatch.using(held, ttl, async () => {
     console.log("held");
@@ -26,4 +33,5 @@ await redlatch.using(held, ttl, async () => {
         }
     }
 });
-process.exit(0);
+// With `connect`, the process has to end by itself.
+if (!url) process.exit(0);

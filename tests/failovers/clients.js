@@ -28,11 +28,21 @@ export const clients = {
         return { ...holder, lock };
     },
 
-    ioredis(topology, held) {
-        const settings = { ...topology.ioredis(), login: topology.login(), held, ttl: TTL, restartGuard: topology.restartGuard };
-        return program(process.execPath, [`${import.meta.dirname}/ioredis.js`, JSON.stringify(settings)]);
-    },
+    ioredis: (topology, held) => javascript(topology, held, { ...topology.ioredis(), login: topology.login() }),
+    connect: (topology, held) => javascript(topology, held, { url: topology.url(), passwordFile: topology.passwordFile }),
 };
+
+/** Whether a client can take part in this row. */
+export function takesPart(kind, topology, event) {
+    if (kind === "connect") return !topology.url().includes("+cluster");
+    // The command and ioredis have no provider of passwords.
+    return !event.includes("password") || kind.endsWith("Rust");
+}
+
+function javascript({ restartGuard }, held, connection) {
+    const settings = { ...connection, held, ttl: TTL, restartGuard };
+    return program(process.execPath, [`${import.meta.dirname}/client.js`, JSON.stringify(settings)]);
+}
 
 function rust(topology, held, load) {
     const { passwordFile, restartGuard } = topology;

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
-import { TTL, clients } from "./clients.js";
+import { TTL, clients, takesPart } from "./clients.js";
 import { Cluster, MovingAddress, Sentinel } from "./topologies.js";
 
 /** Only a client that never recovers takes this long. */
@@ -32,8 +32,7 @@ describe("failovers", { concurrency: 3 }, () => {
 
 /** Returns the lines of the report. */
 async function play(t, topology, event) {
-    // Only the Rust client has a provider of passwords.
-    const kinds = Object.keys(clients).filter((kind) => !event.includes("password") || kind.endsWith("Rust"));
+    const kinds = Object.keys(clients).filter((kind) => takesPart(kind, topology, event));
     const names = await topology.names(2 * kinds.length);
     const cells = await Promise.all(kinds.map(async (kind, index) => {
         const [held, other] = names.slice(2 * index);

@@ -212,7 +212,7 @@ def check_types(today, old):
         "".join(
             f'import * as {it} from "./today/{it}.js";\n'
             f'{it} satisfies typeof import("./released/{it}.js");\n'
-            for it in ("index", "web", "redlock", "testing")
+            for it in ("index", "web", "redlock", "testing", "connect")
             if (old / f"{it}.d.ts").exists()
         )
     )
@@ -338,7 +338,8 @@ class Together(unittest.TestCase):
         # The first release with shared locks. Readers starve the writers of older ones.
         old = checkout("7a7df3d")
         commands = [
-            ["node", shutil.copy(HERE / "worker.mjs", NPM), *readers[:22], "node1", "node2"],
+            ["node", shutil.copy(HERE / "worker.mjs", NPM), *readers[:11], "node"],
+            ["node", shutil.copy(HERE / "worker.mjs", NPM), "connect", *readers[11:22]],
             [build(HERE / "reader.rs", ROOT), *readers[22:34]],
             [build(HERE / "reader.rs", old), *readers[34:45]],
             [build(HERE / "worker.rs", ROOT), "rust"],

@@ -1,10 +1,12 @@
-// As worker.rs, with the npm package.
+// As worker.rs, with the npm package. Workers whose names begin with `connect` have no ioredis.
 import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
 
-const nodes = process.env.REDLATCH_NODES.split(",").map((url) => ioredis(new Redis(url).on("error", () => {})));
-const redlatch = new Redlatch(nodes);
+const urls = process.env.REDLATCH_NODES.split(",");
+const redlatch = process.argv[2].startsWith("connect")
+    ? await (await import("redlatch/connect")).connect(urls)
+    : new Redlatch(urls.map((url) => ioredis(new Redis(url).on("error", () => {}))));
 
 async function takeTurns(name) {
     const options = { shared: name.startsWith("reader"), wait: 300_000 };

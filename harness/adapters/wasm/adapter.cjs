@@ -1,7 +1,8 @@
-// The npm package of this project with ioredis.
+// The npm package of this project with ioredis, or with its own connections if `--connect` is given.
 "use strict";
 const { Redis } = require("ioredis");
 const redlatch = require("redlatch");
+const { connect } = require("redlatch/connect");
 const { Failure, serve } = require("../serve.cjs");
 
 const KINDS = {
@@ -31,8 +32,9 @@ function node(url) {
 
 const good = (lock) => ({ lock, valid_ms: lock.remaining(), fence: lock.fence ?? undefined });
 
-function start(nodes, { ttl_max_ms, restart_guard, node_timeout_ms }) {
-    const client = new redlatch.Redlatch(nodes.map(node), restart_guard ? { restartGuard: ttl_max_ms } : {});
+async function start(nodes, { ttl_max_ms, restart_guard, node_timeout_ms }) {
+    const settings = restart_guard ? { restartGuard: ttl_max_ms } : {};
+    const client = process.argv.includes("--connect") ? await connect(nodes, settings) : new redlatch.Redlatch(nodes.map(node), settings);
     const usual = node_timeout_ms ? { nodeTimeout: node_timeout_ms } : {};
     const acquireWith = (options) => async (resource, ttl_ms, wait_ms, lost) => {
         const lock = await orFailure(client.acquire(resource, ttl_ms, { ...options, wait: wait_ms }));

@@ -42,7 +42,7 @@ run(bin("tsc"), "--project", here);
 
 // Declarations that users do not import would make them need libraries of a browser.
 const kept = new Set();
-const queue = ["index.d.ts", "web.d.ts", "redlock.d.ts", "testing.d.ts"];
+const queue = ["index.d.ts", "web.d.ts", "redlock.d.ts", "testing.d.ts", "connect.d.ts"];
 for (let name = queue.pop(); name !== undefined; name = queue.pop()) {
     if (kept.has(name) || !existsSync(join(dist, name))) continue;
     kept.add(name);
@@ -144,6 +144,17 @@ for (const name of entries) {
     const standard = keys.includes("default") ? `export default all.${name}.default;\n` : "";
     writeFileSync(join(dist, `node/${name}.mjs`), `import all from "./all.cjs";\nexport const { ${named.join(", ")} } = all.${name};\n${standard}`);
 }
+// `connect` is a file of its own, which only its users load. It takes the classes from the others.
+const sharedClasses = {
+    name: "classes",
+    setup: ({ onResolve }) => onResolve({ filter: /\/(index|error)\.js$/ }, () => ({ path: "./index.cjs", external: true })),
+};
+await bundle("node", {
+    entryPoints: ["src/connect.ts"], plugins: [sharedClasses], inject: ["src/module/builtins.ts"],
+    outdir: undefined, entryNames: undefined, outfile: "dist/node/connect.cjs", splitting: false, format: "cjs", platform: "node",
+});
+writeFileSync(join(dist, "node/connect.mjs"), 'export { connect } from "./connect.cjs";\n');
+
 // CommonJS wants declarations of its own, which are the same.
 for (const name of kept) {
     const text = readFileSync(join(dist, name), "utf8").replaceAll(/(from "\.[^"]+)\.js"/g, '$1.cjs"');

@@ -76,6 +76,9 @@ export class FakeRedlatch extends Redlatch {
         this.#node.keys.clear();
     }
 
+    /** Does nothing, so that this can stand in for the client of `connect`. */
+    async close(): Promise<void> {}
+
     /** @internal */
     override withDefaults<Options extends LockOptions>(
         given: Options,

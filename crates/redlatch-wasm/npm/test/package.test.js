@@ -11,7 +11,7 @@ import { gzipSync, inflateRawSync } from "node:zlib";
 import { checkPackage, createPackageFromTarballData } from "@arethetypeswrong/core";
 import { build, transformSync } from "esbuild";
 import { publint } from "publint";
-import { run } from "./lib/processes.js";
+import { folder, run } from "./lib/processes.js";
 
 const root = "node_modules/redlatch";
 const require = createRequire(import.meta.url);
@@ -34,7 +34,7 @@ test("publint has nothing to say", async () => {
 test("its types are found by every way to resolve modules", async () => {
     const { version } = JSON.parse(readFileSync(join(root, "package.json")));
     const tarball = new Uint8Array(readFileSync(`../redlatch-${version}.tgz`));
-    const { problems } = await checkPackage(createPackageFromTarballData(tarball), { entrypoints: [".", "./redlock", "./web"] });
+    const { problems } = await checkPackage(createPackageFromTarballData(tarball), { entrypoints: [".", "./connect", "./redlock", "./web"] });
     assert.deepEqual(problems, []);
 });
 
@@ -94,6 +94,8 @@ for (const [format, file] of [["esm", "bundle.mjs"], ["cjs", "bundle.cjs"]]) {
         writeFileSync(file, await bundle(`
             import Redlock from "redlatch/redlock";
             import { FakeRedlatch } from "redlatch/testing";
+            import { connect } from "redlatch/connect";
+            connect("redis+unix://${folder()}/absent").then((redlatch) => redlatch.close());
             new Redlock([{ call() {} }]);
             new FakeRedlatch().using("a", 60000, { nodeTimeout: 20000 }, () => console.log("held"));
         `, { platform: "node", format }));
@@ -127,7 +129,7 @@ test("it loads in a runtime without `getBuiltinModule`", async () => {
 
 test("it has what it needs and nothing more", () => {
     const files = JSON.parse(execFileSync("npm", ["pack", "--dry-run", "--json", "--silent", "--ignore-scripts"], { cwd: root }))[0].files;
-    const odd = files.map(({ path }) => path).filter((path) => !/^(dist\/.*\.([cm]?js|map|d\.c?ts|wasm)|(redlock|testing|web)\/package\.json|package\.json|proxy\.js|README\.md|MIGRATING\.md|LICENSE-.*)$/.test(path));
+    const odd = files.map(({ path }) => path).filter((path) => !/^(dist\/.*\.([cm]?js|map|d\.c?ts|wasm)|(connect|redlock|testing|web)\/package\.json|package\.json|proxy\.js|README\.md|MIGRATING\.md|LICENSE-.*)$/.test(path));
     assert.deepEqual(odd, []);
     const manifest = JSON.parse(readFileSync(join(root, "package.json")));
     assert.deepEqual(manifest.dependencies ?? {}, {});
@@ -185,6 +187,10 @@ test("what is not used is not in a bundle", async () => {
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");
     }
     assert.doesNotMatch(await bundle('export { Redlatch, upstash } from "redlatch"'), /commandQueue|pingInterval|subscribeLazy/);
+});
+
+test("only the entry `connect` has the code for sockets", () => {
+    assert.deepEqual(sources.filter((name) => source(name).includes("node:tls")), ["node/connect.cjs"]);
 });
 
 test("Nitro's conditions lead to a file whose name has the setting, unless that is on", async () => {

@@ -334,3 +334,40 @@ fn cluster(_: &Hosts<'_>) -> Result<Address, String> {
 fn names<'a>(infos: impl Iterator<Item = &'a ConnectionInfo>) -> String {
     infos.map(|info| display(info.addr())).collect::<Vec<_>>().join(",")
 }
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::*;
+
+    /// The npm package has a second parser, which is tested with the same table.
+    #[test]
+    fn addresses_are_read_as_the_table_says() {
+        let table = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/addresses.txt");
+        let table = std::fs::read_to_string(table).unwrap();
+
+        for row in table.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+            let (text, expected) = row.split_once(" | ").unwrap();
+            let found = Address::parse(text).map(|address| columns(&address).join(" | "));
+            let Some(words) = expected.strip_prefix("! ") else {
+                assert_eq!(found.as_deref(), Ok(expected), "{text}");
+                continue;
+            };
+
+            let error = found.expect_err(text);
+            assert!(error.contains(words) && !error.contains("sesame"), "{text}: {error}");
+        }
+    }
+
+    fn columns(Address { name, endpoint, .. }: &Address) -> Vec<String> {
+        let mut servers = Vec::from_iter(endpoint.single_server());
+        if let Endpoint::Sentinels(it) = endpoint {
+            servers.extend([&it.server, it.sentinels[0].get_connection_info()]);
+        }
+
+        let logins = servers.iter().map(|server| {
+            let login = server.redis_settings();
+            [login.username(), login.password()].map(Option::unwrap_or_default).join(":")
+        });
+        [name.to_string(), endpoint.address()].into_iter().chain(logins).collect()
+    }
+}

@@ -20,7 +20,8 @@ export function addressOfUrl(url: string): string | undefined {
     return socket ?? addressOf([url], /\/(\d+)(\?|$)/.exec(url)?.[1]);
 }
 
-function placeOf(server: Server): string {
+/** The host and port of a server, or its path. @internal */
+export function placeOf(server: Server): string {
     if (typeof server === "number") return placeOf({ port: server });
     if (typeof server === "string") {
         const place = server.replace(/^.*(@|\/\/)/, "").replace(/[/?].*/, "");

@@ -1,5 +1,5 @@
-// Joins the writes of commands that are ready at the same moment. ioredis makes a system call for
-// each command, which takes longer than everything else about a lock.
+// Joins the writes of commands that are ready at the same moment. A system call for each command
+// takes longer than everything else about a lock.
 import { Burst, soon } from "../base/burst.js";
 
 /**
@@ -44,7 +44,7 @@ export function corkOf(client: object): (args: readonly string[]) => void {
     let busyUntil = 0;
 
     return (args) => {
-        const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: true } };
+        const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: boolean } };
         // No microtask runs after the listeners for `exit`, which may release locks, too.
         if (!stream || isExiting) return;
 

@@ -1,4 +1,3 @@
-import { BATCH } from "../base/constants.js";
 import { InvalidRequestError, NodeError } from "../base/error.js";
 import type { Node, OwnSend, Reply } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
@@ -6,7 +5,7 @@ import { corkOf } from "./cork.js";
 import { refuseLibrary } from "./library.js";
 import { watchLogin } from "./login.js";
 import { Reconnect } from "./reconnect.js";
-import { type Subscribe, isOfReplica, nameIfAny, onEnd } from "./shared.js";
+import { type Subscribe, afterRepetition, isOfReplica, nameIfAny, onEnd } from "./shared.js";
 
 /** The part of an ioredis client or cluster that this package uses. */
 export interface IoredisLike {
@@ -118,9 +117,10 @@ function senderOf(client: any): Send {
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
         return call(client, command).then(
+            // After any reconnect, ioredis repeats the pending commands.
             (reply) =>
                 stream && stream !== client.stream
-                    ? afterRepetition(client, command, isRelease, reply)
+                    ? afterRepetition((args) => call(client, args), command, isRelease, reply)
                     : reply,
             (error) => {
                 if (isOfReplica(error)) reconnect.leaveReplica();
@@ -138,22 +138,6 @@ function isRestoringDatabase({ prevCondition, condition }: any): boolean {
 /** Whether `select()` has moved the client out of the database of its options. */
 function hasSelected({ condition, options }: any): boolean {
     return Boolean(condition) && condition.select !== options.db;
-}
-
-/** After any reconnect, ioredis repeats pending commands, which may then meet their own effect. */
-async function afterRepetition(
-    client: object,
-    [name, key = "", token]: readonly string[],
-    isRelease: boolean | undefined,
-    reply: Reply,
-): Promise<Reply> {
-    // The commands of a batch that has failed are sent again, one by one.
-    if (key === BATCH) throw new NodeError("the connection was replaced");
-    // The lock would take the missing key for a sign of its loss.
-    if (isRelease && `${reply}` === "0") return [1];
-
-    if (name !== "SET" || reply !== null) return reply;
-    return (await call(client, ["GET", key])) === token ? "OK" : null;
 }
 
 function call(client: any, command: readonly string[]): Promise<Reply> {

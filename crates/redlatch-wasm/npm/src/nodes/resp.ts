@@ -1,8 +1,9 @@
 import { InvalidRequestError, NodeError } from "../base/error.js";
-import { answeredError, nodeError } from "../base/node-error.js";
+import { nodeError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
-import { decode } from "../base/text.js";
+import { encode } from "../base/text.js";
+import { Parser, encodeCommand } from "./resp-codec.js";
 
 /** A connection that the application opened. A `cloudflare:sockets` socket needs no wrapper. */
 export interface Connection {
@@ -108,7 +109,7 @@ async function exchange(
 }
 
 async function converse(channel: Channel, commands: string[][], parser: Parser): Promise<Reply> {
-    channel.write(encode(commands));
+    channel.write(encode(commands.map(encodeCommand).join("")));
     let last: Reply = null;
     for (const _command of commands) last = await nextReply(channel, parser);
     return last;
@@ -157,106 +158,4 @@ function channelOf(connection: Connection): Channel {
             void (async () => connection.close?.())().catch(ignore);
         },
     };
-}
-
-function encode(commands: string[][]): Uint8Array {
-    const encoder = new TextEncoder();
-    const parts: string[] = [];
-    for (const args of commands) {
-        parts.push(`*${args.length}\r\n`);
-        for (const arg of args) parts.push(`$${encoder.encode(arg).length}\r\n${arg}\r\n`);
-    }
-    return encoder.encode(parts.join(""));
-}
-
-/** The longest reply to our commands is far shorter. */
-const MAX_REPLY_BYTES = 65_536;
-/** The replies to our commands are flat. */
-const MAX_DEPTH = 2;
-
-/** RESP2, as far as a node answers it to our commands. */
-class Parser {
-    readonly #secrets: readonly string[];
-    #bytes = new Uint8Array(0);
-    #at = 0;
-
-    constructor(secrets: readonly string[]) {
-        this.#secrets = secrets;
-    }
-
-    push(bytes: Uint8Array): void {
-        const rest = this.#bytes.subarray(this.#at);
-        if (rest.length + bytes.length > MAX_REPLY_BYTES)
-            throw new NodeError("the reply is too long");
-        this.#bytes = new Uint8Array(rest.length + bytes.length);
-        this.#bytes.set(rest);
-        this.#bytes.set(bytes, rest.length);
-        this.#at = 0;
-    }
-
-    /** The next reply; `undefined` if it has not arrived in full. */
-    next(): Reply | NodeError | undefined {
-        const start = this.#at;
-        const reply = this.#reply(MAX_DEPTH);
-        if (reply === undefined) this.#at = start;
-        return reply;
-    }
-
-    #reply(depth: number): Reply | NodeError | undefined {
-        const line = this.#line();
-        if (line === undefined) return undefined;
-        const rest = line.slice(1);
-        switch (line[0]) {
-            case "+":
-                return rest;
-            case "-":
-                return answeredError(rest, this.#secrets);
-            case ":":
-                return number(rest);
-            case "$":
-                return this.#bulk(number(rest));
-            case "*":
-                return this.#array(number(rest), depth);
-            default:
-                throw new NodeError("the answer is no RESP");
-        }
-    }
-
-    #bulk(length: number): Reply | undefined {
-        if (length === -1) return null;
-        const end = this.#at + length;
-        if (length < 0 || length > MAX_REPLY_BYTES) throw new NodeError("the answer is no RESP");
-        if (end + 2 > this.#bytes.length) return undefined;
-        const text = decode(this.#bytes.subarray(this.#at, end));
-        this.#at = end + 2;
-        return text;
-    }
-
-    #array(length: number, depth: number): Reply | undefined {
-        if (length === -1) return null;
-        if (length < 0 || length > MAX_REPLY_BYTES || depth === 0)
-            throw new NodeError("the answer is no RESP");
-        const items: Reply[] = [];
-        while (items.length < length) {
-            const item = this.#reply(depth - 1);
-            if (item === undefined) return undefined;
-            // No script of ours has an error inside an array.
-            if (item instanceof NodeError) throw item;
-            items.push(item);
-        }
-        return items;
-    }
-
-    #line(): string | undefined {
-        const end = this.#bytes.indexOf(13, this.#at);
-        if (end < 0 || end + 1 >= this.#bytes.length) return undefined;
-        const line = new TextDecoder().decode(this.#bytes.subarray(this.#at, end));
-        this.#at = end + 2;
-        return line;
-    }
-}
-
-function number(text: string): number {
-    if (!/^-?\d{1,16}$/.test(text)) throw new NodeError("the answer is no RESP");
-    return Number(text);
 }

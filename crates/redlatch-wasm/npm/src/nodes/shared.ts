@@ -1,6 +1,8 @@
 // Helpers that the adapters for Redis clients share.
+import { BATCH } from "../base/constants.js";
+import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
-import type { Node, Subscription } from "../base/node.js";
+import type { Node, Reply, Subscription } from "../base/node.js";
 
 export type Subscribe = NonNullable<Node["subscribe"]>;
 
@@ -24,6 +26,22 @@ function isReadOnly(error: unknown): boolean {
 /** Whether only a replica gives this error, with or without a link to its primary. */
 export function isOfReplica(error: unknown): boolean {
     return isReadOnly(error) || /\b(MASTERDOWN|stale replica)/.test(`${error}`);
+}
+
+/** Corrects the reply to a command that was sent twice, and so may have met its own effect. */
+export async function afterRepetition(
+    send: (args: string[]) => Promise<Reply>,
+    [name, key = "", token]: readonly string[],
+    isRelease: boolean | undefined,
+    reply: Reply,
+): Promise<Reply> {
+    // The commands of a batch that has failed are sent again, one by one.
+    if (key === BATCH) throw new NodeError("the connection was replaced");
+    // The lock would take the missing key for a sign of its loss.
+    if (isRelease && `${reply}` === "0") return [1];
+
+    if (name !== "SET" || reply !== null) return reply;
+    return (await send(["GET", key])) === token ? "OK" : null;
 }
 
 /** Says what to do about a connection to a former primary. */

@@ -40,7 +40,7 @@ export function namesOfNodes(nodes: readonly Node[]): string[] {
 
 function adviceFor(node: unknown): string {
     if (typeof node === "string")
-        return "is a text; make a node of it, for example with `upstash({ url, token })`";
+        return "is a text; pass it to `connect` of `redlatch/connect`, or make a node of it, for example with `upstash({ url, token })`";
     const [, name, wrapped] = libraryOf(node) ?? [];
     return name ? `is a client of ${name}; wrap it: \`${wrapped}\`` : "has no method `send`";
 }

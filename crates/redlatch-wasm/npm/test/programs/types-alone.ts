@@ -1,5 +1,7 @@
 // Where neither a browser's types nor Node's are there.
 import { ContendedError, type LostError, Redlatch, resp, upstash, webdis, type Lock, type Node, type Vote } from "redlatch";
+import { type ConnectedRedlatch, connect } from "redlatch/connect";
+import { FakeRedlatch } from "redlatch/testing";
 
 const custom: Node = { send: async (args, { signal }) => (signal.aborted ? null : [1, args.length]) };
 const redlatch = new Redlatch([
@@ -28,3 +30,10 @@ export function votes(error: unknown): readonly Vote[] {
 }
 
 export { resp };
+
+export async function own(url: string | undefined): Promise<Redlatch> {
+    const credentials = async (node: string) => ({ password: node });
+    const client: ConnectedRedlatch = url === "" ? new FakeRedlatch() : await connect(url, { keyPrefix: "lock:", tls: { ca: "" }, credentials });
+    await client.close();
+    return client;
+}

@@ -1,0 +1,134 @@
+// The entry `redlatch/connect`, for Node, Bun and Deno: a client with its own connections.
+import { wakeAfter } from "./base/clock.js";
+import { InvalidRequestError } from "./base/error.js";
+import { warn } from "./base/events.js";
+import type { ClientOptions } from "./base/options.js";
+import { hasIsolatedRequests } from "./base/runtime.js";
+import { type OwnNode, ownNode } from "./connect/node.js";
+import { type Address, parseAddresses } from "./connect/url.js";
+import { Redlatch } from "./index.js";
+
+/** The options of `Redlatch`, and those of its connections. */
+export interface ConnectOptions extends ClientOptions {
+    /** Options of `tls.connect` for addresses with `rediss`, such as `ca`, `cert` and `key`. */
+    readonly tls?: object | undefined;
+    /**
+     * Returns the login for each new connection, for passwords and tokens that change. It gets the
+     * name of the node, and overrides the login in its address, but not that of sentinels. If the
+     * server refuses the login, it is called once more. Its errors appear in messages, so they must
+     * not contain a secret.
+     */
+    readonly credentials?: ((node: string) => Credentials | Promise<Credentials>) | undefined;
+    /** Set this to `false` behind a proxy that chooses the server by the prefix of a key. */
+    readonly allowsBatches?: boolean;
+}
+
+/** A login of Redis. */
+export interface Credentials {
+    /** Default: the user in the address, or else `default`. */
+    readonly username?: string | undefined;
+    readonly password: string;
+}
+
+/** A client that owns its connections. They keep no idle process alive. */
+export interface ConnectedRedlatch extends Redlatch {
+    /**
+     * Waits up to 2 s for commands on their way, and closes the connections. This is optional. It
+     * releases no lock and ends no call: a later command connects again.
+     */
+    close(): Promise<void>;
+}
+
+/** How long `connect` and `close` wait, and how long a server may take for a handshake. */
+const PATIENCE_MS = 2000;
+
+/**
+ * Creates a client for one Redis, or for several independent ones, in a list or with commas.
+ *
+ * ```js
+ * const redlatch = await connect("redis://localhost", { keyPrefix: "lock:" });
+ * await redlatch.using("report", 30_000, (signal, lock) => console.log(lock.fence));
+ * ```
+ *
+ * An address is `redis://USER:PASSWORD@HOST:PORT/DATABASE`, `rediss://…` for TLS,
+ * `redis+unix:///PATH`, or `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
+ *
+ * Waits up to 2 s for a majority of the nodes. Rejects only for invalid arguments, such as the
+ * `undefined` of a variable that is not set, so a service can start while Redis is down.
+ */
+export async function connect(
+    addresses: string | readonly string[] | undefined,
+    options: ConnectOptions = {},
+): Promise<ConnectedRedlatch> {
+    const parsed = parseAddresses(addresses);
+    checkUse(parsed, options);
+
+    const { tls: _tls, credentials: _credentials, allowsBatches = true, ...ofClient } = options;
+    const nodes = parsed.map((address) => ({ ...nodeOf(address, options), allowsBatches }));
+    const redlatch = new Redlatch(nodes, ofClient);
+
+    // Otherwise the first call would spend its node timeout on handshakes.
+    await briefly(connectMajority(nodes));
+
+    return Object.assign(redlatch, {
+        async close(): Promise<void> {
+            await briefly(Promise.all(nodes.map(({ link }) => link.idle())));
+            for (const node of nodes) node.close();
+        },
+    });
+}
+
+function checkUse(addresses: readonly Address[], { tls, credentials }: ConnectOptions): void {
+    if (hasIsolatedRequests()) {
+        throw new InvalidRequestError(
+            "`connect` cannot keep connections in an edge worker; use `new Redlatch` with `upstash`, `webdis` or `resp`",
+        );
+    }
+    if (credentials !== undefined && typeof credentials !== "function") {
+        throw new InvalidRequestError(
+            "`credentials` must be a function, such as `() => ({ password })`",
+        );
+    }
+    // In ioredis, this option turns TLS on. Ignoring it would send the password in the clear.
+    if (tls && !addresses.some(({ isTls }) => isTls)) {
+        throw new InvalidRequestError("the option `tls` needs an address that begins with rediss");
+    }
+}
+
+function nodeOf(address: Address, { tls, credentials, nodeTimeout }: ConnectOptions): OwnNode {
+    const { name, login, database, isTls, isInsecure, unused } = address;
+    if (unused.length > 0) {
+        warn(`redlatch: parts of the address of ${name} have no effect: ${unused.join(", ")}`);
+    }
+
+    return ownNode(address, {
+        tls: isTls ? { ...(isInsecure && { rejectUnauthorized: false }), ...tls } : undefined,
+        login,
+        credentials: credentials && (() => credentials(name)),
+        database,
+        timeout: Math.max(PATIENCE_MS, Number(nodeTimeout) || 0),
+    });
+}
+
+/** Resolves when a majority is connected, or all attempts have ended. */
+function connectMajority(nodes: readonly OwnNode[]): Promise<unknown> {
+    return new Promise((resolve) => {
+        let connected = 0;
+        const attempts = nodes.map(async ({ link }) => {
+            if (await link.connect()) connected += 1;
+            if (2 * connected > nodes.length) resolve(undefined);
+        });
+        void Promise.all(attempts).then(resolve);
+    });
+}
+
+/** Waits for `work`, but no longer than `PATIENCE_MS`, and keeps the process alive meanwhile. */
+function briefly(work: Promise<unknown>): Promise<void> {
+    return new Promise((resolve) => {
+        const timer = wakeAfter(PATIENCE_MS, resolve);
+        void work.then(() => {
+            clearTimeout(timer);
+            resolve();
+        });
+    });
+}

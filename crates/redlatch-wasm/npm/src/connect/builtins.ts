@@ -1,0 +1,32 @@
+// The parts of `node:net` and `node:tls` that connections use. `module/builtins.ts` says why they
+// are loaded in this way.
+
+export interface Socket {
+    readonly connecting: boolean;
+    readonly writableEnded: boolean;
+    on(event: "data", listener: (bytes: Uint8Array) => void): this;
+    on(event: string, listener: (error?: unknown) => void): this;
+    write(text: string): void;
+    unref(): void;
+    destroy(): void;
+    resetAndDestroy(): void;
+}
+
+interface Tls {
+    connect(options: object): Socket;
+}
+
+interface Net extends Tls {
+    isIP(host: string): number;
+}
+
+declare const process: { getBuiltinModule?(name: string): unknown };
+declare function require(name: string): unknown;
+
+export function net(): Net {
+    return (process.getBuiltinModule?.("node:net") ?? require("node:net")) as Net;
+}
+
+export function tls(): Tls {
+    return (process.getBuiltinModule?.("node:tls") ?? require("node:tls")) as Tls;
+}

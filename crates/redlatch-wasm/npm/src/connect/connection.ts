@@ -1,0 +1,181 @@
+// One socket, and the commands that wait for its replies. It never reconnects.
+import { NodeError } from "../base/error.js";
+import { nodeError, unexpected } from "../base/node-error.js";
+import type { Reply } from "../base/node.js";
+import { placeOf } from "../nodes/address.js";
+import { corkOf } from "../nodes/cork.js";
+import { Parser, encodeCommand } from "../nodes/resp-codec.js";
+import { type Socket, net, tls } from "./builtins.js";
+import { within } from "./ticks.js";
+import type { Place } from "./url.js";
+
+/** A resolver waits 5 s before it asks its second name server. */
+const LOOKUP_MS = 12_000;
+
+const TCP_OPTIONS = {
+    noDelay: true,
+    // Load balancers and NAT forget a connection that is idle for minutes.
+    keepAlive: true,
+    keepAliveInitialDelay: 30_000,
+    // Node's default of 250 ms for each address of a host is too short for a distant one.
+    autoSelectFamilyAttemptTimeout: 750,
+};
+
+export class Connection {
+    /** The host and port, or the path. */
+    readonly name: string;
+    /** Why the connection has ended. */
+    error: NodeError | undefined;
+    /** Gets each reply but those to `ask`. If it throws, the connection ends. */
+    onReply: (reply: Reply | NodeError) => void = refuse;
+    readonly #place: Place;
+    /** Kept beside a TLS stream, which cannot be reset. */
+    readonly #socket: Socket;
+    #stream: Socket;
+    readonly #parser = new Parser([]);
+    readonly #onEnd: ((error: NodeError) => void)[] = [];
+    /** The callbacks for the replies to `ask`. */
+    readonly #asked: ((reply: Reply | NodeError) => void)[] = [];
+    /** The commands that will share one write, while writes are joined. */
+    #unsent: string | undefined;
+    readonly #output = {
+        encrypted: false,
+        cork: () => (this.#unsent ??= ""),
+        uncork: () => this.#flush(),
+    };
+    readonly #beforeWrite = corkOf({ stream: this.#output });
+
+    /** Begins to connect. */
+    constructor(place: Place) {
+        this.name = placeOf(place);
+        this.#place = place;
+        this.#socket = net().connect("host" in place ? { ...TCP_OPTIONS, ...place } : place);
+        this.#stream = this.#own(this.#socket);
+    }
+
+    /** Waits for the handshakes of TCP and TLS, each for `timeout` ms. */
+    async establish(tlsOptions: object | undefined, timeout: number): Promise<void> {
+        const host = "host" in this.#place ? this.#place.host : undefined;
+        const servername = host && !net().isIP(host) ? host : undefined;
+
+        const connected = this.#event("connect");
+        if (servername) {
+            const resolved = Promise.race([this.#event("lookup"), connected]);
+            await within(LOOKUP_MS, "its name was not resolved", resolved);
+        }
+        await within(timeout, "not connected", connected);
+
+        if (tlsOptions) {
+            const options = { host, servername, ...tlsOptions, socket: this.#socket };
+            this.#stream = this.#own(tls().connect(options));
+            this.#output.encrypted = true;
+            const failure = "no answer to TLS (for a server without TLS, use redis://)";
+            await within(timeout, failure, this.#event("secureConnect"));
+        }
+        this.#stream.on("data", (bytes) => this.#receive(bytes));
+    }
+
+    /**
+     * Sends commands in one round trip, while no others are pending. Resolves to their replies,
+     * with errors that show none of the `secrets`. A command that gets no reply because the
+     * connection ends gets the error of that.
+     */
+    async ask(commands: string[][], secrets: string[] = []): Promise<(Reply | NodeError)[]> {
+        this.#parser.secrets = secrets;
+        const replies = commands.map(
+            (args) =>
+                new Promise<Reply | NodeError>((resolve) => {
+                    this.#asked.push(resolve);
+                    this.onEnd(resolve);
+                    this.write(args);
+                }),
+        );
+
+        // A short password would garble later errors, which cannot contain it anyway.
+        return Promise.all(replies).finally(() => (this.#parser.secrets = []));
+    }
+
+    /** Sends a command, whose reply goes to `onReply`. */
+    write(args: readonly string[]): void {
+        if (this.error) return;
+
+        this.#beforeWrite(args);
+        if (this.#unsent === undefined) this.#stream.write(encodeCommand(args));
+        else this.#unsent += encodeCommand(args);
+    }
+
+    /** Calls back when the connection ends, or at once if it has. */
+    onEnd(listener: (error: NodeError) => void): void {
+        if (this.error) listener(this.error);
+        else this.#onEnd.push(listener);
+    }
+
+    /**
+     * Ends the connection, and discards what the kernel has not delivered. After `close`, it would
+     * go on trying, and an acquire could arrive seconds after its release on another connection.
+     */
+    reset(error: NodeError): void {
+        if (this.error) return;
+
+        const isOpen = !this.#socket.connecting && !this.#stream.writableEnded;
+        try {
+            if (isOpen) this.#socket.resetAndDestroy();
+        } catch {
+            // A Unix socket has no reset, and needs none.
+        }
+        this.close(error);
+    }
+
+    close(error = new NodeError("the client has closed the connection")): void {
+        if (this.error) return;
+
+        this.error = error;
+        this.#stream.destroy();
+        this.#socket.destroy();
+        for (const listener of this.#onEnd.splice(0)) listener(error);
+    }
+
+    #own(socket: Socket): Socket {
+        const closed = (): NodeError =>
+            new NodeError("the server has closed the connection", "ECONNRESET");
+
+        socket.unref();
+        socket.on("end", () => this.reset(closed()));
+        socket.on("close", () => this.close(closed()));
+        // For a host with several addresses, Node has an `AggregateError` without a message.
+        return socket.on("error", (error) =>
+            this.close(nodeError((error as AggregateError).errors?.at(-1) ?? error)),
+        );
+    }
+
+    #event(name: string): Promise<unknown> {
+        return new Promise((resolve, reject) => {
+            this.#stream.on(name, resolve);
+            this.onEnd(reject);
+        });
+    }
+
+    #flush(): void {
+        const text = this.#unsent;
+        this.#unsent = undefined;
+        if (text && !this.error) this.#stream.write(text);
+    }
+
+    #receive(bytes: Uint8Array): void {
+        try {
+            this.#parser.push(bytes);
+            while (!this.error) {
+                const reply = this.#parser.next();
+                if (reply === undefined) return;
+                (this.#asked.shift() ?? this.onReply)(reply);
+            }
+        } catch (error) {
+            this.reset(nodeError(error));
+        }
+    }
+}
+
+/** Throws for a reply to no command. A server that is full says so before it closes. */
+export function refuse(reply: Reply | NodeError): never {
+    throw reply instanceof NodeError ? reply : unexpected();
+}

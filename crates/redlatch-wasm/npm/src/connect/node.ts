@@ -1,0 +1,60 @@
+// Puts a node together: its link for commands, its subscription, and its sentinels.
+import { NodeError } from "../base/error.js";
+import type { Node, OwnSend, Subscription } from "../base/node.js";
+import { onEnd } from "../nodes/shared.js";
+import { Link } from "./link.js";
+import { type Open, type Settings, open } from "./open.js";
+import { Sentinels } from "./sentinels.js";
+import type { Address, Place } from "./url.js";
+
+export interface OwnNode extends Node {
+    readonly link: Link;
+    close(): void;
+}
+
+/** Creates a node, and does not connect yet. */
+export function ownNode(address: Address, settings: Settings): OwnNode {
+    const { places, sentinels: group } = address;
+    const sentinels = group && new Sentinels(places, group.primary, group.login, settings);
+    const openServer: Open = (signal) =>
+        sentinels ? sentinels.open(signal) : open(places[0] as Place, settings, signal);
+
+    const link = new Link(openServer);
+    const send: OwnSend = (args, options) => link.send(args, options);
+    send.ignoresSignal = send;
+
+    return {
+        name: address.name,
+        address: address.address,
+        prefersHashes: true,
+        isOrdered: true,
+        link,
+        send,
+        subscribe(channel, listener, subscription) {
+            // The next connection may lead to another server. A node has one subscription.
+            link.onDisconnect = () => subscription.abort();
+            return subscribe(openServer, channel, listener, subscription);
+        },
+        close() {
+            link.close();
+            sentinels?.close();
+        },
+    };
+}
+
+async function subscribe(
+    open: Open,
+    channel: string,
+    listener: (message: string) => void,
+    subscription: Subscription,
+): Promise<void> {
+    const connection = await open(subscription.signal);
+    onEnd(subscription, () => connection.close());
+    connection.onEnd(() => subscription.abort());
+    connection.onReply = (reply) => {
+        if (Array.isArray(reply)) listener(`${reply[2]}`);
+    };
+
+    const [reply] = await connection.ask([["SUBSCRIBE", channel]]);
+    if (reply instanceof NodeError) throw reply;
+}

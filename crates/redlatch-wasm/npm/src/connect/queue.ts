@@ -1,0 +1,27 @@
+/** First in, first out. The `shift` of a large array copies all its items. */
+export class Queue<T> {
+    #newer: T[] = [];
+    /** In reverse order. */
+    #older: T[] = [];
+
+    get size(): number {
+        return this.#older.length + this.#newer.length;
+    }
+
+    push(item: T): void {
+        this.#newer.push(item);
+    }
+
+    shift(): T | undefined {
+        if (this.#older.length === 0) {
+            const empty = this.#older;
+            this.#older = this.#newer.reverse();
+            this.#newer = empty;
+        }
+        return this.#older.pop();
+    }
+
+    takeAll(): T[] {
+        return this.#older.splice(0).reverse().concat(this.#newer.splice(0));
+    }
+}

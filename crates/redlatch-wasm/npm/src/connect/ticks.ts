@@ -1,0 +1,26 @@
+// Timeouts count ticks and not time. So a blocked event loop or a frozen process uses up only one,
+// and reads the answers that have arrived before it blames a server.
+import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
+import { NodeError } from "../base/error.js";
+
+export const TICK_MS = 100;
+
+/** Starts a timer that keeps no process alive. */
+export function inBackground(ms: number, wake: () => void): Timer {
+    const timer = wakeAfter(ms, wake);
+    keepProcess(timer, false);
+    return timer;
+}
+
+/** Waits for `step`. After `ms`, it rejects with an error that begins with `failure`. */
+export function within<T>(ms: number, failure: string, step: Promise<T>): Promise<T> {
+    let timer: Timer;
+    const timeout = new Promise<never>((_, reject) => {
+        const wait = (left: number): void => {
+            if (left > 0) timer = inBackground(TICK_MS, () => wait(left - TICK_MS));
+            else reject(new NodeError(`${failure} within ${ms / 1000} s`, "ETIMEDOUT"));
+        };
+        wait(ms);
+    });
+    return Promise.race([step, timeout]).finally(() => clearTimeout(timer));
+}

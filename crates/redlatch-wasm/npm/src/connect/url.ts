@@ -1,0 +1,259 @@
+// Parses addresses as `node/url.rs` of the Rust driver does; `tests/addresses.txt` tests both.
+//
+// Errors never repeat an address, which may have a password. For the same reason, an `@` is refused
+// where none belongs: what comes before it may be a part of a password, and not a host.
+import { InvalidRequestError } from "../base/error.js";
+import { addressOf, placeOf } from "../nodes/address.js";
+
+export type Place = { readonly host: string; readonly port: number } | { readonly path: string };
+
+/** Each part is empty if the address lacks it. */
+export interface Login {
+    readonly username: string;
+    readonly password: string;
+}
+
+export interface Address {
+    /** Names the node in errors. */
+    readonly name: string;
+    /** See `Node.address`. */
+    readonly address: string | undefined;
+    /** The server, or else the sentinels. */
+    readonly places: readonly Place[];
+    readonly sentinels?: { readonly primary: string; readonly login: Login };
+    readonly login: Login;
+    readonly database: number;
+    readonly isTls: boolean;
+    readonly isInsecure?: boolean;
+    /** The parts that have no effect. Other clients may know them. */
+    readonly unused: readonly string[];
+}
+
+interface Parts {
+    readonly isTls: boolean;
+    /** Without the `@`. */
+    readonly login: string | undefined;
+    readonly hosts: string;
+    /** Without slashes at its ends. */
+    readonly path: string;
+    readonly query: readonly (readonly [key: string, value: string])[];
+    readonly fragment: string;
+}
+
+const ENCODE =
+    "percent-encode the special characters of a password: # as %23, / as %2F, ? as %3F, , as %2C, % as %25, a space as %20";
+const CLUSTER =
+    '`connect` cannot use a Redis Cluster; install ioredis, and use `new Redlatch([ioredis(new Cluster(["redis://HOST:PORT"]))])` with the options of docs/node-services.md';
+
+/** Parses a list of addresses, or a text in which commas or spaces separate them. */
+export function parseAddresses(given: unknown): Address[] {
+    const texts = [given].flat().flatMap((text) => {
+        if (typeof text !== "string" || text.trim() === "") {
+            const kind = typeof text === "string" ? "an empty text" : typeof text;
+            throw new InvalidRequestError(
+                `\`connect\` needs an address such as "redis://localhost", and got ${kind}; if it comes from an environment variable, set that`,
+            );
+        }
+        // A comma also separates the hosts of sentinels.
+        return text.replace(/^[\s,]+|[\s,]+$/g, "").split(/[\s,]+(?=[a-z+]+:\/)/i);
+    });
+
+    return texts.map((text, index) => {
+        try {
+            return parseAddress(text);
+        } catch (error) {
+            const { message } = error as Error;
+            throw new InvalidRequestError(`the address of node ${index + 1}: ${message}`);
+        }
+    });
+}
+
+function parseAddress(text: string): Address {
+    if (/^["']/.test(text)) {
+        throw new Error(
+            "there are quotation marks around it: leave them out, for example in the env file of a container",
+        );
+    }
+
+    // `unix:/path` is valid with a single slash. A URL ignores tabs and line breaks.
+    const form = /^([^:]*):(?:\/\/|(?<=unix:)(?=\/))(.*)$/is;
+    const [, scheme, rest = ""] = form.exec(text.replace(/[\t\r\n]/g, "")) ?? [];
+    if (/;.*:\/\//.test(rest)) {
+        throw new Error("these are several addresses: separate them with commas");
+    }
+
+    switch (scheme?.toLowerCase()) {
+        case "redis":
+        case "valkey":
+            return server(partsOf(rest, "server", false));
+        case "rediss":
+        case "valkeys":
+            return server(partsOf(rest, "server", true));
+        case "unix":
+        case "redis+unix":
+        case "valkey+unix":
+            return socket(partsOf(rest, "socket", false));
+        case "redis+sentinel":
+            return sentinels(partsOf(rest, "sentinels", false));
+        case "rediss+sentinel":
+            return sentinels(partsOf(rest, "sentinels", true));
+        case "redis+cluster":
+        case "rediss+cluster":
+            throw new Error(CLUSTER);
+        default:
+            throw new Error(
+                "it must begin with redis://, rediss:// (for TLS), redis+unix:// or redis+sentinel://",
+            );
+    }
+}
+
+/** Splits what follows `://`. */
+function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: boolean): Parts {
+    const isHashInPassword = kind === "sentinels" && /^[^#]*[?&]sentinel_[^?&#]*#/.test(text);
+    const [beforeFragment, fragment] = isHashInPassword ? [text, ""] : splitOnce(text, "#");
+    const [beforeQuery, search] = splitOnce(beforeFragment, "?");
+    const [authority, path] = splitOnce(beforeQuery, "/");
+    const [, login, hosts = ""] = /^(?:(.*)@)?(.*)$/s.exec(authority) ?? [];
+    const query = search.split("&").flatMap((pair) => (pair ? [splitOnce(pair, "=")] : []));
+
+    const hasPasswordInQuery = query.some(([key, value]) => {
+        const isParameter = login !== undefined || /^[a-z_]{4,40}$/i.test(key);
+        return key.includes("@") || (value.includes("@") && !isParameter);
+    });
+    const hasPasswordInPath = path.includes("@") && kind !== "socket";
+    if (hasPasswordInQuery || hasPasswordInPath || fragment.includes("@")) throw new Error(ENCODE);
+
+    if (isTls && fragment !== "" && fragment !== "insecure") {
+        throw new Error("with TLS, only `#insecure` may stand at its end");
+    }
+    return { isTls, login, hosts, path: path.replace(/\/+$/, ""), query, fragment };
+}
+
+function server(parts: Parts): Address {
+    if (parts.hosts.includes(",")) {
+        throw new Error(
+            "it has several hosts: give each server an address of its own, or begin with redis+sentinel://",
+        );
+    }
+
+    return {
+        ...located([hostOf(parts.hosts, 6379)], databaseOf(parts, parts.path)),
+        login: loginOf(...splitOnce(parts.login ?? "", ":")),
+        isTls: parts.isTls,
+        isInsecure: parts.fragment === "insecure",
+        unused: unusedOf(parts, []),
+    };
+}
+
+function socket(parts: Parts): Address {
+    if (parts.path === "") throw new Error("the path of the socket is missing");
+    if (parts.login !== undefined || !["", "localhost"].includes(parts.hosts)) {
+        throw new Error("write a socket as redis+unix:///PATH?user=…&pass=…");
+    }
+
+    const path = percentDecode(new URL(`redis:///${parts.path}`).pathname);
+    const field = (name: string) => parameter(parts, name)?.replaceAll("+", " ");
+    return {
+        ...located([{ path }], databaseOf(parts, "")),
+        login: loginOf(field("user"), field("pass")),
+        isTls: false,
+        unused: unusedOf(parts, ["user", "pass"]),
+    };
+}
+
+function sentinels(parts: Parts): Address {
+    const username = parameter(parts, "sentinel_username");
+    const password = parameter(parts, "sentinel_password");
+    if (username !== undefined && password === undefined) {
+        throw new Error("the user of the sentinels has no password");
+    }
+
+    const [unused] = unusedOf(parts, ["sentinel_username", "sentinel_password"]);
+    if (unused && password !== undefined) {
+        // Do not name the parameter, which may be the rest of the password.
+        throw new Error("a parameter has no effect here. In a password, write & as %26");
+    }
+    if (unused) throw new Error(`${unused} has no effect here`);
+
+    const [primary, database] = splitOnce(parts.path, "/");
+    if (primary === "") throw new Error("the name of the primary is missing after the sentinels");
+
+    const places = parts.hosts.split(",").map((host) => hostOf(host, 26_379));
+    return {
+        ...located(places, databaseOf(parts, database), primary),
+        sentinels: { primary, login: loginOf(username, password) },
+        login: loginOf(...splitOnce(parts.login ?? "", ":")),
+        isTls: parts.isTls,
+        unused: [],
+    };
+}
+
+function located(
+    places: readonly Place[],
+    database: number,
+    primary?: string,
+): Pick<Address, "name" | "address" | "places" | "database"> {
+    const name = places.map(placeOf).join() + (primary ? `/${primary}` : "");
+    return { name, address: addressOf(places, database, primary), places, database };
+}
+
+function hostOf(text: string, defaultPort: number): Place {
+    if (text === "") throw new Error("a host is missing");
+    if (!URL.canParse(`redis://${text}`)) {
+        throw new Error(`its host or port is not valid. If it has a password: ${ENCODE}`);
+    }
+
+    const { hostname, port } = new URL(`redis://${text}`);
+    const host = withDots(hostname.replace(/^\[|\]$/g, ""));
+    return { host, port: Number(port || defaultPort) };
+}
+
+/** Writes an IPv4 address inside an IPv6 address as Rust does: `::ffff:127.0.0.1`. */
+function withDots(host: string): string {
+    const groups = /^::ffff:(\w+):(\w+)$/.exec(host)?.slice(1);
+    if (!groups) return host;
+
+    const numbers = groups.map((group) => Number.parseInt(group, 16));
+    return `::ffff:${numbers.flatMap((number) => [number >> 8, number & 255]).join(".")}`;
+}
+
+/** A number in the query overrides the one in the path. */
+function databaseOf(parts: Parts, inPath: string): number {
+    const inQuery = parameter(parts, "db") ?? parameter(parts, "database") ?? "";
+    const numbers = [inQuery, inPath.replace(/^\/+/, "")].filter(Boolean);
+    if (!numbers.every((number) => /^\+?\d{1,15}$/.test(number))) {
+        throw new Error("the database must be a number");
+    }
+    return Number(numbers[0] ?? 0);
+}
+
+function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): string[] {
+    const known = ["protocol", "db", "database", ...used];
+    const unused = query
+        .filter(([key]) => !known.includes(key))
+        // Any other name may be a piece of a password.
+        .map(([key]) => (/^[a-z_]{0,40}$/.test(key) ? `\`${key}\`` : "an unknown parameter"));
+    return fragment && !isTls ? [...unused, "what follows `#`"] : unused;
+}
+
+function parameter({ query }: Parts, name: string): string | undefined {
+    return query.find(([key]) => key === name)?.[1];
+}
+
+function loginOf(username = "", password = ""): Login {
+    return { username: percentDecode(username), password: percentDecode(password) };
+}
+
+/** Leaves a `%` that no two hexadecimal digits follow. */
+function percentDecode(text: string): string {
+    try {
+        return text.replace(/(%[0-9a-f]{2})+/gi, decodeURIComponent);
+    } catch {
+        throw new Error(ENCODE);
+    }
+}
+
+function splitOnce(text: string, separator: string): [before: string, after: string] {
+    const at = text.indexOf(separator);
+    return at < 0 ? [text, ""] : [text.slice(0, at), text.slice(at + 1)];
+}

@@ -1,0 +1,147 @@
+// RESP2, as far as servers and sentinels answer it to our commands.
+import { NodeError } from "../base/error.js";
+import { answeredError } from "../base/node-error.js";
+import type { Reply } from "../base/node.js";
+import { decode, encode } from "../base/text.js";
+
+/** The longest reply to our commands is far shorter. */
+const MAX_REPLY_BYTES = 65_536;
+/** The deepest reply is that to `ROLE`, which has a list for each replica. */
+const MAX_DEPTH = 3;
+const MAX_DIGITS = 16;
+
+const CR = 13;
+const DOLLAR = 36;
+const STAR = 42;
+const PLUS = 43;
+const MINUS = 45;
+const ZERO = 48;
+const COLON = 58;
+
+/** Returns a command as a text, to be sent in UTF-8. */
+export function encodeCommand(args: readonly string[]): string {
+    let text = `*${args.length}\r\n`;
+    for (const arg of args) {
+        const length = /[\u0080-\uffff]/.test(arg) ? encode(arg).length : arg.length;
+        text += `$${length}\r\n${arg}\r\n`;
+    }
+    return text;
+}
+
+/** Splits the bytes of one connection into replies. */
+export class Parser {
+    /** Texts that no error may show. */
+    secrets: readonly string[];
+    #bytes: Uint8Array = new Uint8Array(0);
+    #at = 0;
+
+    constructor(secrets: readonly string[]) {
+        this.secrets = secrets;
+    }
+
+    /** Adds bytes, which must stay unchanged until `next` has returned `undefined`. */
+    push(bytes: Uint8Array): void {
+        const rest = this.#bytes.length - this.#at;
+        if (rest === 0) {
+            this.#bytes = bytes;
+        } else {
+            const all = new Uint8Array(rest + bytes.length);
+            all.set(this.#bytes.subarray(this.#at));
+            all.set(bytes, rest);
+            this.#bytes = all;
+        }
+        this.#at = 0;
+    }
+
+    /**
+     * Returns the next reply, or `undefined` if it has not arrived in full. Throws if the
+     * connection cannot be used any more.
+     */
+    next(): Reply | NodeError | undefined {
+        const start = this.#at;
+        if (start === this.#bytes.length) return undefined;
+
+        const reply = this.#reply(MAX_DEPTH);
+        const end = reply === undefined ? this.#bytes.length : this.#at;
+        if (end - start > MAX_REPLY_BYTES) throw new NodeError("the reply is too long");
+
+        if (reply === undefined) {
+            // A copy, because the connection may read into the same buffer again.
+            this.#bytes = new Uint8Array(this.#bytes.subarray(start));
+            this.#at = 0;
+        }
+        return reply;
+    }
+
+    #reply(depth: number): Reply | NodeError | undefined {
+        const bytes = this.#bytes;
+        const kind = bytes[this.#at];
+        const start = this.#at + 1;
+
+        let end = this.#at;
+        while (end < bytes.length && bytes[end] !== CR) end += 1;
+        if (end + 2 > bytes.length) return undefined;
+        this.#at = end + 2;
+
+        switch (kind) {
+            case PLUS:
+                return decode(bytes.subarray(start, end));
+            case MINUS:
+                return answeredError(decode(bytes.subarray(start, end)), this.secrets);
+            case COLON:
+                return integer(bytes, start, end);
+            case DOLLAR:
+                return this.#bulk(integer(bytes, start, end));
+            case STAR:
+                return this.#array(integer(bytes, start, end), depth);
+            default:
+                throw malformed();
+        }
+    }
+
+    #bulk(length: number): Reply | undefined {
+        if (length === -1) return null;
+        if (length < 0 || length > MAX_REPLY_BYTES) throw malformed();
+
+        const end = this.#at + length;
+        if (end + 2 > this.#bytes.length) return undefined;
+        if (this.#bytes[end] !== CR) throw malformed();
+
+        const text = decode(this.#bytes.subarray(this.#at, end));
+        this.#at = end + 2;
+        return text;
+    }
+
+    #array(length: number, depth: number): Reply | undefined {
+        if (length === -1) return null;
+        if (length < 0 || length > MAX_REPLY_BYTES || depth === 0) throw malformed();
+
+        const items: Reply[] = [];
+        while (items.length < length) {
+            const item = this.#reply(depth - 1);
+            if (item === undefined) return undefined;
+            // No script of ours has an error inside an array.
+            if (item instanceof NodeError) throw item;
+            items.push(item);
+        }
+        return items;
+    }
+}
+
+function integer(bytes: Uint8Array, start: number, end: number): number {
+    const isNegative = bytes[start] === MINUS;
+    const first = isNegative ? start + 1 : start;
+    if (first === end || end - first > MAX_DIGITS) throw malformed();
+
+    let value = 0;
+    for (let at = first; at < end; at += 1) {
+        const digit = (bytes[at] as number) - ZERO;
+        if (digit < 0 || digit > 9) throw malformed();
+        value = 10 * value + digit;
+    }
+    return isNegative ? -value : value;
+}
+
+function malformed(): NodeError {
+    return new NodeError("the answer is no RESP");
+}

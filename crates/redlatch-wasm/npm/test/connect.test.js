@@ -1,0 +1,392 @@
+// The connections of `connect`, on good and bad days. Failovers are in tests/failovers.
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { beforeEach, test } from "node:test";
+import { build } from "esbuild";
+import { ContendedError, InvalidRequestError, NoQuorumError, Redlatch, ioredis } from "redlatch";
+import { connect } from "redlatch/connect";
+import { freed, startRedis, taken, untilAll, useServers } from "./lib/fleet.js";
+import { serve, startNetwork } from "./lib/network.js";
+import { folder, port, rejection, run, start, stop, until } from "./lib/processes.js";
+import { block, freezeTime, useVirtualTime } from "./lib/time.js";
+import { bun, deno, otherNode } from "./lib/tools.js";
+
+useVirtualTime({ servers: false });
+
+const HOUR = 3_600_000;
+const files = folder();
+const request = `req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key -out ca
+    -addext subjectAltName=DNS:localhost,IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE`;
+execFileSync("openssl", request.split(/\s+/), { cwd: files, stdio: "ignore" });
+const tls = { ca: readFileSync(`${files}/ca`, "utf8") };
+
+const tlsPort = await port();
+const [server] = await useServers(1, [
+    ...["--unixsocket", `${files}/socket`, "--tls-port", `${tlsPort}`, "--tls-auth-clients", "no"],
+    ...["--tls-cert-file", `${files}/ca`, "--tls-key-file", `${files}/key`],
+]);
+const others = await useServers(2);
+const redis = server.client;
+
+const url = ({ port }, login = "") => `redis://${login}127.0.0.1:${port}`;
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const tryLock = (redlatch) => redlatch.using("a", HOUR, { wait: 0 }, () => {});
+const setUser = (rules) => redis.acl("SETUSER", "me", "reset", "on", ...rules.split(" "));
+
+beforeEach(() => Promise.all([server, ...others].map(({ client }) => client.flushall())));
+
+async function open(t, addresses, options) {
+    const redlatch = await connect(addresses, options);
+    t.after(() => redlatch.close());
+    return redlatch;
+}
+
+/** Returns a client that has taken a lock before, its network, and its connection in that. */
+async function openFar(t, scheme = "redis", options = {}) {
+    const isTls = scheme === "rediss";
+    const network = await startNetwork(t, isTls ? tlsPort : server.port);
+    const all = { ...(isTls && { tls }), acceptOtherNodes: true, ...options };
+    const redlatch = await open(t, `${scheme}://127.0.0.1:${network.port}`, all);
+    await tryLock(redlatch);
+    return { redlatch, network, route: network.routes[0] };
+}
+
+test("addresses are read as the Rust client reads them", async () => {
+    // From the source, because `connect` would go on to connect to them.
+    const entryPoints = ["../../../crates/redlatch-wasm/npm/src/connect/url.ts"];
+    await build({ entryPoints, bundle: true, format: "esm", outfile: "url.js" });
+    const { parseAddresses } = await import("./url.js");
+
+    const table = readFileSync("../../../tests/addresses.txt", "utf8");
+    const rows = table.match(/^[^#\n].*/gm).map((row) => row.split(" | "));
+    const valid = rows.filter((row) => row.length > 2);
+    const texts = valid.map(([text]) => text);
+    for (const list of [texts, texts.join(), `${texts.join(", ")}\n`]) {
+        const found = parseAddresses(list).map(({ name, address, login, sentinels }, index) => {
+            const logins = sentinels ? [login, sentinels.login] : [login];
+            return [
+                texts[index],
+                name,
+                address,
+                ...logins.map((it) => `${it.username}:${it.password}`),
+            ];
+        });
+        assert.deepEqual(found, valid);
+    }
+
+    for (const [text, words] of rows.filter((row) => row.length === 2)) {
+        const fits = ({ message }) => message.includes(words.slice(2)) && !/sesame/.test(message);
+        assert.throws(() => parseAddresses(text), fits, text);
+    }
+});
+
+test("bad arguments are refused with their remedy", async () => {
+    for (const [addresses, options, message] of [
+        [undefined, {}, /environment variable/],
+        [[url(server), ""], {}, /environment variable/],
+        [[], {}, /1 to 16 nodes/],
+        [[url(server), url(server)], {}, /given twice/],
+        [`redis+cluster://127.0.0.1:${server.port}`, {}, /ioredis\(new Cluster/],
+        [url(server), { db: 1 }, /no option `db`/],
+        [url(server), { tls }, /rediss/],
+        [url(server), { credentials: { password: "a" } }, /must be a function/],
+    ]) {
+        const error = await rejection(connect(addresses, options));
+        assert.ok(error instanceof InvalidRequestError, error);
+        assert.match(error.message, message);
+    }
+});
+
+test("each kind of address locks in its database, and excludes a client with ioredis", async (t) => {
+    await setUser(">s@sam/é ~* +@all -ping");
+    const other = new Redlatch([ioredis(server.connect({ db: 2 }))], { acceptOtherNodes: true });
+    for (const [address, options] of [
+        [`${url(server, "me:s@sam%2Fé@")}/2`],
+        [`rediss://localhost:${tlsPort}/1?db=2`, { tls }],
+        [`rediss://127.0.0.1:${tlsPort}/2#insecure`],
+        [`redis+unix://${files}/socket?user=me&pass=s@sam/é&db=2`],
+    ]) {
+        const redlatch = await open(t, address, options);
+        const error = await redlatch.using("bücher", HOUR, () =>
+            rejection(other.tryAcquire("bücher", HOUR)),
+        );
+        assert.ok(error instanceof ContendedError, error);
+    }
+    assert.equal(await redis.dbsize(), 0);
+});
+
+test("a refusal ends a call at once with its reason, and no command lands in database 0", async (t) => {
+    await setUser(">sesame ~* +@all -select");
+    const [guarded] = await useServers(1);
+    await guarded.client.config("SET", "requirepass", "sesame");
+
+    for (const [address, message] of [
+        [url(server, "me:sesame2@"), /WRONGPASS/],
+        [url(guarded, "sesame@"), /NOAUTH.*`:PASSWORD@HOST`/],
+        [`${url(server, "me:sesame@")}/1`, /database 1: NOPERM/],
+        [`${url(server)}/99`, /database 99: ERR DB index is out of range; correct/],
+    ]) {
+        const error = await rejection((await open(t, address)).acquire("a", HOUR, { wait: HOUR }));
+        assert.ok(error.isDenied, error);
+        assert.match(error.message, message);
+        assert.doesNotMatch(error.message, /sesame/);
+        await tryLock(await open(t, [address, ...others.map((it) => url(it))]));
+    }
+    assert.equal(await redis.dbsize(), 0);
+});
+
+test("errors of TLS and of sentinels name the server and the remedy", async (t) => {
+    const [sentinel, dead] = [await port(), await port()];
+    const lines = [`port ${sentinel}`, "bind 127.0.0.1", "requirepass sesame"];
+    lines.push(
+        `sentinel monitor dead 127.0.0.1 ${dead} 2`,
+        `sentinel monitor main 127.0.0.1 ${server.port} 2`,
+    );
+    writeFileSync(`${files}/sentinel.conf`, lines.join("\n"));
+    const child = start("redis-server", [`${files}/sentinel.conf`, "--sentinel"]);
+    t.after(() => stop(child));
+    await until("the sentinel is up", () => child.log.includes("+monitor"));
+
+    const sentinels = `redis+sentinel://127.0.0.1:${sentinel}`;
+    const patient = { nodeTimeout: 60_000 };
+    await tryLock(
+        await open(t, `${sentinels},127.0.0.1:${dead}/main?sentinel_password=sesame`, patient),
+    );
+    for (const [address, message] of [
+        [url({ port: tlsPort }), /use rediss:/],
+        [`rediss://127.0.0.1:${tlsPort}`, /self.signed.*`tls: \{ ca \}`/],
+        [`${sentinels}/main`, /sentinel 127.*NOAUTH.*sentinel_password/],
+        [`${sentinels}/other?sentinel_password=sesame`, /knows no primary other/],
+        [`${sentinels}/dead?sentinel_password=sesame`, RegExp(`the primary 127.0.0.1:${dead}: `)],
+    ]) {
+        await assert.rejects(tryLock(await open(t, address, patient)), message);
+    }
+});
+
+test("the function for passwords is asked again before a call is denied", async (t) => {
+    await setUser(">first ~* +@all");
+    const passwords = ["first", "first", "second"];
+    const credentials = async (node) => {
+        assert.equal(node, `127.0.0.1:${server.port}`);
+        return { password: passwords.shift() };
+    };
+    const redlatch = await open(t, url(server, "me@"), { credentials });
+
+    await setUser(">second ~* +@all");
+    await redis.client("KILL", "USER", "me");
+    await tryLock(redlatch);
+    assert.deepEqual(passwords, []);
+});
+
+test("a service may start before its Redis", async (t) => {
+    const later = { port: await port() };
+    const redlatch = await open(t, url(later));
+    await assert.rejects(tryLock(redlatch), /ECONNREFUSED/);
+
+    const locked = redlatch.using("a", HOUR, { wait: HOUR }, () => "ran");
+    t.after((await startRedis(later.port)).close);
+    assert.equal(await locked, "ran");
+});
+
+test("`connect` waits for a majority, and for 2 s at most", async (t) => {
+    const silent = url({ port: await serve(t, () => {}) });
+    for (const [healthy, seconds] of [
+        [others, 0],
+        [[server], 2],
+    ]) {
+        const begun = Date.now();
+        await open(t, [silent, ...healthy.map((it) => url(it))], { nodeTimeout: 60_000 });
+        assert.equal(Math.round((Date.now() - begun) / 1000), seconds);
+    }
+});
+
+for (const scheme of ["redis", "rediss"]) {
+    test(`${scheme}: an acquire whose packets were lost does not arrive after its release`, async (t) => {
+        const { redlatch, route } = await openFar(t, scheme);
+        route.isStalled = true;
+        await redlatch.using("a", HOUR, () => {});
+
+        route.resume();
+        await sleep(100);
+        assert.deepEqual([route.wasReset, await redis.exists("a")], [true, 0]);
+    });
+}
+
+test("a release during an outage arrives within 3 s after it", async (t) => {
+    const { redlatch, network, route } = await openFar(t);
+    const lock = await redlatch.acquire("a", HOUR);
+    network.isDown = route.isStalled = true;
+    await assert.rejects(lock.release(), { name: "UnconfirmedError" });
+
+    await sleep(3000);
+    network.isDown = false;
+    await until("the lock is free", async () => !(await redis.exists("a")), 3000);
+});
+
+for (const plain of [false, true]) {
+    test(`commands whose answers were lost meet their own effect (plain: ${plain})`, async (t) => {
+        const { redlatch, network } = await openFar(t, "redis", { plain, nodeTimeout: 5000 });
+        const loseAnswers = () => (network.routes.at(-1).losesAnswers = true);
+        loseAnswers();
+        await redlatch.using("a", HOUR, { wait: 0 }, loseAnswers);
+        assert.deepEqual([network.routes.length, await redis.exists("a")], [3, 0]);
+    });
+}
+
+test("an event loop that is blocked for 3 s costs neither the connection nor a lock", async (t) => {
+    const { redlatch, network } = await openFar(t);
+    const lock = await redlatch.acquire("a", HOUR);
+    network.roundTrip = 50;
+    const released = lock.release();
+    block(3000);
+    await released;
+    assert.equal(network.routes.length, 1);
+});
+
+test("after minutes in a frozen process, one try is enough although the connection is gone", async (t) => {
+    for (const end of [(route) => (route.isStalled = true), (route) => route.client.destroy()]) {
+        const { redlatch, route } = await openFar(t);
+        end(route);
+        block(600_000);
+        await tryLock(redlatch);
+    }
+});
+
+test("150 ms away over TLS, one try is enough, also after the server has closed the connection", async (t) => {
+    const network = await startNetwork(t, tlsPort);
+    network.roundTrip = 150;
+    await redis.script("FLUSH");
+    const redlatch = await open(t, `rediss://127.0.0.1:${network.port}/1`, { tls });
+    await tryLock(redlatch);
+
+    network.routes[0].client.end();
+    await sleep(1100);
+    await tryLock(redlatch);
+    assert.equal(network.routes.length, 2);
+});
+
+test("a network that gets slower keeps its connection", async (t) => {
+    const { redlatch, network, route } = await openFar(t, "redis", { nodeTimeout: 5000 });
+    network.roundTrip = 1200;
+    await tryLock(redlatch);
+    assert.equal(route.client.destroyed, false);
+});
+
+test("10,000 calls at once are granted in batches, beside a node that hangs", async (t) => {
+    const { network } = await openFar(t);
+    const redlatch = await open(
+        t,
+        [network, ...others].map((it) => url(it)),
+    );
+    await tryLock(redlatch);
+    network.isDown = network.routes.at(-1).isStalled = true;
+    await others[0].client.config("RESETSTAT");
+
+    await Promise.all(
+        Array.from({ length: 10_000 }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})),
+    );
+    const [, scripts] = /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"));
+    assert.deepEqual(await others[0].client.keys("n:*"), []);
+    assert.ok(scripts < 20_000, `${scripts} scripts`);
+});
+
+test("a waiter is notified, and `close` ends its subscription", async (t) => {
+    const { redlatch, network } = await openFar(t);
+    const lock = await (await open(t, url(server))).acquire("a", HOUR);
+    const waiting = redlatch.acquire("a", HOUR);
+    await until(
+        "it listens",
+        async () => (await redis.pubsub("CHANNELS", "redlatch:*")).length > 0,
+    );
+    await sleep(500);
+
+    const resume = freezeTime(t);
+    await lock.release();
+    await (await waiting).release();
+    resume();
+    await redlatch.close();
+    await until("all is closed", () => network.routes.every(({ client }) => client.destroyed), 500);
+});
+
+test("a server that sends garbage only loses its vote", async (t) => {
+    const answers = [
+        "HTTP/1.1 400 Bad\r\n",
+        "$-7\r\n",
+        ":1x\r\n",
+        "$1\r\nabc\r\n",
+        "$99999999\r\n",
+    ];
+    answers.push(
+        "*1\r\n".repeat(50),
+        "+OK\r\n".repeat(50),
+        "x".repeat(200_000),
+        `*60000\r\n${":1\r\n".repeat(60_000)}`,
+    );
+    for (const garbage of answers) {
+        const answer = (bytes) => (bytes.includes("PING") ? "+PONG\r\n" : garbage);
+        const port = await serve(t, (socket) =>
+            socket.on("data", (it) => socket.write(answer(it))),
+        );
+
+        const error = await rejection(tryLock(await open(t, url({ port }))));
+        assert.ok(error instanceof NoQuorumError, error);
+        assert.match(error.message, /no RESP|too long|unexpected answer/);
+        await tryLock(
+            await open(
+                t,
+                [{ port }, ...others].map((it) => url(it)),
+            ),
+        );
+    }
+});
+
+test("`close` waits for a slow node, releases no lock, and refuses no later command", async (t) => {
+    const network = await startNetwork(t, server.port);
+    const redlatch = await connect([network, ...others].map((it) => url(it)));
+    const locks = [await redlatch.acquire("a", HOUR), await redlatch.acquire("b", HOUR)];
+    await taken([server], "a", "b");
+
+    network.roundTrip = 100;
+    await redis.script("FLUSH");
+    await locks[0].release();
+    await redlatch.close();
+    assert.equal(await redis.exists("a"), 0);
+    await untilAll([server, ...others], ["EXISTS", "b"], 1);
+
+    await locks[1].release();
+    await freed([server, ...others], "b");
+    await until("all is closed", () => network.routes.every(({ client }) => client.destroyed));
+});
+
+const runtimes = {
+    Node: () => [process.execPath],
+    "another Node": () => [otherNode()],
+    Bun: () => [bun()],
+    Deno: () => [deno(), "run", "-A", "--node-modules-dir=manual", "--no-lock", "--cached-only"],
+};
+const imports = {
+    "script.mjs": 'import { connect } from "redlatch/connect";',
+    "script.cjs": 'const { connect } = require("redlatch/connect");',
+};
+for (const [runtime, command] of Object.entries(runtimes)) {
+    test(`a script in ${runtime} waits for its lock, and ends by itself beside a silent node`, async (t) => {
+        const silent = url({ port: await serve(t, () => {}) });
+        const nodes = [`rediss://localhost:${tlsPort}`, url(others[0]), silent];
+        const options = { tls, nodeTimeout: HOUR / 4, wait: HOUR };
+        for (const [file, line] of Object.entries(imports)) {
+            writeFileSync(
+                file,
+                `${line}
+                connect(...${JSON.stringify([nodes, options])}).then((redlatch) => {
+                    for (const turn of [1, 2]) redlatch.using("a", ${HOUR}, () => console.log(turn));
+                });`,
+            );
+            const [program, ...args] = command();
+            const { code, log } = await run(program, [...args, file], {
+                env: { ...process.env, NO_COLOR: "1" },
+            });
+            assert.deepEqual([code, log, await redis.exists("a")], [0, "1\n2\n", 0]);
+        }
+    });
+}

@@ -1,0 +1,61 @@
+// A network between a client and a server, which can be slow and lose packets.
+import { once } from "node:events";
+import net from "node:net";
+
+/** Listens until the test ends. Returns the port. */
+export async function serve(test, onConnection) {
+    const sockets = [];
+    const server = net.createServer({ noDelay: true }, (socket) => {
+        sockets.push(socket.on("error", () => {}));
+        onConnection(socket);
+    });
+    test.after(() => {
+        server.close();
+        for (const socket of sockets) socket.destroy();
+    });
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    return server.address().port;
+}
+
+/** Forwards to `port`. While `isDown`, new connections are stalled from the start. */
+export async function startNetwork(test, port) {
+    const network = { roundTrip: 0, isDown: false, routes: [] };
+    network.port = await serve(test, (client) => {
+        network.routes.push(new Route(network, client, port));
+    });
+    return network;
+}
+
+/** One connection through the network. */
+class Route {
+    /** Whether the client's bytes wait, as they do in its kernel while packets are lost. */
+    isStalled;
+    losesAnswers = false;
+    wasReset = false;
+    #waiting = [];
+    #server;
+
+    constructor(network, client, port) {
+        this.client = client;
+        this.isStalled = network.isDown;
+        this.#server = net.connect({ port, host: "127.0.0.1", noDelay: true }).unref();
+
+        const send = (step) => (this.isStalled ? this.#waiting.push(step) : step());
+        client.on("data", (bytes) => send(() => this.#server.write(bytes)));
+        client.on("end", () => send(() => this.#server.end()));
+        client.on("error", () => {
+            this.wasReset = true;
+            this.#server.destroy();
+        });
+
+        const answer = (step) => (network.roundTrip ? setTimeout(step, network.roundTrip) : step());
+        this.#server.on("data", (bytes) => this.losesAnswers || answer(() => client.write(bytes)));
+        this.#server.on("close", () => answer(() => client.end())).on("error", () => {});
+    }
+
+    /** Delivers what has waited, unless a reset has discarded it. */
+    resume() {
+        this.isStalled = false;
+        for (const step of this.#waiting.splice(0)) step();
+    }
+}
