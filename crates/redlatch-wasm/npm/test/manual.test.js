@@ -4,8 +4,8 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { transform } from "esbuild";
-import { Cluster } from "ioredis";
-import { Redlatch, ioredis } from "redlatch";
+import { Redis } from "ioredis";
+import { connect } from "redlatch/connect";
 import { useServers } from "./lib/fleet.js";
 import { run } from "./lib/processes.js";
 
@@ -28,7 +28,7 @@ async function shell(script, expected = 0) {
     return out;
 }
 
-/** Runs a program, which ends only if it has closed its connections. */
+/** Runs a program, which has to end by itself. */
 async function node(file, program) {
     writeFileSync(file, program.replace("keyPrefix:", "nodeTimeout: 60_000, keyPrefix:"));
     const { code, out, log } = await run(process.execPath, [file], { env });
@@ -36,36 +36,24 @@ async function node(file, program) {
     return out;
 }
 
-test("the client of the upgrade step keeps a selected database only with `db`", async (t) => {
-    const redis = server.connect();
-    await redis.select(3);
-    const [code] = blocks("upgrading", "js");
-    for (const [option, keys] of [
-        ["", 0],
-        ["db: 3,", 1],
+test("ioredis and `connect` read the database of a URL as the steps for moving say", async (t) => {
+    for (const [path, theirs, ours] of [
+        ["/3", 3, 3],
+        ["/1?db=2", 1, 2],
+        ["?database=3", 0, 3],
     ]) {
-        const client = new Function(
-            "redis",
-            `${code.replace("{", `{ ${option}`)} return lockRedis`,
-        )(redis);
-        t.after(() => client.disconnect());
-        const redlatch = new Redlatch([ioredis(client)], { nodeTimeout: 60_000 });
-        assert.equal(await redlatch.using("a", 600_000, () => redis.exists("a")), keys);
-        assert.equal(client.options.socketTimeout, 2000);
+        const redis = new Redis(url + path);
+        t.after(() => redis.disconnect());
+        assert.match(await redis.client("INFO"), RegExp(` db=${theirs} `));
+
+        await redis.select(ours);
+        const redlatch = await connect(url + path, { nodeTimeout: 60_000 });
+        assert.equal(await redlatch.using("a", 600_000, () => redis.exists("a")), 1);
     }
-    assert.equal(redis.options.socketTimeout, undefined);
 });
 
-test("the cluster of the upgrade step keeps its servers and its login", () => {
-    const redis = new Cluster([url], { lazyConnect: true, redisOptions: { password: "sesame" } });
-    const client = new Function("redis", `${blocks("upgrading", "js")[1]} return lockRedis`)(redis);
-    assert.deepEqual(client.startupNodes, [url]);
-    assert.deepEqual(client.options.redisOptions, { password: "sesame", socketTimeout: 2000 });
-    assert.equal(redis.options.redisOptions.socketTimeout, undefined);
-});
-
-test("locks.js locks and disconnects", async () => {
-    const use = 'await redlatch.using("a", 600_000, () => console.log("held")); disconnect();';
+test("locks.js locks, and lets its process end", async () => {
+    const use = 'await (await locks()).using("a", 600_000, () => console.log("held"));';
     assert.equal(await node("manual-locks.js", blocks("frameworks", "js")[0] + use), "held\n");
 });
 
@@ -76,11 +64,10 @@ test("two replicas of the NestJS module run one job, even if they shut down at o
         const Injectable = () => () => {}, Cron = Injectable, ScheduleModule = { forRoot() {} };
         const Module = (module) => () => void (providers = module.providers);
         ${blocks("frameworks", "ts")[0].replaceAll(/^import .*@nestjs.*/gm, "")}
-        for (const locks of [new Locks(), new Locks()]) {
-            const reports = new Reports(providers.at(-1).useFactory(locks));
+        for (const _replica of [1, 2]) {
+            const reports = new Reports(await providers.at(-1).useFactory());
             reports.nightly();
             await reports.beforeApplicationShutdown();
-            locks.onApplicationShutdown();
         }`.replace("new Date()", "new Date(0)");
     const tsconfigRaw = { compilerOptions: { experimentalDecorators: true } };
     const { code } = await transform(program, { loader: "ts", tsconfigRaw });

@@ -15,7 +15,7 @@ const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../..
 // The command's tests run the examples in Python and the shell.
 const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
-const end = "for (const client of clients) await client.quit();\nif (typeof db === 'object') await db.quit();\n";
+const end = "if (typeof db === 'object') await db.quit();\n";
 examples.push(...recipes.map((code) => ({ kind: "node", code: preamble + code + end })));
 const hosts = ["a.example.com", "b.example.com", "c.example.com"];
 let proxies;
@@ -37,7 +37,7 @@ function here(code) {
             .replaceAll(`{ host: "${host}", port: 6379 }`, `{ host: "127.0.0.1", port: ${proxies.config.redis[index]} }`)
             .replaceAll(`redis://${host}:6379`, `redis://127.0.0.1:${proxies.config.redis[index]}`);
     }
-    code = code.replaceAll("redis://localhost:6379", `redis://127.0.0.1:${proxies.config.redis[0]}`);
+    code = code.replaceAll("redis://localhost", `redis://127.0.0.1:${proxies.config.redis[0]}`);
     const { url, token } = proxies.config.nodes[0];
     const variables = JSON.stringify({ UPSTASH_REDIS_REST_URL: url, UPSTASH_REDIS_REST_TOKEN: token });
     code = code.replaceAll(/upstashFromEnv\([\w.]+\)/g, `upstashFromEnv(${variables})`);
@@ -111,7 +111,7 @@ const runs = {
         writeFileSync(join(folder, "next.config.js"), `export default { turbopack: { root: ${JSON.stringify(root)} } };\n`);
         const next = fileURLToPath(import.meta.resolve("next/dist/bin/next"));
         const options = { cwd: folder, env: { ...process.env, NEXT_TELEMETRY_DISABLED: "1", REDIS_URL: `redis://127.0.0.1:${proxies.config.redis[0]}` } };
-        const { code, log } = await run(process.execPath, [next, "build"], options);
+        const { code, log } = await run(process.execPath, [next, "build"], { ...options, env: { ...options.env, REDIS_URL: undefined } });
         assert.equal(code, 0, log);
         const httpPort = await port();
         const server = start(process.execPath, [next, "start", "--port", String(httpPort)], options);
@@ -171,11 +171,11 @@ for (const [index, { kind, code }] of examples.entries()) {
 }
 
 test("the example for vitest passes with the test double in place of its mock", async () => {
-    const [, fake, body] = /return \{ redlatch: (.*) \};\n\}\);\n([^]*?)```/.exec(readFileSync("../../../docs/frameworks.md", "utf8"));
+    const [, fake, body] = /(const fake = .*)\n.*\n\}\);\n([^]*?)```/.exec(readFileSync("../../../docs/frameworks.md", "utf8"));
     mkdirSync("mocked/report", { recursive: true });
-    writeFileSync("mocked/locks.js", `import { FakeRedlatch } from "redlatch/testing"; export const redlatch = ${fake};`);
+    writeFileSync("mocked/locks.js", `import { FakeRedlatch } from "redlatch/testing"; ${fake} export const locks = async () => fake;`);
     writeFileSync("mocked/report/route.js", route);
-    writeFileSync("mocked/main.js", `import { expect } from "expect"; import { redlatch } from "./locks.js"; import { POST } from "./report/route.js";
+    writeFileSync("mocked/main.js", `import { expect } from "expect"; import { locks } from "./locks.js"; import { POST } from "./report/route.js";
         const test = (_, work) => work().then(() => console.log("passed")); ${body}`);
     const { out, log } = await run(process.execPath, ["mocked/main.js"]);
     assert.equal(out, "passed\n", log);
