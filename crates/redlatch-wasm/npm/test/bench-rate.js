@@ -17,7 +17,7 @@ for (const nodes of [1, 3]) {
     for (const [way, workers] of Object.keys(ways).flatMap((way) => [[way, 1], [way, 64]])) {
         const rates = clients.map(() => []);
         // The clients take short turns, so that all see the same machine.
-        for (let round = 0; round < 41 * clients.length; round += 1) {
+        for (let round = 0; round < 21 * clients.length; round += 1) {
             let done = 0;
             const start = performance.now();
             await Promise.all(Array.from({ length: workers }, async (_, worker) => {

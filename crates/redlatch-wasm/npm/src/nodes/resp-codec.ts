@@ -21,11 +21,12 @@ const COLON = 58;
 /** Returns a command as a text, to be sent in UTF-8. */
 export function encodeCommand(args: readonly string[]): string {
     let text = `*${args.length}\r\n`;
-    for (const arg of args) {
-        const length = /[\u0080-\uffff]/.test(arg) ? encode(arg).length : arg.length;
-        text += `$${length}\r\n${arg}\r\n`;
-    }
-    return text;
+    for (const arg of args) text += `$${arg.length}\r\n${arg}\r\n`;
+    if (!/[\u0080-\uffff]/.test(text)) return text;
+
+    // Counting bytes is slow, and only needed outside of ASCII.
+    const parts = args.map((arg) => `$${encode(arg).length}\r\n${arg}\r\n`);
+    return `*${args.length}\r\n${parts.join("")}`;
 }
 
 /** Splits the bytes of one connection into replies. */
