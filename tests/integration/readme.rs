@@ -3,6 +3,9 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use redlatch::Options;
+use redlatch_core::wire::Dialect;
+use redlatch_core::{Quorum, Retry};
 use redlatch_tests::{Cluster, eventually};
 
 #[path = "../../crates/redlatch/examples/report.rs"]
@@ -12,6 +15,10 @@ mod example;
 #[path = "../../crates/redlatch/examples/recipes.rs"]
 #[expect(dead_code, reason = "the example's own entry point reads the environment")]
 mod recipes;
+
+#[path = "../../crates/redlatch/examples/using.rs"]
+#[expect(dead_code, reason = "the example's own entry point reads the environment")]
+mod using;
 
 #[rustfmt::skip]
 async fn first_code_block() -> Result<(), Box<dyn std::error::Error>> {
@@ -66,15 +73,53 @@ async fn the_example_program_runs() {
     cluster.freed("lock:report").await;
 }
 
-#[tokio::test]
-async fn the_recipes_run() {
-    let code = include_str!("../../crates/redlatch/examples/recipes.rs");
-    let blocks = include_str!("../../docs/recipes.md").split("```rust\n").skip(1);
+/// Checks that a page has so many blocks of Rust, and that all are parts of `code`.
+fn assert_blocks(page: &str, count: usize, code: &str) {
+    let blocks = page.split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| Some(rest.split_once("```")?.0)).collect();
-    assert_eq!(blocks.len(), 5);
+    assert_eq!(blocks.len(), count);
     for block in blocks {
         assert!(code.contains(block), "copy this into the example:\n{block}");
     }
+}
+
+#[tokio::test]
+async fn the_page_on_using_a_lock_runs() {
+    let code = include_str!("../../crates/redlatch/examples/using.rs");
+    assert_blocks(include_str!("../../docs/using.md"), 9, code);
+
+    let cluster = Cluster::start(1);
+    let builder = redlatch_tests::client_builder().nodes(cluster.urls());
+    using::run(&builder.build().unwrap()).await.unwrap();
+    cluster.freed("report").await;
+}
+
+/// `tests/promises/test_manual.py` checks its names.
+#[test]
+fn the_reference_has_the_defaults_of_the_code() {
+    let config = Options::new(Duration::from_secs(100)).config(Quorum::of(1).unwrap()).unwrap();
+    let hours = |time: Duration| time.as_secs() / 3600;
+    let (least, most) = (Retry::MIN_DELAY.as_millis(), Retry::MAX_DELAY.as_millis());
+    let drift_ms = 100_000 - config.validity().as_millis();
+
+    for words in [
+        format!("| wait | {} s", Options::WAIT.as_secs()),
+        format!("| {least} to {most} ms |"),
+        format!("| {} h for work", hours(Options::MAX_HOLD)),
+        format!(" to {} ms; over HTTP", config.node_timeout().as_millis()),
+        format!("must have left | {} |", config.min_validity().as_millis()),
+        format!("| {} % of the ttl plus {} ms |", drift_ms / 1000, drift_ms % 1000),
+        format!("keep a fence | {} h |", hours(Dialect::FENCE_RETENTION)),
+    ] {
+        assert!(include_str!("../../docs/reference.md").contains(&words), "{words}");
+    }
+}
+
+#[tokio::test]
+async fn the_recipes_run() {
+    let code = include_str!("../../crates/redlatch/examples/recipes.rs");
+    assert_blocks(include_str!("../../docs/recipes.md"), 5, code);
+
     let cluster = Cluster::start(3);
     let observer =
         cluster.urls().iter().fold(redlatch::Redlatch::builder(), |it, url| it.node(url.as_str()));

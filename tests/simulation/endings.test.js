@@ -1,4 +1,4 @@
-// The contract of docs/endings.md, in virtual time: ends each call in each way, lets its program
+// The protocol's rules of endings, in virtual time: ends each call in each way, lets its program
 // exit at that instant, and reads the nodes. No call has a `waitUntil`.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";

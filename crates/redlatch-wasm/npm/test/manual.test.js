@@ -52,6 +52,20 @@ test("ioredis and `connect` read the database of a URL as the steps for moving s
     }
 });
 
+test("each example of the page on using a lock takes its lock, and frees it", async () => {
+    const start = `import { connect } from "redlatch/connect";
+        const redlatch = await connect(process.env.REDIS_URL, { keyPrefix: "lock:" });
+        const write = async () => 1, db = { query: async () => ({ rowCount: 1 }) };`;
+    const examples = blocks("using", "js");
+    assert.equal(examples.length, 9);
+
+    for (const code of examples) {
+        await node("manual-using.js", start + code);
+        assert.equal(await server.client.del("redlatch:fence:{lock:report}"), 1, code);
+        assert.equal(await server.client.exists("lock:report"), 0, code);
+    }
+});
+
 test("locks.js locks, and lets its process end", async () => {
     const use = 'await (await locks()).using("a", 600_000, () => console.log("held"));';
     assert.equal(await node("manual-locks.js", blocks("frameworks", "js")[0] + use), "held\n");

@@ -11,7 +11,7 @@ import { port, run, start, stop, until } from "./lib/processes.js";
 import { bun, deno } from "./lib/tools.js";
 import { startMiniflare, startWorkerd } from "./lib/worker.js";
 
-const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start-javascript.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
 // The command's tests run the examples in Python and the shell.
 const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);

@@ -1,4 +1,4 @@
-//! The contract of `docs/endings.md`: a request without `wait_until` ends as soon as its call has.
+//! The protocol's rules of endings: a request without `wait_until` ends as soon as its call has.
 //! Its commands that have not arrived by then are lost.
 
 use std::cell::Cell;

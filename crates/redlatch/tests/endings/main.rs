@@ -1,4 +1,4 @@
-//! The contract of `docs/endings.md`, in virtual time: ends each call in each way, lets its program
+//! The protocol's rules of endings, in virtual time: ends each call in each way, lets its program
 //! exit at that instant, and reads the nodes.
 //!
 //! Left out: work that blocks its thread, and sockets. `native/api/shutdown.rs` has those.
