@@ -1,16 +1,17 @@
-//! The same API for programs without async. Each call blocks its thread, for a limited time.
+//! The client for programs without async. Each call blocks its thread until it has a result.
 //!
 //! Do not use it in async code, where it would block the executor.
 //!
-//! ```no_run
-//! use redlatch::blocking::Redlatch;
-//! use std::time::Duration;
-//!
-//! let redlatch = Redlatch::new(["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"])?;
+//! ```
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+//! # fn main() -> Done { run_blocking(|redlatch| {
+//! # let in_memory = redlatch;
+//! let redlatch = redlatch::blocking::Redlatch::new(["redis://a", "redis://b", "redis://c"])?;
+//! # let redlatch = in_memory;
 //! let guard = redlatch.acquire("report", Duration::from_secs(30))?;
-//! println!("fence {:?}, good for {:?}", guard.fence(), guard.remaining());
+//! assert!(guard.is_valid());
 //! guard.release()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # Ok(()) }) }
 //! ```
 
 use std::fmt;
@@ -22,6 +23,8 @@ use crate::{
 };
 
 /// A client for independent Redis nodes, like [`crate::Redlatch`].
+///
+/// Use it in programs without async, and inside `spawn_blocking`.
 #[derive(Clone, Debug)]
 pub struct Redlatch(crate::Redlatch);
 
@@ -37,6 +40,18 @@ impl Redlatch {
 
     /// Acquires the lock on `resources`, like [`crate::Redlatch::acquire`].
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// use redlatch::Options;
+    ///
+    /// let options = Options::new(Duration::from_secs(30)).wait(Duration::from_secs(5));
+    /// let guard = redlatch.acquire("report", options)?;
+    /// assert!(guard.is_valid());
+    /// guard.release()?;
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
     pub fn acquire(
@@ -48,6 +63,19 @@ impl Redlatch {
     }
 
     /// Acquires the lock on `resources` if it is free, like [`crate::Redlatch::try_acquire`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// use redlatch::Error;
+    ///
+    /// let guard = redlatch.try_acquire("report", Duration::from_secs(30))?;
+    ///
+    /// let second = redlatch.try_acquire("report", Duration::from_secs(30));
+    /// assert!(matches!(second, Err(Error::Contended { .. })));
+    /// guard.release()?;
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
@@ -78,6 +106,17 @@ impl Redlatch {
     /// A thread cannot be stopped from outside. Long work should check [`LeaseView::is_valid`]
     /// between its steps, and return when the lock is lost.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// # fn write_report(_fence: Option<u64>) -> usize { 12 }
+    /// let pages = redlatch.using("report", Duration::from_secs(30), |lock| {
+    ///     write_report(lock.fence())
+    /// })?;
+    /// assert_eq!(pages, 12);
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work`
     /// was not started.
@@ -92,6 +131,20 @@ impl Redlatch {
 
     /// Runs `work` on this thread unless another client has run `job` for the same `run`, like
     /// [`crate::Redlatch::once`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// use redlatch::Error;
+    ///
+    /// let today = "2026-12-24"; // the time for which the job is scheduled, not the current one
+    /// let keep = Duration::from_secs(600);
+    /// let work = |_lock| Ok::<_, Error>("written");
+    ///
+    /// assert_eq!(redlatch.once("report", today, keep, work)?, Some("written"));
+    /// assert_eq!(redlatch.once("report", today, keep, work)?, None);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`].
@@ -147,6 +200,16 @@ impl Redlatch {
     }
 
     /// Creates a semaphore, like [`crate::Redlatch::semaphore`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// let exports = redlatch.semaphore("exports", 2)?;
+    /// let first = exports.acquire(Duration::from_secs(30))?;
+    /// let second = exports.acquire(Duration::from_secs(30))?;
+    /// assert!(first.is_valid() && second.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] for an impossible number of permits.
@@ -229,6 +292,19 @@ impl Redlatch {
     }
 
     /// Closes the client, like [`crate::Redlatch::shutdown`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// use redlatch::Error;
+    ///
+    /// let unfinished = redlatch.shutdown();
+    /// assert!(unfinished.is_empty());
+    ///
+    /// let result = redlatch.acquire("report", Duration::from_secs(30));
+    /// assert!(matches!(result, Err(Error::Closed)));
+    /// # Ok(()) }) }
+    /// ```
     pub fn shutdown(&self) -> Vec<Resources> {
         pollster::block_on(self.0.shutdown())
     }
@@ -246,6 +322,8 @@ impl From<crate::Redlatch> for Redlatch {
 }
 
 /// At most N holders at a time, like [`crate::Semaphore`].
+///
+/// Use it to limit concurrency across processes from code without async.
 #[derive(Clone, Debug)]
 pub struct Semaphore(crate::Semaphore);
 
@@ -280,6 +358,8 @@ impl Semaphore {
 }
 
 /// A lock that is held, like [`crate::Guard`]. Dropping it releases the lock in the background.
+///
+/// Use it when the work does not fit into the closure of [`Redlatch::using`].
 #[derive(Debug)]
 #[must_use = "dropping a guard releases its lock"]
 pub struct Guard(crate::Guard);
@@ -334,6 +414,17 @@ impl Guard {
     }
 
     /// Extends the lock, like [`crate::Guard::extend`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run_blocking(|redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30))?;
+    ///
+    /// // After each step of the work:
+    /// guard.extend()?;
+    /// assert!(guard.remaining() > Duration::from_secs(20));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::AtRisk`] and [`Error::Lost`].

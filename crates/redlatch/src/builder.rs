@@ -24,6 +24,17 @@ use crate::transport::Transport;
 impl Redlatch {
     /// Creates a client for the nodes at these URLs with default settings.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Redlatch;
+    ///
+    /// // This checks the URLs. The client connects when it is first used.
+    /// assert!(Redlatch::new(["redis://a:6379", "redis://b:6379", "redis://c:6379"]).is_ok());
+    /// assert!(Redlatch::new(["redis://a:6379", "redis://a:6379"]).is_err());
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// As [`Builder::build`].
     pub fn new<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Self, Error> {
@@ -53,6 +64,8 @@ impl Redlatch {
 }
 
 /// Creates a [`Redlatch`]. [`build`](Self::build) reports invalid settings.
+///
+/// Use it instead of [`Redlatch::new`] when you need a setting, such as a key prefix.
 ///
 /// ```
 /// use redlatch::Redlatch;
@@ -103,6 +116,20 @@ impl Builder {
     /// forget locks in a failover. `USER:PASSWORD@` before the host is the login of the servers;
     /// sentinels may have their own, as `?sentinel_username=…&sentinel_password=…`. Errors and logs
     /// name the node by host and port.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Redlatch;
+    ///
+    /// let redlatch = Redlatch::builder()
+    ///     .node("redis://localhost")
+    /// #   .in_memory()
+    ///     .build()?;
+    ///
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }) }
+    /// ```
     pub fn node(self, url: impl AsRef<str>) -> Self {
         self.address(url.as_ref(), None)
     }
@@ -216,6 +243,23 @@ impl Builder {
     /// because it may have forgotten locks. Default: off. Set it to the longest ttl that any client
     /// uses; all clients must set the same. A new node is kept from voting once, unless you
     /// [declare it fresh](Redlatch::declare_fresh).
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::{Error, Redlatch};
+    ///
+    /// let redlatch = Redlatch::builder()
+    ///     .node("redis://localhost")
+    ///     .restart_guard(Duration::from_secs(60))
+    /// #   .in_memory()
+    ///     .build()?;
+    ///
+    /// // No lock may have a longer ttl.
+    /// let result = redlatch.acquire("report", Duration::from_secs(90)).await;
+    /// assert!(matches!(result, Err(Error::Invalid(_))));
+    /// # Ok(()) }) }
+    /// ```
     pub fn restart_guard(self, max_ttl: Duration) -> Self {
         Self { restart_guard: Some(max_ttl), ..self }
     }
@@ -228,6 +272,23 @@ impl Builder {
 
     /// Puts `prefix` before the name of every resource. Default: none. Other Redlock clients have
     /// to use the same names.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Redlatch;
+    ///
+    /// let redlatch = Redlatch::builder()
+    ///     .node("redis://localhost")
+    ///     .key_prefix("lock:")
+    /// #   .in_memory()
+    ///     .build()?;
+    ///
+    /// // The key in Redis is `lock:report`. Your code uses the name without the prefix.
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert_eq!(guard.resources(), &"report".into());
+    /// # Ok(()) }) }
+    /// ```
     pub fn key_prefix(self, prefix: impl Into<Vec<u8>>) -> Self {
         Self { key_prefix: prefix.into(), ..self }
     }
@@ -236,6 +297,22 @@ impl Builder {
     /// of a call wins. `shared` and the ttl have no default, and `once` and `lead` keep their own
     /// `wait` and `renew_up_to`. With `renew_up_to` as a default, `acquire` and `try_acquire` renew
     /// their locks too.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Redlatch;
+    ///
+    /// let redlatch = Redlatch::builder()
+    ///     .node("redis://localhost")
+    ///     .defaults(|options| options.wait(Duration::from_secs(2)).without_fence())
+    /// #   .in_memory()
+    ///     .build()?;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert_eq!(guard.fence(), None);
+    /// # Ok(()) }) }
+    /// ```
     pub fn defaults(self, set: impl FnOnce(Options) -> Options) -> Self {
         Self { defaults: set(self.defaults), ..self }
     }

@@ -29,6 +29,9 @@ use crate::setup;
 
 /// A client that takes locks on a majority of independent Redis nodes.
 ///
+/// Create one when your program starts, and take all locks through it. For most work, call
+/// [`using`](Self::using).
+///
 /// It is cheap to clone. All clones and all locks share one connection to each node, and one more
 /// while any of them waits for a lock. They run on a thread of their own, so the futures work with
 /// any executor. You can drop a future or a guard at any point: the client releases whatever may be
@@ -71,6 +74,18 @@ impl Redlatch {
     /// Acquires the lock on `resources`. If another client holds it, waits for up to
     /// [`Options::wait`].
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Options;
+    ///
+    /// let options = Options::new(Duration::from_secs(30)).wait(Duration::from_secs(5));
+    /// let guard = redlatch.acquire("report", options).await?;
+    /// assert!(guard.is_valid());
+    /// guard.release().await?;
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
     pub async fn acquire(
@@ -89,17 +104,16 @@ impl Redlatch {
     /// Acquires the lock on `resources` if it is free.
     ///
     /// ```
-    /// use redlatch::{Error, Redlatch};
-    /// use std::time::Duration;
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Error;
     ///
-    /// async fn report(redlatch: &Redlatch) -> Result<(), Error> {
-    ///     let lock = match redlatch.try_acquire("report", Duration::from_secs(30)).await {
-    ///         Err(Error::Contended { .. }) => return Ok(()), // another machine writes it
-    ///         result => result?,
-    ///     };
-    ///     // …
-    ///     lock.release().await
-    /// }
+    /// let guard = redlatch.try_acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// let second = redlatch.try_acquire("report", Duration::from_secs(30)).await;
+    /// assert!(matches!(second, Err(Error::Contended { .. })));
+    /// guard.release().await?;
+    /// # Ok(()) }) }
     /// ```
     ///
     /// # Errors
@@ -113,6 +127,15 @@ impl Redlatch {
     }
 
     /// Acquires the lock on `resources`. If another client holds it, waits until `deadline`.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let deadline = std::time::Instant::now() + Duration::from_secs(5);
+    /// let guard = redlatch.acquire_by(deadline, "report", Duration::from_secs(30)).await?;
+    /// assert!(guard.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
@@ -135,6 +158,17 @@ impl Redlatch {
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
     /// [`Options::renew_up_to`] says, and releases it afterwards. If the lock is lost, the future
     /// of `work` is dropped at its next await.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # async fn write_report(_fence: Option<u64>) -> usize { 12 }
+    /// let pages = redlatch.using("report", Duration::from_secs(30), async |lock| {
+    ///     write_report(lock.fence()).await
+    /// }).await?;
+    /// assert_eq!(pages, 12);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work`
@@ -160,6 +194,21 @@ impl Redlatch {
     /// The time for [`Options::renew_up_to`] starts anew. If you hand a lock over many times, limit
     /// the total time yourself.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Options;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let parts = guard.into_parts()?;
+    ///
+    /// // In the process that receives `parts`:
+    /// let guard = redlatch.adopt(&parts, &Options::new(parts.ttl))?;
+    /// assert_eq!(guard.fence(), parts.fence);
+    /// guard.release().await?;
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Lost`] if the lock has expired: another client may have held it since.
     /// [`Error::Invalid`] if `parts` are not from these nodes, or for invalid options.
@@ -174,6 +223,17 @@ impl Redlatch {
     /// Releases a lock that was [taken out of its guard](Guard::into_parts), whether or not it has
     /// expired.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let parts = guard.into_parts()?;
+    ///
+    /// redlatch.release(&parts).await?;
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Lost`] if the lock had expired; its keys are released anyway.
     /// [`Error::Unconfirmed`] as for [`Guard::release`]. [`Error::Invalid`] if `parts` are not from
@@ -185,6 +245,18 @@ impl Redlatch {
 
     /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it
     /// arrives, so it is for people and monitoring.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::LockState;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// let inspection = redlatch.inspect("report").await?;
+    /// assert!(matches!(inspection.state, LockState::Held { .. }));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
@@ -198,6 +270,18 @@ impl Redlatch {
     /// replicas, persist what they store, agree on the time, and are fast enough for locks with
     /// these options. Takes and releases a lock with a random name on each node, and ends within 10
     /// s.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let report = redlatch.check_health(Duration::from_secs(30)).await?;
+    /// assert_eq!(report.nodes.len(), 3); // this client has three nodes
+    ///
+    /// for diagnostic in &report.diagnostics {
+    ///     eprintln!("{diagnostic}; {}", diagnostic.problem.hint());
+    /// }
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] for invalid options.

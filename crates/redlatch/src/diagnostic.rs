@@ -10,6 +10,9 @@ use redlatch_types::{Resources, Vote};
 
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is
 /// wrong, without credentials.
+///
+/// Log it for your operators. It comes from a health check or from
+/// [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The name of the node; `None` if the problem is about all of them.
@@ -19,6 +22,8 @@ pub struct Diagnostic {
 }
 
 /// How serious a [`Diagnostic`] is.
+///
+/// Use it to choose a log level, or to decide whether to alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
     /// Locks are safe. There is something to improve.
@@ -30,6 +35,8 @@ pub enum Severity {
 }
 
 /// The subject of a [`Diagnostic`].
+///
+/// Match on it to handle or ignore one kind of problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Problem {
@@ -179,6 +186,8 @@ pub enum Problem {
 }
 
 /// A property of a node that can be [unverified](Problem::Unverified).
+///
+/// It tells you what to verify yourself when the client cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Property {

@@ -166,6 +166,8 @@ impl Builder {
 
 /// Controls the nodes of a client that [`Redlatch::fake`] created. Cheap to clone.
 ///
+/// Use it to test how your code handles a busy lock, a lost lock or an outage.
+///
 /// Each call changes what happens from then on. To make a client really wait for a lock, hold that
 /// lock in the test with the same client, and release it.
 #[derive(Clone)]

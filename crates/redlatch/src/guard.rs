@@ -26,6 +26,9 @@ use crate::recorder::End;
 
 /// A lock that is held until it is released, dropped, or lost.
 ///
+/// Use a guard when the work does not fit into the closure of [`using`](crate::Redlatch::using), or
+/// when you want to extend and release the lock yourself.
+///
 /// Dropping the guard releases the lock in the background; [`release`](Self::release) also reports
 /// errors. Unless the lock is [renewed](crate::Options::renew_up_to), it is lost when its validity
 /// ends: check [`is_valid`](Self::is_valid), or wait for [`lost`](Self::lost). Pass the
@@ -69,6 +72,19 @@ impl Guard {
     /// The fencing token: a number that is higher than that of every earlier holder. It stays the
     /// same when the lock is lost, so that late writes are rejected. `None` with
     /// [`Options::without_fence`](crate::Options::without_fence) and in the plain dialect.
+    /// The fence of a [shared](crate::Options::shared) lock may equal the previous fence.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let earlier = guard.fence();
+    /// guard.release().await?;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert!(guard.fence() > earlier);
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.view.fence()
@@ -76,12 +92,36 @@ impl Guard {
 
     /// Whether the lock is held. This compares the clock, so it is right even if a timer is late.
     /// After it has returned `false`, it never returns `true` again.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let mut pages = vec!["summary", "sales"];
+    ///
+    /// // Check before each step of the work.
+    /// while guard.is_valid() && let Some(page) = pages.pop() {
+    ///     println!("writing {page}");
+    /// }
+    /// assert!(pages.is_empty());
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.view.is_valid()
     }
 
     /// How long the lock is still held if it is not extended; zero if it is not held.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // Less than the ttl, to allow for clock drift.
+    /// assert!(guard.remaining() < Duration::from_secs(30));
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.view.remaining()
@@ -104,6 +144,18 @@ impl Guard {
     }
 
     /// Returns a view of the lease, for code that does not own the guard.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let view = guard.view();
+    /// assert!(view.is_valid());
+    ///
+    /// guard.release().await?;
+    /// assert!(!view.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn view(&self) -> LeaseView {
         self.view.clone()
@@ -111,12 +163,42 @@ impl Guard {
 
     /// Completes when the lock is lost, at the latest when its validity ends. Never completes after
     /// a release. Timers are up to 2 ms late, which the validity allows for.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # let write_report = std::future::pending::<()>;
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// # redlatch.revoke("report").await?;
+    /// # assert!(guard.extend().await.is_err());
+    ///
+    /// // Stop the work if the lock is lost.
+    /// tokio::select! {
+    ///     () = write_report() => guard.release().await?,
+    ///     loss = guard.lost() => {
+    ///         eprintln!("stopped: {loss}");
+    ///         assert!(!guard.is_valid());
+    ///     }
+    /// }
+    /// # Ok(()) }) }
+    /// ```
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         self.view().into_lost()
     }
 
     /// Extends the lock, so that it is held for its full ttl again. As [`release`](Self::release)
     /// does, it asks once more if it had to replace an idle connection.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // After each step of the work:
+    /// guard.extend().await?;
+    /// assert!(guard.remaining() > Duration::from_secs(20));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
@@ -129,6 +211,17 @@ impl Guard {
     /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
     /// The limit of `renew_up_to` stays in force. If the lock is [handed over](Self::into_parts)
     /// with more time left than its ttl, that time becomes its ttl.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // Before a step that takes longer than the ttl:
+    /// guard.extend_for(Duration::from_secs(300)).await?;
+    /// assert!(guard.remaining() > Duration::from_secs(280));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`Error::Invalid`] if `ttl` is longer than the restart guard,
@@ -165,6 +258,15 @@ impl Guard {
     /// If the majority is missing and a silent connection was idle or unused, the call replaces it
     /// and asks again. With the default timeouts, that can take up to 4 s more.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// guard.release().await?;
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
     /// before. In both cases it is not held any more.
@@ -188,6 +290,18 @@ impl Guard {
 
     /// Takes the lease out of the guard, to [adopt](crate::Redlatch::adopt) it in another process.
     /// Until then it is neither renewed nor released.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let parts = guard.into_parts()?;
+    ///
+    /// // The guard is gone, but the lock is still held.
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_err());
+    /// redlatch.release(&parts).await?;
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
@@ -315,6 +429,9 @@ impl fmt::Debug for Guard {
 }
 
 /// A view of a lease: it shows whether the lock is held, but cannot release it.
+///
+/// Your work receives one from [`using`](crate::Redlatch::using) and the recipes. Use it to read
+/// the fence or to notice a loss in code that does not own the [`Guard`].
 #[derive(Clone)]
 pub struct LeaseView {
     fence: Option<Fence>,
@@ -332,6 +449,16 @@ impl LeaseView {
     }
 
     /// The fencing token, as of [`Guard::fence`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let ttl = Duration::from_secs(30);
+    /// let first = redlatch.using("report", ttl, async |lock| lock.fence()).await?;
+    /// let second = redlatch.using("report", ttl, async |lock| lock.fence()).await?;
+    /// assert!(second > first);
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.fence.map(Fence::get)
@@ -358,6 +485,21 @@ impl LeaseView {
     }
 
     /// Completes when the lock is lost. Never completes after a release.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Loss;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let view = guard.view();
+    ///
+    /// // An operator revokes the lock. The holder notices at its next extension.
+    /// redlatch.revoke("report").await?;
+    /// assert!(guard.extend().await.is_err());
+    /// assert_eq!(view.lost().await, Loss::Rejected);
+    /// # Ok(()) }) }
+    /// ```
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + use<> {
         self.clone().into_lost()
     }

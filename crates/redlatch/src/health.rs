@@ -28,6 +28,8 @@ const READINGS: usize = 7;
 const MAX_LATENCY_SHARE: u32 = 2;
 
 /// The result of [`Redlatch::check_health`](crate::Redlatch::check_health).
+///
+/// Read it at startup or after a deployment to find nodes that are down or misconfigured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthReport {
     /// All nodes, in the order in which they were listed.
@@ -37,6 +39,8 @@ pub struct HealthReport {
 }
 
 /// Properties of a node.
+///
+/// Use it to show the server and the latency of each node in a [`HealthReport`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeHealth {
     /// The name of the node.
@@ -50,6 +54,8 @@ pub struct NodeHealth {
 }
 
 /// The clock of a node, compared with that of this machine.
+///
+/// Use it to monitor clock skew between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockReading {
     /// By how many microseconds the node's clock is ahead; negative if it is behind.

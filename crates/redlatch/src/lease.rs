@@ -8,6 +8,8 @@ use redlatch_types::Resources;
 /// A lock that was taken out of its [`Guard`](crate::Guard), to be
 /// [adopted](crate::Redlatch::adopt) elsewhere.
 ///
+/// You need it when one process acquires a lock and another finishes the work.
+///
 /// Anyone who has it can release the lock: keep it secret. `Debug` does not show the token. With
 /// the feature `serde` it can be serialized, if the names of the resources are UTF-8: as an object
 /// with `resources`, `token`, `fence`, `ttl_ms` and `valid_until_ms`.

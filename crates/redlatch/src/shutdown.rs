@@ -28,6 +28,19 @@ impl Redlatch {
     ///
     /// Returns the resources of the acquires that it has cancelled, of the locks of the last step,
     /// and of those whose release no majority has confirmed.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Error;
+    ///
+    /// let unfinished = redlatch.shutdown().await;
+    /// assert!(unfinished.is_empty());
+    ///
+    /// let result = redlatch.acquire("report", Duration::from_secs(30)).await;
+    /// assert!(matches!(result, Err(Error::Closed)));
+    /// # Ok(()) }) }
+    /// ```
     pub async fn shutdown(&self) -> Vec<Resources> {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
     }
@@ -35,6 +48,18 @@ impl Redlatch {
     /// Like [`shutdown`](Self::shutdown), but waits only for `within`. If locks are still held or
     /// jobs unmarked then, it waits as long again, and up to 350 ms more. Allow for two round trips
     /// to the nodes, or the keys of a dropped guard may stay.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // The holder does not release the lock in time, so it loses it.
+    /// let unfinished = redlatch.shutdown_within(Duration::from_millis(50)).await;
+    /// assert!(unfinished.contains(guard.resources()));
+    /// assert!(!guard.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     pub async fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
         let Inner { engine, closing, key_prefix, .. } = &*self.inner;
         closing.begin();

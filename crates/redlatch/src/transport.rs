@@ -4,7 +4,7 @@
 //! [`Builder::transport`](crate::Builder::transport). Guards, renewal, queues and recipes work as
 //! they do with URLs.
 //!
-//! ```no_run
+//! ```
 //! use redlatch::Redlatch;
 //! use redlatch::transport::{Error, Reply, Transport};
 //!
@@ -31,6 +31,8 @@ use std::pin::Pin;
 use futures_util::Stream;
 
 /// Sends commands to one node.
+///
+/// Implement it to reach a node with another Redis client, a pool or a tunnel.
 ///
 /// The client polls these futures on its own thread, within a tokio runtime, or on the one given to
 /// [`Builder::runtime`](crate::Builder::runtime). They must not block. It sets deadlines itself,
@@ -67,6 +69,8 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// The answer of a server, as in RESP2.
+///
+/// You need it only to implement [`Transport`].
 #[derive(Clone, PartialEq, Eq)]
 pub enum Reply {
     /// No value.

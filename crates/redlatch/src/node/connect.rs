@@ -28,6 +28,9 @@ use super::tls::Tls;
 use crate::stream::Stream;
 
 /// A user and a password. `Debug` shows neither.
+///
+/// You need it for [`Builder::credentials`](crate::Builder::credentials), when a password changes
+/// while your program runs.
 #[derive(Clone)]
 pub struct Credentials {
     username: Option<String>,

@@ -42,7 +42,7 @@ impl Redlatch {
     ///     };
     ///     redlatch.lead("scheduler", Duration::from_secs(10), stop, term).await
     /// });
-    /// leader.await??;
+    /// assert_eq!(leader.await??, Some(())); // the scheduler returned before `stop`
     /// # }
     /// # Ok(())
     /// # }

@@ -19,6 +19,8 @@ use crate::{clock, inspect};
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
 ///
+/// Use it to limit concurrency across processes, for example to three exports at a time.
+///
 /// Each permit is a lock, such as `exports#1`. Clients that wait get permits roughly in the order
 /// in which they came.
 #[derive(Clone, Debug)]
@@ -34,14 +36,14 @@ impl Redlatch {
     /// same number: others are reported to
     /// [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
     ///
-    /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn export() {}
-    /// # async fn example(redlatch: redlatch::Redlatch) -> Result<(), redlatch::Error> {
-    /// let exports = redlatch.semaphore("exports", 3)?;
-    /// exports.using(Duration::from_secs(30), async |_lock| export().await).await?;
-    /// # Ok(())
-    /// # }
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let exports = redlatch.semaphore("exports", 2)?;
+    /// let first = exports.acquire(Duration::from_secs(30)).await?;
+    /// let second = exports.acquire(Duration::from_secs(30)).await?;
+    /// assert!(first.is_valid() && second.is_valid());
+    /// # Ok(()) }) }
     /// ```
     ///
     /// # Errors
@@ -59,6 +61,16 @@ impl Semaphore {
 
     /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
     /// [`Options::wait`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let exports = redlatch.semaphore("exports", 3)?;
+    /// let permit = exports.acquire(Duration::from_secs(30)).await?;
+    /// assert!(permit.is_valid());
+    /// permit.release().await?;
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
@@ -101,6 +113,19 @@ impl Semaphore {
 
     /// Acquires a permit if there is one.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch::Error;
+    ///
+    /// let exports = redlatch.semaphore("exports", 1)?;
+    /// let permit = exports.try_acquire(Duration::from_secs(30)).await?;
+    ///
+    /// let second = exports.try_acquire(Duration::from_secs(30)).await;
+    /// assert!(matches!(second, Err(Error::Contended { .. })));
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
@@ -108,6 +133,16 @@ impl Semaphore {
     }
 
     /// Runs `work` while holding a permit, like [`Redlatch::using`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # async fn export() -> usize { 100 }
+    /// let exports = redlatch.semaphore("exports", 3)?;
+    /// let rows = exports.using(Duration::from_secs(30), async |_permit| export().await).await?;
+    /// assert_eq!(rows, 100);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`Redlatch::using`].
