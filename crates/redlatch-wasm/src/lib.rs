@@ -2,28 +2,33 @@
 //! A distributed lock for Redis on edge runtimes, such as Cloudflare Workers: for programs in Rust
 //! that are compiled to wasm and reach their Redis nodes through HTTP proxies.
 //!
-//! ```no_run
+//! ```
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+//! # fn main() -> Done { run(async |redlatch| {
 //! use redlatch_wasm::{Redlatch, Upstash};
-//! use std::time::Duration;
 //!
-//! # async fn example(token: [&str; 3]) -> Result<(), redlatch_wasm::Error> {
+//! # let (in_memory, token) = (redlatch, ["a", "b", "c"]);
 //! let redlatch = Redlatch::builder()
 //!     .node(Upstash::new("https://eu1-lock-1.upstash.io", token[0]))
 //!     .node(Upstash::new("https://us1-lock-2.upstash.io", token[1]))
 //!     .node(Upstash::new("https://ap1-lock-3.upstash.io", token[2]))
+//! #   .runtime(Memory)
 //!     .build()?;
-//! redlatch
-//!     .using("report", Duration::from_secs(30), async |lock| {
-//!         // Store `lock.fence()` with your data, and reject writes with a lower one.
-//!     })
-//!     .await?;
-//! # Ok(())
-//! # }
+//! # let redlatch = in_memory;
+//!
+//! redlatch.using("report", Duration::from_secs(30), async |lock| {
+//!     // Store the fence with your data, and reject writes with a lower one.
+//!     assert!(lock.fence().is_some());
+//! }).await?;
+//! # Ok(()) }) }
 //! ```
 //!
-//! The methods, options and errors are those of the crate `redlatch`, the client for everywhere
-//! else, and both respect each other's locks. Nothing here is `Send`: JavaScript engines have one
-//! thread.
+//! Everywhere else, use the crate `redlatch`. The two crates share [`Options`] and [`Error`], and
+//! respect each other's locks. This one lacks some methods, such as `adopt`, `into_parts`,
+//! `acquire_by`, `shutdown` and `check_health`, and adds others, such as [`Guard::check`].
+//! `docs/reference.md` in the repository compares the clients.
+//!
+//! The client, its guards and its futures are not `Send`: JavaScript engines have one thread.
 //!
 //! # Nodes
 //!

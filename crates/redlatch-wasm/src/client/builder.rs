@@ -47,6 +47,8 @@ impl Redlatch {
 }
 
 /// Creates a [`Redlatch`]. [`build`](Self::build) reports invalid settings.
+///
+/// Use it instead of [`Redlatch::new`] when you need a setting, such as a key prefix.
 #[must_use = "call `build` to create the client"]
 pub struct Builder {
     nodes: Vec<Peer>,
@@ -83,6 +85,21 @@ impl Builder {
     }
 
     /// Adds a node. All clients must have the same nodes.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Redlatch;
+    ///
+    /// # let node = Memory;
+    /// let redlatch = Redlatch::builder()
+    ///     .node(node)
+    /// #   .runtime(Memory)
+    ///     .build()?;
+    ///
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }) }
+    /// ```
     pub fn node(mut self, node: impl Node) -> Self {
         self.is_http |= node.is_http();
         self.shares_requests &= !node.is_http() || node.shares_requests();
@@ -101,6 +118,24 @@ impl Builder {
     /// Keeps a node from voting for `max_ttl` after it has restarted, was flushed or restored,
     /// because it may have forgotten locks. Default: off. Set it to the longest ttl that any client
     /// uses; all clients must set the same.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::{Error, Redlatch};
+    ///
+    /// # let node = Memory;
+    /// let redlatch = Redlatch::builder()
+    ///     .node(node)
+    ///     .restart_guard(Duration::from_secs(60))
+    /// #   .runtime(Memory)
+    ///     .build()?;
+    ///
+    /// // No lock may have a longer ttl.
+    /// let result = redlatch.acquire("report", Duration::from_secs(90)).await;
+    /// assert!(matches!(result, Err(Error::Invalid(_))));
+    /// # Ok(()) }) }
+    /// ```
     pub fn restart_guard(self, max_ttl: Duration) -> Self {
         Self { restart_guard: Some(max_ttl), ..self }
     }
@@ -113,6 +148,24 @@ impl Builder {
 
     /// Puts `prefix` before the name of every resource. Default: none. Other Redlock clients have
     /// to use the same names.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Redlatch;
+    ///
+    /// # let node = Memory;
+    /// let redlatch = Redlatch::builder()
+    ///     .node(node)
+    ///     .key_prefix("lock:")
+    /// #   .runtime(Memory)
+    ///     .build()?;
+    ///
+    /// // The key in Redis is `lock:report`. Your code uses the name without the prefix.
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert_eq!(guard.resources(), &"report".into());
+    /// # Ok(()) }) }
+    /// ```
     pub fn key_prefix(self, prefix: impl Into<Vec<u8>>) -> Self {
         Self { key_prefix: prefix.into(), ..self }
     }
@@ -121,6 +174,23 @@ impl Builder {
     /// of a call wins. `shared` and the ttl have no default, and `once` and `lead` keep their own
     /// `wait` and `renew_up_to`. With `renew_up_to` as a default, `acquire` and `try_acquire` renew
     /// their locks too.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Redlatch;
+    ///
+    /// # let node = Memory;
+    /// let redlatch = Redlatch::builder()
+    ///     .node(node)
+    ///     .defaults(|options| options.wait(Duration::from_secs(2)).without_fence())
+    /// #   .runtime(Memory)
+    ///     .build()?;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert_eq!(guard.fence(), None);
+    /// # Ok(()) }) }
+    /// ```
     pub fn defaults(self, set: impl FnOnce(Options) -> Options) -> Self {
         Self { defaults: set(self.defaults), ..self }
     }
@@ -129,6 +199,28 @@ impl Builder {
     /// left on the nodes. In a Worker, pass it on: `.wait_until(move |work|
     /// context.wait_until(work))`. Otherwise releases end with the response, or when the caller
     /// goes away.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Redlatch;
+    ///
+    /// # let node = Memory;
+    /// # struct Worker(std::sync::mpsc::Sender<Task>);
+    /// # impl Worker { fn wait_until(&self, task: Task) { self.0.send(task).unwrap() } }
+    /// # let (sender, tasks) = std::sync::mpsc::channel();
+    /// # let context = Worker(sender);
+    /// let redlatch = Redlatch::builder()
+    ///     .node(node)
+    ///     .wait_until(move |task| context.wait_until(task))
+    /// #   .runtime(Memory)
+    ///     .build()?;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// drop(guard); // the Worker stays alive until the lock is released
+    /// # assert!(tasks.try_recv().is_ok());
+    /// # Ok(()) }) }
+    /// ```
     pub fn wait_until(self, wait_until: impl Fn(Task) + 'static) -> Self {
         Self { wait_until: Some(Box::new(wait_until)), ..self }
     }

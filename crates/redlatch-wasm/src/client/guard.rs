@@ -17,6 +17,9 @@ use crate::driver::Driver;
 
 /// A lock that is held until it is released, dropped, or lost.
 ///
+/// Use a guard when the work does not fit into the closure of [`using`](crate::Redlatch::using), or
+/// when you want to extend and release the lock yourself.
+///
 /// Dropping the guard releases the lock in the background; [`release`](Self::release) also reports
 /// errors. Unless the lock is [renewed](crate::Options::renew_up_to), it is lost when its validity
 /// ends: check [`is_valid`](Self::is_valid), or wait for [`lost`](Self::lost). Pass the
@@ -52,6 +55,19 @@ impl Guard {
     /// The fencing token: a number that is higher than that of every earlier holder. It stays the
     /// same when the lock is lost, so that late writes are rejected. `None` with
     /// [`Options::without_fence`](crate::Options::without_fence) and in the plain dialect.
+    /// The fence of a [shared](crate::Options::shared) lock may equal the previous fence.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let earlier = guard.fence();
+    /// guard.release().await?;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// assert!(guard.fence() > earlier);
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.view.fence()
@@ -61,12 +77,36 @@ impl Guard {
     ///
     /// In Workers, clocks stand still between I/O: use [`check`](Self::check) after a long
     /// computation.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let mut pages = vec!["summary", "sales"];
+    ///
+    /// // Check before each step of the work.
+    /// while guard.is_valid() && let Some(page) = pages.pop() {
+    ///     println!("writing {page}");
+    /// }
+    /// assert!(pages.is_empty());
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.view.is_valid()
     }
 
     /// How long the lock is still held if it is not extended; zero if it is not held.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // Less than the ttl, to allow for clock drift.
+    /// assert!(guard.remaining() < Duration::from_secs(30));
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.view.remaining()
@@ -80,6 +120,18 @@ impl Guard {
     }
 
     /// Returns a view of the lease, for code that does not own the guard.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let view = guard.view();
+    /// assert!(view.is_valid());
+    ///
+    /// guard.release().await?;
+    /// assert!(!view.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn view(&self) -> LeaseView {
         self.view.clone()
@@ -87,12 +139,35 @@ impl Guard {
 
     /// Completes when the lock is lost, at the latest when its validity ends. Never completes after
     /// a release.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Loss;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // Without an extension, the lock expires.
+    /// assert_eq!(guard.lost().await, Loss::Expired);
+    /// # Ok(()) }) }
+    /// ```
     pub fn lost(&self) -> impl Future<Output = Loss> + use<> {
         self.view().into_lost()
     }
 
     /// Asks the nodes whether they still have the lock, and returns for how long it is held. If
     /// most of them do not, the lock is lost.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // After a long computation, and before you write its result:
+    /// let remaining = guard.check().await?;
+    /// assert!(remaining > Duration::from_secs(5));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.
@@ -101,6 +176,17 @@ impl Guard {
     }
 
     /// Extends the lock, so that it is held for its full ttl again.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // After each step of the work:
+    /// guard.extend().await?;
+    /// assert!(guard.remaining() > Duration::from_secs(20));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
@@ -112,6 +198,17 @@ impl Guard {
 
     /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. It
     /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// // Before a step that takes longer than the ttl:
+    /// guard.extend_for(Duration::from_secs(300)).await?;
+    /// assert!(guard.remaining() > Duration::from_secs(280));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`Error::Invalid`] if `ttl` is longer than the restart guard.
@@ -132,6 +229,15 @@ impl Guard {
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
     /// reached. The client keeps asking silent nodes in the background. If the lock was lost,
     /// returns when its remaining keys are released, so the request may end in either case.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// guard.release().await?;
+    /// assert!(redlatch.try_acquire("report", Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
@@ -294,6 +400,9 @@ impl fmt::Debug for Guard {
 }
 
 /// A view of a lease: it shows whether the lock is held, but cannot release it.
+///
+/// Your work receives one from [`using`](crate::Redlatch::using) and the recipes. Use it to read
+/// the fence or to notice a loss in code that does not own the [`Guard`].
 #[derive(Clone)]
 pub struct LeaseView {
     driver: Rc<Driver<Host>>,
@@ -301,6 +410,16 @@ pub struct LeaseView {
 
 impl LeaseView {
     /// The fencing token, as of [`Guard::fence`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let ttl = Duration::from_secs(30);
+    /// let first = redlatch.using("report", ttl, async |lock| lock.fence()).await?;
+    /// let second = redlatch.using("report", ttl, async |lock| lock.fence()).await?;
+    /// assert!(second > first);
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.driver.host.fence()
@@ -348,6 +467,21 @@ impl LeaseView {
     }
 
     /// Completes when the lock is lost. Never completes after a release.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Loss;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    /// let view = guard.view();
+    ///
+    /// // An operator revokes the lock. The holder notices at its next extension.
+    /// redlatch.revoke("report").await?;
+    /// assert!(guard.extend().await.is_err());
+    /// assert_eq!(view.lost().await, Loss::Rejected);
+    /// # Ok(()) }) }
+    /// ```
     pub fn lost(&self) -> impl Future<Output = Loss> + use<> {
         self.clone().into_lost()
     }

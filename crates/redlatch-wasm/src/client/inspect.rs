@@ -24,6 +24,18 @@ impl Redlatch {
     /// Asks all nodes who holds the lock on `resources`. The answer may be outdated when it
     /// arrives, so it is for people and monitoring. It does not list the clients that wait.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::LockState;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// let inspection = redlatch.inspect("report").await?;
+    /// assert!(matches!(inspection.state, LockState::Held { .. }));
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn inspect(&self, resources: impl Into<Resources>) -> Result<Inspection, Error> {

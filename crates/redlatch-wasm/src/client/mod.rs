@@ -36,6 +36,9 @@ use crate::requests;
 
 /// A client that takes locks on a majority of independent Redis nodes. Cheap to clone.
 ///
+/// You need one to take any lock. In a Worker, create it for each request. For most work, call
+/// [`using`](Self::using).
+///
 /// You can drop a future or a guard at any point: the client releases whatever may be held.
 #[derive(Clone)]
 pub struct Redlatch {
@@ -71,6 +74,18 @@ impl Redlatch {
     /// Acquires the lock on `resources`. If another client holds it, waits for up to
     /// [`Options::wait`].
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Options;
+    ///
+    /// let options = Options::new(Duration::from_secs(30)).wait(Duration::from_secs(5));
+    /// let guard = redlatch.acquire("report", options).await?;
+    /// assert!(guard.is_valid());
+    /// guard.release().await?;
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
     pub async fn acquire(
@@ -82,6 +97,19 @@ impl Redlatch {
     }
 
     /// Acquires the lock on `resources` if it is free.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Error;
+    ///
+    /// let guard = redlatch.try_acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// let second = redlatch.try_acquire("report", Duration::from_secs(30)).await;
+    /// assert!(matches!(second, Err(Error::Contended { .. })));
+    /// guard.release().await?;
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Contended`] if another client holds it. For others, see [`Error`].
@@ -97,6 +125,17 @@ impl Redlatch {
     /// Runs `work` while holding the lock on `resources`. Renews the lock for up to an hour, or as
     /// [`Options::renew_up_to`] says, and releases it afterwards. If the lock is lost, the future
     /// of `work` is dropped at its next await.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # async fn write_report(_fence: Option<u64>) -> usize { 12 }
+    /// let pages = redlatch.using("report", Duration::from_secs(30), async |lock| {
+    ///     write_report(lock.fence()).await
+    /// }).await?;
+    /// assert_eq!(pages, 12);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock was lost before `work` was done. With any other error, `work`

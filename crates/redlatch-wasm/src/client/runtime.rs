@@ -4,10 +4,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 /// A future that runs on its own.
+///
+/// You receive one in [`Builder::wait_until`](crate::Builder::wait_until) and [`Runtime::spawn`].
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The services of the engine that a client runs in. The default is that of every JavaScript
 /// engine.
+///
+/// Implement it to run the client outside a JavaScript engine, or to control time in tests.
 pub trait Runtime: 'static {
     /// The wall clock: the time since 1970.
     fn wall(&self) -> Duration;

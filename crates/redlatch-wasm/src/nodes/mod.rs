@@ -18,6 +18,8 @@ pub use self::webdis::Webdis;
 
 /// A Redis server that takes part in the vote, behind a transport.
 ///
+/// Implement it when neither [`Upstash`] nor [`Webdis`] can reach your server.
+///
 /// ```
 /// use redlatch_wasm::{Node, NodeError, Value};
 /// use std::time::Duration;
@@ -87,6 +89,8 @@ pub trait Node: 'static {
 }
 
 /// A node's answer to a command.
+///
+/// You need it only to implement [`Node`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// Null.
@@ -119,6 +123,8 @@ impl Value {
 
 /// Why a node did not answer, or the error that it answered. It shows no lock token, and the nodes
 /// of this crate put no credentials into it.
+///
+/// You need it only to implement [`Node`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeError {
     text: String,

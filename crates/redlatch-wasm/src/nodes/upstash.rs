@@ -20,6 +20,8 @@ use super::{Node, NodeError, Value};
 use crate::invocation::{self, PerInvocation, steady};
 
 /// A node behind the REST interface of Upstash, or a proxy that speaks as it does.
+///
+/// Create one for each Upstash database, and pass it to [`Builder::node`](crate::Builder::node).
 #[derive(Clone)]
 pub struct Upstash {
     proxy: Proxy,
@@ -45,6 +47,20 @@ const LOCK_KEYS_ONLY: &[u8] = b"#!lua flags=allow-key-locking\n";
 impl Upstash {
     /// Creates a node at this address, such as `https://eu1-lock-1.upstash.io`, with a REST token
     /// that may write.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::{Redlatch, Upstash};
+    ///
+    /// # let token = "secret";
+    /// let result = Redlatch::builder()
+    ///     .node(Upstash::new("https://lock-1.example.com", token))
+    /// #   .runtime(Memory)
+    ///     .build();
+    /// assert!(result.is_ok()); // no request is sent before the first lock
+    /// # Ok(()) }) }
+    /// ```
     #[must_use]
     pub fn new(url: impl AsRef<str>, token: impl AsRef<str>) -> Self {
         let proxy = Proxy {

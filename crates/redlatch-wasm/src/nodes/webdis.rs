@@ -14,6 +14,8 @@ extern "C" {
 }
 
 /// A node behind Webdis 0.1.20 or newer.
+///
+/// Use it when you run Redis yourself, and your program can only make HTTP requests.
 #[derive(Clone, Debug)]
 pub struct Webdis {
     proxy: Proxy,

@@ -20,6 +20,18 @@ impl Redlatch {
     /// release shows that the lock was gone. After `stop`, and when `work` returns, the next
     /// candidate leads at once.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # async fn schedule(_term: Option<u64>) -> &'static str { "done" }
+    /// let stop = std::future::pending(); // never resign
+    /// let output = redlatch.lead("scheduler", Duration::from_secs(30), stop, |lock| {
+    ///     schedule(lock.fence())
+    /// }).await?;
+    /// assert_eq!(output, Some("done"));
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::System`], and [`Error::NoQuorum`] if the nodes keep rejecting
     /// the client's password or rights for 5 s. Everything else, such as an outage of the nodes,

@@ -16,7 +16,8 @@ use crate::client::{Guard, LeaseView, Redlatch};
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
     /// returns `None`; with [`Options::wait`], when the job is done or that time has passed.
-    /// Without that option, it waits only through an outage, for 10 s or half of `keep`.
+    /// Without that option, it skips a running job. During an outage it retries for 10 s or half of
+    /// `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember it: longer than replicas can be late, clocks that differ and
@@ -25,6 +26,20 @@ impl Redlatch {
     /// If `work` returns an error, or its future is dropped, another replica that waits or asks
     /// later runs the job. If the program crashes, no replica runs the job until
     /// [`Options::recover_after`] or `keep` is over.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Error;
+    ///
+    /// let today = "2026-12-24"; // the time for which the job is scheduled, not the current one
+    /// let keep = Duration::from_secs(600);
+    /// let work = async |_lock| Ok::<_, Error>("written");
+    ///
+    /// assert_eq!(redlatch.once("report", today, keep, work).await?, Some("written"));
+    /// assert_eq!(redlatch.once("report", today, keep, work).await?, None);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
@@ -41,6 +56,20 @@ impl Redlatch {
     }
 
     /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::{Error, Outcome};
+    ///
+    /// let today = "2026-12-24";
+    /// let keep = Duration::from_secs(600);
+    /// let work = async |_lock| Ok::<_, Error>("written");
+    ///
+    /// assert_eq!(redlatch.run_once("report", today, keep, work).await?, Outcome::Ran("written"));
+    /// assert_eq!(redlatch.run_once("report", today, keep, work).await?, Outcome::DoneElsewhere);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`once`](Self::once).
@@ -71,6 +100,21 @@ impl Redlatch {
 
     /// Whether a client has finished `job` for this `run`. It is also `false` if too few nodes
     /// answer, or if they refuse the login.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Error;
+    ///
+    /// let today = "2026-12-24";
+    /// let keep = Duration::from_secs(600);
+    /// let work = async |_lock| Ok::<_, Error>("written");
+    ///
+    /// assert!(!redlatch.is_done("report", today).await?);
+    /// redlatch.once("report", today, keep, work).await?;
+    /// assert!(redlatch.is_done("report", today).await?);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.

@@ -22,6 +22,18 @@ impl Redlatch {
     /// clients get the lock when the current lease ends, so there are never two holders. A holder
     /// that does not renew keeps the lock until then.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Error;
+    ///
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// assert!(redlatch.revoke("report").await?);
+    /// assert!(matches!(guard.extend().await, Err(Error::Lost { .. })));
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::NotALock`] if there is something else, such as a record of an application.
     /// [`Error::NoQuorum`] if too few nodes answered; the holder may still have the lock.
@@ -33,6 +45,17 @@ impl Redlatch {
     /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous
     /// holder may not know yet that it has lost the lock, so **only the fence protects your data**
     /// until its lease ends.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
+    ///
+    /// assert!(redlatch.revoke_now("report").await?);
+    /// let next = redlatch.try_acquire("report", Duration::from_secs(30)).await?;
+    /// assert!(next.fence() > guard.fence());
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`revoke`](Self::revoke), and [`Error::Unconfirmed`] if too few nodes deleted the lock.

@@ -18,6 +18,8 @@ use crate::nodes::Value;
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
 ///
+/// Use it to limit concurrency across processes, for example to three exports at a time.
+///
 /// Each permit is a lock, such as `exports#1`.
 #[derive(Clone)]
 pub struct Semaphore {
@@ -28,6 +30,16 @@ pub struct Semaphore {
 impl Redlatch {
     /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the
     /// same number: another one is reported to [`Runtime::warn`](crate::Runtime::warn).
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let exports = redlatch.semaphore("exports", 2)?;
+    /// let first = exports.acquire(Duration::from_secs(30)).await?;
+    /// let second = exports.acquire(Duration::from_secs(30)).await?;
+    /// assert!(first.is_valid() && second.is_valid());
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] for another number of permits.
@@ -42,6 +54,16 @@ impl Semaphore {
 
     /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
     /// [`Options::wait`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// let exports = redlatch.semaphore("exports", 3)?;
+    /// let permit = exports.acquire(Duration::from_secs(30)).await?;
+    /// assert!(permit.is_valid());
+    /// permit.release().await?;
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`Redlatch::acquire`]. [`Error::Contended`] means that other clients have all permits.
@@ -83,6 +105,19 @@ impl Semaphore {
 
     /// Acquires a permit if there is one.
     ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// use redlatch_wasm::Error;
+    ///
+    /// let exports = redlatch.semaphore("exports", 1)?;
+    /// let permit = exports.try_acquire(Duration::from_secs(30)).await?;
+    ///
+    /// let second = exports.try_acquire(Duration::from_secs(30)).await;
+    /// assert!(matches!(second, Err(Error::Contended { .. })));
+    /// # Ok(()) }) }
+    /// ```
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
@@ -90,6 +125,16 @@ impl Semaphore {
     }
 
     /// Runs `work` while holding a permit, like [`Redlatch::using`].
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
+    /// # fn main() -> Done { run(async |redlatch| {
+    /// # async fn export() -> usize { 100 }
+    /// let exports = redlatch.semaphore("exports", 3)?;
+    /// let rows = exports.using(Duration::from_secs(30), async |_permit| export().await).await?;
+    /// assert_eq!(rows, 100);
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
     /// As [`Redlatch::using`].
