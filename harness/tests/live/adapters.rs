@@ -19,16 +19,9 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("adapters")
 }
 
-fn page() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/adapters.md");
-    fs::read_to_string(path).expect("the page")
-}
-
-/// The adapter in Python that stands in the page.
+/// The adapter in Python that `docs/adapters.md` links to.
 pub(crate) fn example() -> String {
-    let page = page();
-    let (_, rest) = page.split_once("```python\n").expect("an example");
-    rest.split_once("```").expect("its end").0.to_owned()
+    fs::read_to_string(folder().join("plain/adapter.py")).expect("the adapter plain")
 }
 
 /// The interpreter of the adapter `plain`, which has all that the example needs.
@@ -91,12 +84,6 @@ fn the_example_of_the_page_keeps_to_the_protocol() {
     let mut words = vec!["--"];
     words.extend(command.argv.iter().map(String::as_str));
     assert_passes(&words);
-}
-
-#[test]
-fn the_example_of_the_page_is_the_adapter_plain() {
-    let plain = fs::read_to_string(folder().join("plain/adapter.py")).expect("the adapter plain");
-    assert_eq!(example(), plain);
 }
 
 #[test]
