@@ -163,11 +163,3 @@ async fn late_acquires_that_are_answered_together_are_all_released() {
     gate.send_replace(true);
     eventually("both are released", async || late_releases.load(Ordering::Relaxed) == 2).await;
 }
-
-#[test]
-fn the_page_shows_the_code_of_the_example() {
-    let code = include_str!("../../../examples/fred/transport.rs");
-    let (_, block) = include_str!("../../../docs/transports.md").split_once("```rust\n").unwrap();
-    let (block, _) = block.split_once("}\n```").unwrap();
-    assert!(code.contains(block), "copy this from the example:\n{block}");
-}

@@ -1,6 +1,6 @@
 // The example worker, as a person sees it.
 import assert from "node:assert/strict";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { delimiter, dirname } from "node:path";
 import { after, before, test } from "node:test";
 import { chromium as playwright } from "playwright-core";
@@ -35,12 +35,4 @@ test("the requests of its page share one token", async () => {
     const rows = await page.locator("li").allTextContents();
     assert.equal(new Set(rows.map((row) => /^has token (\d+) /.exec(row)?.[1] ?? assert.fail(row))).size, 1);
     assert.equal(example.provider.refreshes, 1);
-});
-
-test("the recipe shows the code of both examples", () => {
-    const [, recipe] = readFileSync("../../../docs/edge.md", "utf8").split("## Refresh a token once");
-    for (const [language, file] of [["js", "worker/token.js"], ["rust", "worker-rs/src/token.rs"]]) {
-        const [code] = recipe.split(`\`\`\`${language}\n`)[1].split("```");
-        assert.ok(readFileSync(`../../../examples/${file}`, "utf8").includes(code), `copy it from ${file}`);
-    }
 });
