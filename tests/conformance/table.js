@@ -165,8 +165,8 @@ export const table = {
         ...Object.fromEntries(
             [
                 ["a server that says why it hangs up", [], "ERR max number of clients reached", "outage", /^(?!.*TLS).*raise `maxclients`/],
-                ["a login that fails for a moment", [user("+@all ~*")], "ERR service is not available", "outage", /: ERR service is not available\s*$/],
-                ["a login that Kvrocks refuses", [user("+@all ~*")], "ERR Invalid password correct-password", "denied", /Invalid password (\*\*\*|…); correct the user/],
+                ["a login that fails for a moment", [user("+@all ~*")], "ERR service is not available", "outage", /(: |\()ERR service is not available(\s*|\)[^;]*)$/],
+                ["a login that Kvrocks refuses", [user("+@all ~*")], "ERR Invalid password correct-password", "denied", /Invalid password (\*\*\*|…\).*); correct the user/],
             ].map(([name, steps, error, outcome, message]) => [name, { given: [...steps, (scene) => scene.cut([0, 1, 2], `-${error}\r\n`)], call: lock, outcome, message, except: withoutLogin }]),
         ),
         "a wrong password": { given: [wrongPassword], call: lock, outcome: "denied", message: "correct the user and the password" },

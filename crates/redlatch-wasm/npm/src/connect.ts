@@ -2,8 +2,10 @@
 import { wakeAfter } from "./base/clock.js";
 import { InvalidRequestError } from "./base/error.js";
 import { warn } from "./base/events.js";
+import { nodeError } from "./base/node-error.js";
 import type { ClientOptions } from "./base/options.js";
 import { hasIsolatedRequests } from "./base/runtime.js";
+import { tls as loadTls } from "./connect/builtins.js";
 import { type OwnNode, ownNode } from "./connect/node.js";
 import { type Address, parseAddresses } from "./connect/url.js";
 import { Redlatch } from "./index.js";
@@ -78,10 +80,18 @@ export async function connect(
     });
 }
 
-function checkUse(addresses: readonly Address[], { tls, credentials }: ConnectOptions): void {
+function checkUse(addresses: readonly Address[], options: ConnectOptions): void {
+    const { tls, credentials } = options;
     if (hasIsolatedRequests()) {
         throw new InvalidRequestError(
             "`connect` cannot keep connections in an edge worker; use `new Redlatch` with `upstash`, `webdis` or `resp`",
+        );
+    }
+
+    const ofIoredis = ["db", "host", "port", "username", "password"].find((it) => it in options);
+    if (ofIoredis) {
+        throw new InvalidRequestError(
+            `there is no option \`${ofIoredis}\`; write it in the address, as in redis://USER:PASSWORD@HOST:PORT/DATABASE`,
         );
     }
     if (credentials !== undefined && typeof credentials !== "function") {
@@ -92,6 +102,14 @@ function checkUse(addresses: readonly Address[], { tls, credentials }: ConnectOp
     // In ioredis, this option turns TLS on. Ignoring it would send the password in the clear.
     if (tls && !addresses.some(({ isTls }) => isTls)) {
         throw new InvalidRequestError("the option `tls` needs an address that begins with rediss");
+    }
+
+    try {
+        if (tls) loadTls().createSecureContext(tls);
+    } catch (error) {
+        throw new InvalidRequestError(
+            `the option \`tls\` is not valid: ${nodeError(error).message}; it takes the contents of files, not their names`,
+        );
     }
 }
 

@@ -89,7 +89,9 @@ test("bad arguments are refused with their remedy", async () => {
         [[url(server), url(server)], {}, /given twice/],
         [`redis+cluster://127.0.0.1:${server.port}`, {}, /ioredis\(new Cluster/],
         [url(server), { db: 1 }, /no option `db`/],
+        [`${url(server)}?keyPrefix=a`, {}, /as an option/],
         [url(server), { tls }, /rediss/],
+        [`rediss://127.0.0.1:${tlsPort}`, { tls: { cert: "a.pem" } }, /contents of files/],
         [url(server), { credentials: { password: "a" } }, /must be a function/],
     ]) {
         const error = await rejection(connect(addresses, options));
@@ -125,7 +127,7 @@ test("a refusal ends a call at once with its reason, and no command lands in dat
         [url(server, "me:sesame2@"), /WRONGPASS/],
         [url(guarded, "sesame@"), /NOAUTH.*`:PASSWORD@HOST`/],
         [`${url(server, "me:sesame@")}/1`, /database 1: NOPERM/],
-        [`${url(server)}/99`, /database 99: ERR DB index is out of range; correct/],
+        [`${url(server)}/99`, /database 99: ERR DB index is out of range.; correct/],
     ]) {
         const error = await rejection((await open(t, address)).acquire("a", HOUR, { wait: HOUR }));
         assert.ok(error.isDenied, error);
@@ -212,6 +214,35 @@ for (const scheme of ["redis", "rediss"]) {
         assert.deepEqual([route.wasReset, await redis.exists("a")], [true, 0]);
     });
 }
+
+test("a process that ends during an outage resets the connection that has its acquire", async (t) => {
+    let ending;
+    const port = await serve(t, (socket) => {
+        if (ending) return;
+        socket.once("data", () => socket.write("+PONG\r\n"));
+        ending = new Promise((resolve) => socket.on("close", resolve));
+    });
+    const script = `require("redlatch/connect").connect("${url({ port })}", { nodeTimeout: ${HOUR} })
+        .then((redlatch) => redlatch.tryAcquire("a", ${HOUR}, { nodeTimeout: 100 })).catch(() => {})`;
+    await run(process.execPath, ["-e", script]);
+    assert.equal(await ending, true, "it was closed with an error");
+});
+
+test("a client leaves the primary that only a sentinel with old news names", async (t) => {
+    const sentinel = ({ port }, delay) => {
+        const named = `*2\r\n+127.0.0.1\r\n+${port}\r\n`;
+        return serve(t, (socket) =>
+            socket.on("data", () => setTimeout(() => socket.write(named), delay)),
+        );
+    };
+    const ports = [
+        await sentinel(others[0], 0),
+        await sentinel(server, 100),
+        await sentinel(server, 100),
+    ];
+    const redlatch = await open(t, `redis+sentinel://${ports.map((it) => `127.0.0.1:${it}`)}/main`);
+    await until("it locks there", () => redlatch.using("a", HOUR, () => redis.exists("a")), 3000);
+});
 
 test("a release during an outage arrives within 3 s after it", async (t) => {
     const { redlatch, network, route } = await openFar(t);

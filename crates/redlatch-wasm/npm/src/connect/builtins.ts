@@ -14,9 +14,11 @@ export interface Socket {
 
 interface Tls {
     connect(options: object): Socket;
+    createSecureContext(options: object): unknown;
 }
 
-interface Net extends Tls {
+interface Net {
+    connect(options: object): Socket;
     isIP(host: string): number;
 }
 

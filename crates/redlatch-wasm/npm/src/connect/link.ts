@@ -47,7 +47,12 @@ interface Command {
     reject(error: NodeError): void;
 }
 
+declare const process: { on(event: "exit", listener: () => void): void };
+
 export class Link {
+    /** The links that had unanswered commands at their last tick. */
+    static #watched: Set<Link> | undefined;
+
     /** Called when the connection has ended. */
     onDisconnect = ignore;
     readonly #open: Open;
@@ -76,16 +81,17 @@ export class Link {
 
     /** Sends a command, and connects first if that is needed. Commands keep their order. */
     send(args: readonly string[], options: SendOptions = {}): Promise<Reply> {
-        const refusal = this.#refusal();
+        const { timeout = ASK_TIMEOUT, isRelease = false } = options;
+        const refusal = this.#refusal(isRelease);
         if (refusal) return Promise.reject(refusal);
 
         const now = Date.now();
-        if (this.#commands.size === 0) this.#beginWatch(now - this.#sentAt >= IDLE_MS);
+        const wasIdle = now - this.#sentAt >= IDLE_MS;
         this.#sentAt = now;
 
         return new Promise((resolve, reject) => {
-            const { timeout = ASK_TIMEOUT, isRelease = false } = options;
             this.#enqueue({ args, isRelease, deadline: now + timeout, writes: 0, resolve, reject });
+            if (this.#commands.size === 1) this.#beginWatch(wasIdle);
         });
     }
 
@@ -123,6 +129,7 @@ export class Link {
         this.#abortAttempt();
         clearTimeout(this.#watchdog);
         this.#watchdog = undefined;
+        Link.#watched?.delete(this);
 
         const error = new NodeError("the client has closed the connection");
         // A release that the kernel delivers late can only help.
@@ -132,15 +139,18 @@ export class Link {
     }
 
     /** Returns the error with which a new command fails at once. */
-    #refusal(): NodeError | undefined {
+    #refusal(isRelease: boolean): NodeError | undefined {
         if (this.#silentMs >= SILENCE_MS && this.#commands.size >= MAX_COMMANDS) {
             return overdue("too many commands wait for it");
         }
-        if (this.#connection || this.#pauseLeft() === 0) return undefined;
+        if (this.#connection || !this.#failure) return undefined;
 
-        // A refused login ends a call, so the command waits for the next one, which may succeed.
-        const error = this.#failure?.error;
-        return error instanceof LoginError ? undefined : error;
+        const { error, retryAt } = this.#failure;
+        if (!(error instanceof LoginError)) return this.#pauseLeft() > 0 ? error : undefined;
+
+        // A refused login ends a call, so its command waits for the next login, which may succeed.
+        // But the releases that are repeated after failed calls must not cause a login each.
+        return isRelease && performance.now() < retryAt + REPLACE_MS ? error : undefined;
     }
 
     #pauseLeft(): number {
@@ -269,8 +279,22 @@ export class Link {
         keepProcess(this.#watchdog, this.#commands.size > 0 && this.#silentMs < SILENCE_MS);
     }
 
+    /** After the process has ended, the kernel would still deliver an acquire to a silent node. */
+    #resetAtExit(): void {
+        if (!Link.#watched) {
+            process.on("exit", () => {
+                for (const link of Link.#watched ?? []) {
+                    if (link.#silentMs > TICK_MS) link.close();
+                }
+            });
+        }
+        Link.#watched ??= new Set();
+        Link.#watched.add(this);
+    }
+
     #tick(): void {
         this.#watchdog = undefined;
+        Link.#watched?.delete(this);
         if (this.#commands.size === 0) {
             if (this.#isClosed) this.close();
             return;
@@ -278,6 +302,7 @@ export class Link {
 
         this.#silentMs += TICK_MS;
         this.#beginWatch(false);
+        this.#resetAtExit();
         if (this.#silentMs >= MAX_SILENCE_MS) this.#connection?.reset(overdue());
         else if (this.#silentMs >= this.#probeAtMs) void this.connect();
     }

@@ -1,10 +1,9 @@
 // Puts a node together: its link for commands, its subscription, and its sentinels.
-import { NodeError } from "../base/error.js";
-import type { Node, OwnSend, Subscription } from "../base/node.js";
-import { onEnd } from "../nodes/shared.js";
+import type { Node, OwnSend } from "../base/node.js";
 import { Link } from "./link.js";
 import { type Open, type Settings, open } from "./open.js";
 import { Sentinels } from "./sentinels.js";
+import { subscribe } from "./subscribe.js";
 import type { Address, Place } from "./url.js";
 
 export interface OwnNode extends Node {
@@ -40,21 +39,4 @@ export function ownNode(address: Address, settings: Settings): OwnNode {
             sentinels?.close();
         },
     };
-}
-
-async function subscribe(
-    open: Open,
-    channel: string,
-    listener: (message: string) => void,
-    subscription: Subscription,
-): Promise<void> {
-    const connection = await open(subscription.signal);
-    onEnd(subscription, () => connection.close());
-    connection.onEnd(() => subscription.abort());
-    connection.onReply = (reply) => {
-        if (Array.isArray(reply)) listener(`${reply[2]}`);
-    };
-
-    const [reply] = await connection.ask([["SUBSCRIBE", channel]]);
-    if (reply instanceof NodeError) throw reply;
 }

@@ -1,7 +1,7 @@
 // Connects to the primary that sentinels name, and ends those connections when they name another.
 //
-// It asks each sentinel every second. A subscription would miss a switch while it reconnects, and
-// would not notice that its sentinel has gone silent.
+// It asks each sentinel every second, and at once when that announces a switch. A subscription
+// alone would miss a switch while it reconnects, and would not notice a silent sentinel.
 import { ignore, onAbort } from "../base/abort.js";
 import type { Timer } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
@@ -9,7 +9,8 @@ import { unexpected } from "../base/node-error.js";
 import { placeOf } from "../nodes/address.js";
 import type { Connection } from "./connection.js";
 import { Link } from "./link.js";
-import { LoginError, type Settings, explained, open } from "./open.js";
+import { LoginError, type Open, type Settings, explained, open } from "./open.js";
+import { subscribe } from "./subscribe.js";
 import { inBackground, within } from "./ticks.js";
 import type { Login, Place } from "./url.js";
 
@@ -19,7 +20,10 @@ const LOGIN =
 
 interface Sentinel {
     readonly name: string;
+    readonly open: Open;
     readonly link: Link;
+    /** Whether it was asked for its announcements since the link has connected. */
+    isSubscribed?: boolean;
     /** The server in its latest answer, unless it has failed since. */
     named?: string | undefined;
 }
@@ -37,6 +41,8 @@ export class Sentinels {
     #attempts = 0;
     /** The server to try first after a switch: sentinels that are behind still name the old one. */
     #promoted: Place | undefined;
+    /** The server to which a sentinel has switched last. */
+    #switchedTo: string | undefined;
 
     constructor(places: readonly Place[], primary: string, login: Login, settings: Settings) {
         this.#places = places;
@@ -109,10 +115,10 @@ export class Sentinels {
     }
 
     #beginWatch(): void {
-        this.#sentinels = this.#places.map((place) => ({
-            name: placeOf(place),
-            link: new Link((signal) => open(place, this.#ofSentinels, signal)),
-        }));
+        this.#sentinels = this.#places.map((place) => {
+            const openIt: Open = (signal) => open(place, this.#ofSentinels, signal);
+            return { name: placeOf(place), open: openIt, link: new Link(openIt) };
+        });
         this.#timer = inBackground(INTERVAL_MS, () => this.#poll());
     }
 
@@ -135,6 +141,7 @@ export class Sentinels {
 
             const place = { host: `${reply[0]}`, port: Number(reply[1]) };
             this.#handleAnswer(sentinel, place);
+            if (!sentinel.isSubscribed) this.#subscribe(sentinel);
             return place;
         } catch (error) {
             sentinel.named = undefined;
@@ -143,15 +150,38 @@ export class Sentinels {
         }
     }
 
-    /** Leaves a server as soon as one sentinel switches away from it, or none names it. */
+    #subscribe(sentinel: Sentinel): void {
+        // The client may have been closed since the answer.
+        if (!this.#sentinels.includes(sentinel)) return;
+
+        const subscription = new AbortController();
+        sentinel.isSubscribed = true;
+        sentinel.link.onDisconnect = () => {
+            sentinel.isSubscribed = false;
+            subscription.abort();
+        };
+
+        const ask = (): void => void this.#ask(sentinel).catch(ignore);
+        subscribe(sentinel.open, "+switch-master", ask, subscription).catch(() =>
+            subscription.abort(),
+        );
+    }
+
+    /** Leaves a server when a sentinel switches away from it, or more of them name another. */
     #handleAnswer(sentinel: Sentinel, place: Place): void {
         const before = sentinel.named;
-        sentinel.named = placeOf(place);
+        const named = placeOf(place);
+        sentinel.named = named;
+        if (before !== undefined && before !== named) this.#switchedTo = named;
 
+        const votes = (name: string) => this.#sentinels.filter((it) => it.named === name).length;
         for (const connection of this.#connections) {
-            if (connection.name === sentinel.named) continue;
-            const isStillNamed = this.#sentinels.some(({ named }) => named === connection.name);
-            if (isStillNamed && before !== connection.name) continue;
+            const { name } = connection;
+            // After a switch, the sentinels that disagree are behind, however many they are.
+            const isNew = name === this.#switchedTo && votes(name) > 0;
+            const isOutvoted = !isNew && votes(named) > votes(name);
+            const hasSwitched = before === name && named !== name;
+            if (!isOutvoted && !hasSwitched) continue;
 
             this.#promoted = place;
             connection.reset(new NodeError(`${connection.name} is a former primary`));

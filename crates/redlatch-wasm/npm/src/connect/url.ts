@@ -47,7 +47,8 @@ const CLUSTER =
 
 /** Parses a list of addresses, or a text in which commas or spaces separate them. */
 export function parseAddresses(given: unknown): Address[] {
-    const texts = [given].flat().flatMap((text) => {
+    const texts = [given].flat().flatMap((item) => {
+        const text = item instanceof URL ? item.href : item;
         if (typeof text !== "string" || text.trim() === "") {
             const kind = typeof text === "string" ? "an empty text" : typeof text;
             throw new InvalidRequestError(
@@ -123,6 +124,10 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     const hasPasswordInPath = path.includes("@") && kind !== "socket";
     if (hasPasswordInQuery || hasPasswordInPath || fragment.includes("@")) throw new Error(ENCODE);
 
+    // ioredis reads it. To ignore it would give each lock a second key, and so two holders.
+    if (query.some(([key]) => key === "keyPrefix")) {
+        throw new Error("pass `keyPrefix` as an option of `connect`, and not in the address");
+    }
     if (isTls && fragment !== "" && fragment !== "insecure") {
         throw new Error("with TLS, only `#insecure` may stand at its end");
     }

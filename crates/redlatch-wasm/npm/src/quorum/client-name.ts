@@ -30,16 +30,16 @@ export async function withHolder(
     const timeout = ASK_TIMEOUT / 4;
     const [key] = await inspectNodes({ ...context, nodes: [node] }, names, timeout);
     const content = key?.holder && contentOf(context, key);
+    const heldBy = (holder: string): ContendedError =>
+        new ContendedError(quoted(names), error.votes, error.retryAfter, false, holder);
+
     // In the plain dialect, a rejection does not show that the key holds a record.
     const isRecord = content === Content.Record || key?.error?.message.includes(WRONG_TYPE);
-    const name = isRecord
-        ? RECORD_HOLDER
-        : content === Content.Lock &&
-          (await ask(node, ["GET", nameKey(context, key?.holder as string)], timeout).then(
-              textOf,
-              ignore,
-          ));
-    return name
-        ? new ContendedError(quoted(names), error.votes, error.retryAfter, false, printable(name))
-        : error;
+    if (isRecord) return heldBy(RECORD_HOLDER);
+    if (content === Content.Done) return heldBy("a job that is finished");
+    if (content !== Content.Lock) return error;
+
+    const asked = ask(node, ["GET", nameKey(context, key?.holder as string)], timeout);
+    const name = await asked.then(textOf, ignore);
+    return name ? heldBy(printable(name)) : error;
 }
