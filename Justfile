@@ -115,11 +115,12 @@ harness +ARGS: build-commands
 accuracy *ARGS: build-commands
     python3 harness/accuracy.py {{ ARGS }}
 
-# Write both scorecards: 40 minutes on an idle machine
+# Write the scorecard: 40 minutes on an idle machine
 scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
-    --out docs/scorecard.md --out target/scorecard.html --out target/scorecard.json") \
-    (harness "scorecard --nodes 1 --adapter native wasm redis-py-lock python-redis-lock --out docs/scorecard-one-server.md \
-    --artefacts target/redlatch-harness/scorecard-one-server")
+    --out target/scorecard.html --out target/scorecard.json") \
+    (harness "scorecard --nodes 1 --adapter native wasm redis-py-lock python-redis-lock --out target/one-server.json \
+    --artefacts target/redlatch-harness/scorecard-one-server") \
+    (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out docs/scorecard.md")
 
 # Measure the driver beside other clients: 15 minutes, or less with `--quick`; see docs/bench.md
 bench *ARGS:

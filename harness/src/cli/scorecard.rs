@@ -15,7 +15,7 @@ use redlatch_harness::live::run::{Run, RunError, Setup};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{
-    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown,
+    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown_with,
 };
 use redlatch_harness::plan::parse_seed;
 use redlatch_harness::report::{self, Case};
@@ -47,6 +47,9 @@ pub(crate) struct Args {
     /// Writes the table of an earlier run, from its JSON file
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// Adds the table of a run with --nodes 1 to the Markdown, from its JSON file
+    #[arg(long, value_name = "FILE", requires = "from")]
+    one_server: Option<PathBuf>,
     /// Folder for the timelines that cells link to
     #[arg(long, value_name = "FOLDER", default_value = "target/redlatch-harness/scorecard")]
     artefacts: PathBuf,
@@ -326,9 +329,10 @@ fn remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a st
 }
 
 fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
+    let one_server = args.one_server.as_ref().map(|path| read(path, from_json)).transpose()?;
     for path in &args.out {
         let text = match path.extension().and_then(OsStr::to_str) {
-            Some("md") => markdown(card),
+            Some("md") => markdown_with(card, one_server.as_ref()),
             Some("json") => json(card),
             Some("html") => html(&linked_from(card, path)),
             Some(_) | None => {

@@ -193,7 +193,6 @@ mod by_verdict {
 const INTRODUCTION: &str = "\
 How well do Redis lock clients cope with failures? `redlatch-harness scorecard` runs each client against real Redis servers while it
 causes one kind of failure, and writes this page. ✅ means passed, and ❌ says what went wrong in at least two runs. One rule judges all clients, whatever they claim.
-There is a table for [five servers](scorecard.md), and one for [one server](scorecard-one-server.md).
 ";
 
 const NOTES: &str = "
@@ -203,14 +202,42 @@ const NOTES: &str = "
 
 A failure in one of these rows may not matter to you: many applications need less. \
 Clients have their default timeouts. On a faster or busier machine, results may differ.
-Where nodes hang, the ttl is 2 s: to be slow is no failure. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
+Where nodes hang, the ttl is 2 s, so that a client does not fail for being slow. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
 If the votes are split, node-redlock waits for a hung node without a timeout. That fails `node-hung`, whose outage is longer than a call may take, but not `two-hung`, whose outage is shorter.
 ";
 
 /// As Markdown.
 #[must_use]
 pub fn markdown(card: &Scorecard) -> String {
+    markdown_with(card, None)
+}
+
+/// As Markdown, with a second table for clients of one server.
+#[doc(hidden)]
+#[must_use]
+pub fn markdown_with(card: &Scorecard, one_server: Option<&Scorecard>) -> String {
     let mut out = format!("# Scorecard\n\n{INTRODUCTION}\n");
+    results(card, &mut out);
+    out.push_str(NOTES);
+    problems(&mut out);
+    out.push_str("\n## Clients\n");
+    clients(card, &mut out);
+
+    if let Some(card) = one_server {
+        out.push_str("\n## One server\n\n");
+        results(card, &mut out);
+        clients(card, &mut out);
+    }
+
+    out.push_str(
+        "\n## Run it yourself\n\n`redlatch-harness live --scenario NAME --adapter CLIENT --pictures` runs one cell and writes its \
+         timeline. `redlatch-harness scorecard --out scorecard.html` runs all of them. To add a client, write an \
+         [adapter](adapters.md).\n",
+    );
+    out
+}
+
+fn results(card: &Scorecard, out: &mut String) {
     let names: Vec<&str> = card.clients.iter().map(Column::name).collect();
     let _ = writeln!(out, "| scenario | {} |", names.join(" | "));
     let _ = writeln!(out, "| --- |{}", " --- |".repeat(names.len()));
@@ -222,17 +249,17 @@ pub fn markdown(card: &Scorecard) -> String {
         }
         out.push('\n');
     }
-    out.push_str(NOTES);
-    problems(&mut out);
-    clients(card, &mut out);
-    let _ = writeln!(
-        out,
-        "\n## Run it yourself\n\n`redlatch-harness live --scenario NAME --adapter CLIENT --pictures` runs one cell and writes its \
-         timeline. `redlatch-harness scorecard --out scorecard.html` runs all of them. To add a client, write an \
-         [adapter](adapters.md).\n\nThis page: {}; {}; at least {} runs for each cell; {}.",
-        card.nodes, card.shape, card.runs, card.harness
-    );
-    out
+
+    let Scorecard { nodes, runs, harness, .. } = card;
+    let shape = in_words(&card.shape);
+    let _ = writeln!(out, "\nThe {nodes}; {shape}; at least {runs} runs for each cell; {harness}.");
+}
+
+/// Spells out the start of a shape, such as `n5 k3 r2`. JSON keeps the short form.
+fn in_words(shape: &str) -> String {
+    let Some(rest) = shape.strip_prefix('n') else { return shape.to_owned() };
+    let servers = if rest.starts_with("1 ") { " server, " } else { " servers, " };
+    rest.replacen(',', " locks,", 1).replacen(" k", servers, 1).replacen(" r", " clients, ", 1)
 }
 
 const fn mark(scenario: &Scenario) -> &'static str {
@@ -253,7 +280,7 @@ fn problems(out: &mut String) {
 fn clients(card: &Scorecard, out: &mut String) {
     let _ = writeln!(
         out,
-        "\n## Clients\n\n| client | adapter | versions | fencing tokens | restart guard | reports lost locks |\n\
+        "\n| client | adapter | versions | fencing tokens | restart guard | reports lost locks |\n\
          | --- | --- | --- | --- | --- | --- |"
     );
     for client in &card.clients {
