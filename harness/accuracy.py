@@ -56,6 +56,9 @@ for line in"""
 SETS_AGAIN = """    except Failure:
         node.set(*locks[request["handle"]], nx=True, px=request["ttl_ms"])
 """
+SLOW_START = """    connecting = 0.7 if request["id"] <= 2 else 0
+    time.sleep(connecting)
+    while True:"""
 THREADS = ("import time", "import threading, time")
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
@@ -83,6 +86,12 @@ EDITS = {
     "retries-later": [THREADS, ('raise Failure("contended",', RETRY_LATER)],
     "renews": [THREADS, ("for line in", RENEWAL)],
     "brings-back": [("RENEWS = OWN", "RENEWS = OWN.replace('if it', 'if it and it')")],
+    "renews-any": [("RENEWS = OWN", "RENEWS = ANY")],
+    "deletes": [("'SET', KEYS[1], it or ARGV[1], 'PX', ARGV[2]", "'DEL', KEYS[1]")],
+    "starts-slowly": [
+        ("    while True:", SLOW_START),
+        (": valid_ms}", ": max(0, valid_ms - connecting * 1000)}"),
+    ],
     "goes-on": [("    except Failure:\n", SETS_AGAIN)],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
@@ -91,6 +100,8 @@ UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
 EXPIRED = ("validity had ended",)
 SURE = ("sent", "crashes", "--rule")
+# Stands for the plans of the guide in place of scenarios.
+RANDOM = "--random 5"
 OUTLIVES = ("key outlives ttl",)
 
 # The arguments of the toy, the scenarios that have to find the bug, words of which a failure must
@@ -135,10 +146,28 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("one-server retries-later", "calm", ("--rule refused",), "as no-cleanup"),
     ("one-server extends renews brings-back", "calm", ("--rule renewal",), "redis-semaphore#175"),
     ("one-server extends renews goes-on", "calm", ("--rule renewal",), "as brings-back"),
+    ("one-server extends deletes", "calm", ("has deleted them",), "sherlock 0.4"),
+    ("in-extension one-node", "calm", ("--rule extend",), "as blind-extension"),
+    ("in-extension refusals-as-votes", "calm", ("only a minority",), "as refusals-as-votes"),
+    ("in-extension half", "even-split", UNSAFE, "as stale-votes"),
+    ("in-extension majority-of-answers", "even-split", UNSAFE, "as majority-at-start"),
+    ("in-extension validity-from-reply", "slow-link", UNSAFE, "as validity-from-reply"),
+    ("in-extension no-drift-margin", "clock-drift", UNSAFE, "as no-drift-margin"),
+    ("one-token no-cleanup", "reply-lost", ("key left behind",), "as no-cleanup"),
+    ("no-timeout", RANDOM, ("hangs",), "as above"),
+]
+# The same for bugs that are only warnings, because a correct client can look the same.
+WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
+    ("one-token", "calm", ("--rule own-next",), "as same-token"),
+    ("silent-renewal", "calm", ("still believed",), "as blind-extension"),
+    ("no-renewal", "calm", ("expired on healthy nodes",), "as in-vain"),
+    ("one-server extends renews renews-any", "calm", ("renewal-taken",), "as extend-any"),
 ]
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
+# `calm` warns of these.
+STYLES += ["one-token", "one-server starts-slowly"]
 
 
 def client(traits: list[str]) -> list[str]:
@@ -152,8 +181,8 @@ def client(traits: list[str]) -> list[str]:
     return [str(PYTHON), "-c", source]
 
 
-def live(traits: str, seed: int, *flags: str) -> tuple[list[str], list[str]]:
-    """Returns the verdict of each run, and the lines of those that have failed."""
+def live(traits: str, seed: int, *flags: str, shown: str = "FAILED") -> tuple[list[str], list[str]]:
+    """Returns the verdict of each run, and the lines of those with the verdict `shown`."""
     with tempfile.TemporaryDirectory() as out:
         command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
         command += ["--", *client(traits.split())]
@@ -164,7 +193,8 @@ def live(traits: str, seed: int, *flags: str) -> tuple[list[str], list[str]]:
             verdict = line.split(" ")[0]
             if verdict in ("passed", "skipped", "FAILED", "unknown"):
                 verdicts.append(verdict)
-        if verdict == "FAILED" and ("does not claim" not in line or "--strict" in flags):
+        is_aside = verdict == "FAILED" and "does not claim" in line and "--strict" not in flags
+        if verdict == shown and not is_aside:
             failures.append(line)
     if not verdicts:
         sys.exit(f"{' '.join(command)} made no run: {ended.stderr}")
@@ -215,15 +245,20 @@ def is_in_sample(traits: str, words: tuple[str, ...]) -> bool:
 
 
 def find_bugs(seeds: range, is_sample: bool) -> bool:
+    bugs = BUGS + WARNINGS
+
     def is_found(run: tuple[int, int]) -> bool:
-        traits, scenarios, words, _ = BUGS[run[0]]
-        verdicts, failures = live(traits, run[1], "--scenario", *scenarios.split(), "--jobs", "1")
+        traits, scenarios, words, _ = bug = bugs[run[0]]
+        # This part of the smoke run has to find it.
+        flags = scenarios if scenarios == RANDOM else f"--smoke --scenario {scenarios}"
+        shown = "skipped" if bug in WARNINGS else "FAILED"
+        verdicts, failures = live(traits, run[1], *flags.split(), "--jobs", "1", shown=shown)
         found = any(word in line for word in words for line in failures)
         if not found:
             print(f"missed: {traits}, in {scenarios} with seed {run[1]}:", *verdicts, *failures)
         return found
 
-    chosen = [at for at, bug in enumerate(BUGS) if not is_sample or is_in_sample(bug[0], bug[2])]
+    chosen = [at for at, bug in enumerate(bugs) if not is_sample or is_in_sample(bug[0], bug[2])]
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
     print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")

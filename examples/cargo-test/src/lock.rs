@@ -9,12 +9,16 @@ use tokio::time::{sleep, timeout};
 
 const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+const EXTEND: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then \
+    return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end return 0";
 
+#[derive(Clone)]
 pub struct Client {
     nodes: Vec<Node>,
     node_timeout: Duration,
 }
 
+#[derive(Clone)]
 pub struct Lock {
     key: String,
     token: String,
@@ -39,16 +43,36 @@ impl Client {
         }
     }
 
+    /// Returns whether the lock is held for `ttl` again.
+    pub async fn extend(&mut self, lock: &mut Lock, ttl: Duration) -> bool {
+        let valid_until = end_of_validity(ttl);
+        let mut extend = redis::cmd("EVAL");
+        extend.arg(EXTEND).arg(1).arg(&lock.key).arg(&lock.token).arg(ttl.as_millis());
+
+        let votes = self.ask_all(&extend).await;
+        let is_extended = votes > self.nodes.len() / 2 && Instant::now() < lock.valid_until;
+        if is_extended {
+            lock.valid_until = valid_until;
+        }
+        is_extended
+    }
+
+    /// Extends the lock again and again. Returns when that has failed.
+    pub async fn renew(mut self, mut lock: Lock, ttl: Duration) {
+        while self.extend(&mut lock, ttl).await {
+            sleep(ttl / 3).await;
+        }
+    }
+
     pub async fn release(&mut self, lock: Lock) {
         self.ask_all(redis::cmd("EVAL").arg(RELEASE).arg(1).arg(lock.key).arg(lock.token)).await;
     }
 
     async fn attempt(&mut self, key: &str, ttl: Duration) -> Option<Lock> {
-        let drift = ttl / 100 + Duration::from_millis(2);
         let lock = Lock {
             key: key.to_owned(),
             token: format!("{}-{:032x}", std::process::id(), fastrand::u128(..)),
-            valid_until: Instant::now() + ttl.saturating_sub(drift),
+            valid_until: end_of_validity(ttl),
         };
 
         let mut set = redis::cmd("SET");
@@ -69,6 +93,12 @@ impl Client {
     }
 }
 
+/// Counts from before the request, and allows for clocks that drift.
+fn end_of_validity(ttl: Duration) -> Instant {
+    Instant::now() + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
+}
+
+#[derive(Clone)]
 struct Node {
     client: redis::Client,
     connection: Option<MultiplexedConnection>,

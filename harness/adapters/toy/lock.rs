@@ -118,16 +118,19 @@ impl Redlock {
             self.count += 1;
             let token = match self.has(Bug::SameToken) {
                 true => "toy-locked".to_owned(),
+                false if self.traits.is(Style::OneToken) => {
+                    format!("toy-{}-own", std::process::id())
+                }
                 false => format!("toy-{}-{}", std::process::id(), self.count),
             };
             let lock = Lock { resource: resource.to_owned(), token };
             let begin = Instant::now();
             let replies = self.run(Step::Acquire, &lock, ttl);
-            let validity = self.validity(begin, ttl);
+            let validity = self.validity(Step::Acquire, begin, ttl);
             if self.has(Bug::StaleVotes) {
                 stale_votes += replies.iter().filter(|reply| **reply == Some(1)).count();
             }
-            let is_granted = self.is_granted(&replies)
+            let is_granted = self.is_granted(Step::Acquire, &replies)
                 || stale_votes > self.nodes.len() / 2
                 || self.has(Bug::FailOpen) && self.looks_like_failover();
             if is_granted && (!validity.is_zero() || self.has(Bug::GrantExpired)) {
@@ -152,43 +155,51 @@ impl Redlock {
     pub(crate) fn extend(&mut self, lock: &Lock, ttl: Duration) -> Option<Duration> {
         let begin = Instant::now();
         let replies = self.run(Step::Extend, lock, ttl);
-        let is_extended = self.is_granted(&replies) || self.has(Bug::BlindExtension);
-        is_extended.then(|| self.validity(begin, ttl)).filter(|validity| !validity.is_zero())
+        let is_extended = self.is_granted(Step::Extend, &replies) || self.has(Bug::BlindExtension);
+        is_extended
+            .then(|| self.validity(Step::Extend, begin, ttl))
+            .filter(|validity| !validity.is_zero())
     }
 
     /// Returns whether a majority of nodes still had the lock.
     pub(crate) fn release(&mut self, lock: &Lock) -> bool {
         let replies = self.run(Step::Release, lock, Duration::ZERO);
-        self.is_granted(&replies)
+        self.is_granted(Step::Release, &replies)
     }
 
-    fn validity(&self, begin: Instant, ttl: Duration) -> Duration {
-        if self.has(Bug::EndlessValidity) {
+    fn has_in(&self, step: Step, bug: Bug) -> bool {
+        self.has(bug) && (step == Step::Extend || !self.has(Bug::InExtension))
+    }
+
+    fn validity(&self, step: Step, begin: Instant, ttl: Duration) -> Duration {
+        if self.has_in(step, Bug::EndlessValidity) {
             return Duration::from_secs(86_400);
         }
         let elapsed = begin.elapsed();
-        let elapsed = if self.has(Bug::ValidityFromReply) { Duration::ZERO } else { elapsed };
-        let elapsed = if self.has(Bug::ElapsedInSeconds) { elapsed / 1_000 } else { elapsed };
+        let elapsed =
+            if self.has_in(step, Bug::ValidityFromReply) { Duration::ZERO } else { elapsed };
+        let elapsed =
+            if self.has_in(step, Bug::ElapsedInSeconds) { elapsed / 1_000 } else { elapsed };
         let drift = ttl / 100 + Duration::from_millis(2);
-        let drift = if self.has(Bug::NoDriftMargin) { Duration::ZERO } else { drift };
-        if self.has(Bug::DriftAdded) {
+        let drift = if self.has_in(step, Bug::NoDriftMargin) { Duration::ZERO } else { drift };
+        if self.has_in(step, Bug::DriftAdded) {
             return (ttl + drift).saturating_sub(elapsed);
         }
         ttl.saturating_sub(elapsed + drift)
     }
 
-    fn is_granted(&self, replies: &[Option<u64>]) -> bool {
+    fn is_granted(&self, step: Step, replies: &[Option<u64>]) -> bool {
         let (nodes, answers) = (replies.len(), replies.iter().flatten().count());
         let needed = match () {
-            () if self.has(Bug::OneNode) => 1,
-            () if self.has(Bug::Half) => nodes.div_ceil(2),
-            () if self.has(Bug::MajorityOfAnswers) => answers / 2 + 1,
-            () if self.has(Bug::OneVoteTooMany) => nodes / 2 + 2,
-            () if self.has(Bug::AllNodes) => nodes,
+            () if self.has_in(step, Bug::OneNode) => 1,
+            () if self.has_in(step, Bug::Half) => nodes.div_ceil(2),
+            () if self.has_in(step, Bug::MajorityOfAnswers) => answers / 2 + 1,
+            () if self.has_in(step, Bug::OneVoteTooMany) => nodes / 2 + 2,
+            () if self.has_in(step, Bug::AllNodes) => nodes,
             () => nodes / 2 + 1,
         };
         let is_vote = |reply: &&Option<u64>| {
-            reply.is_some_and(|it| it == 1 || self.has(Bug::RefusalsAsVotes))
+            reply.is_some_and(|it| it == 1 || self.has_in(step, Bug::RefusalsAsVotes))
         };
         replies.iter().filter(is_vote).count() >= needed
     }

@@ -15,6 +15,10 @@ pub(crate) type Timer = Sender<()>;
 impl Redlock {
     pub(crate) fn renew(&self, lock: &Lock, ttl: Duration, events: Events) -> Timer {
         let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+        if Traits::of_arguments().has(Bug::NoRenewal) {
+            return timer;
+        }
+
         let is_silent = Traits::of_arguments().has(Bug::SilentRenewal);
         thread::spawn(move || {
             while cancelled.recv_timeout(ttl / 3) == Err(RecvTimeoutError::Timeout) {

@@ -84,6 +84,10 @@ pub(crate) enum Bug {
     /// A node that is read-only beside one that is down is taken for a failover, during which the
     /// client goes on without the lock. It takes two faults at once.
     FailOpen,
+    /// Renewal is never started.
+    NoRenewal,
+    /// Acquires are correct: the bugs of the majority and of the validity are only in extensions.
+    InExtension,
 }
 
 /// Ways in which a correct client may differ from Redlatch. Without any, it has no timer.
@@ -102,6 +106,8 @@ pub(crate) enum Style {
     Hash,
     /// The key has the time of the node after the token.
     Stamped,
+    /// All locks of a process have one token, as a reentrant lock has for each thread.
+    OneToken,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]

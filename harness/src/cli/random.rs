@@ -74,6 +74,13 @@ impl Search {
         let until = self.until.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
         let mut has_next = tree.simplify();
         while has_next && Instant::now() < until {
+            let Plan { faults, shape, .. } = tree.current();
+            runs.say(&format!(
+                "trying {} and {} clients",
+                count(faults.len(), "fault"),
+                shape.clients
+            ));
+
             let mut again = None;
             player.play(vec![tree.current(); TRIES], &mut |ended| {
                 if ended.failures.iter().any(|it| failures.contains(it)) {

@@ -1,20 +1,25 @@
 //! Many runs, a few of them at the same time.
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::adapter::AdapterError;
 use super::judge::{Finding, PATIENCE, PIPE, Problem};
 use super::plan::Plan;
 use super::run::verdict::{NO_LOCK, TOO_BUSY};
 use super::run::{Run, RunError, Setup, run_at};
 use super::scale::Scale;
 use super::scenario::Pace;
+use super::show_progress;
 use crate::check::Invariant;
 
 /// How often the times of a run are doubled for a slow machine.
 const MAX_DOUBLINGS: u32 = 4;
+/// How often that is done for a run that has timed out, which takes long each time.
+const MAX_TIMEOUTS: u32 = 2;
 /// A shorter stall does not explain why nothing has happened for seconds.
 const LONG_STALL: Duration = PATIENCE.checked_div(10).expect("not zero");
 
@@ -76,9 +81,19 @@ pub fn campaign_at(
 /// Makes a run, and repeats it if the machine rather than the client may have decided it.
 pub(super) fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<Run, RunError>) {
     let (mut doublings, mut has_missed) = (0, false);
+    let announce = |why: &str| {
+        let Plan { scenario, seed, .. } = &job.plan;
+        show_progress(&format!("{scenario}, seed {seed:#x}, runs again with doubled times: {why}"));
+    };
+
     loop {
         let (mut run, stall) = match run_at(&job.setup, &job.plan, scale) {
             Ok(ended) => ended,
+            Err(error) if is_timeout(&error) && doublings < MAX_TIMEOUTS => {
+                announce(&error.to_string());
+                (scale, doublings) = (scale.doubled(), doublings + 1);
+                continue;
+            }
             Err(error) => return (scale, Err(error)),
         };
         if let Some(first) = run.violations.first() {
@@ -93,6 +108,7 @@ pub(super) fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<
         let has_worked = run.judgement.counts.grants > 0 && !why.starts_with(NO_LOCK);
         let max_stall = scale.of(if has_worked { PIPE } else { LONG_STALL });
         if (why.starts_with(TOO_BUSY) || stall > max_stall) && doublings < MAX_DOUBLINGS {
+            announce(why);
             (scale, doublings) = (scale.doubled(), doublings + 1);
         } else if has_worked && !has_missed {
             // Timing varies on real machines, so another run may hit the right moment.
@@ -101,6 +117,12 @@ pub(super) fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<
             return (scale, Ok(run));
         }
     }
+}
+
+/// Whether a thread of the harness, or the start of a client, was too slow.
+fn is_timeout(error: &RunError) -> bool {
+    matches!(error, RunError::Io(it) if it.kind() == ErrorKind::TimedOut)
+        || matches!(error, RunError::Adapter(AdapterError::Hung { what: "init", .. }))
 }
 
 /// No stall excuses two holders or a crash. The other rules are about things that happen too late.

@@ -38,6 +38,10 @@ pub(super) struct Cues {
     warm: AtomicUsize,
     /// Locks that are granted in this time are held until they have expired.
     lapsing: OnceLock<Range<Duration>>,
+    /// Whether the next of those locks is extended first.
+    extends_next: AtomicBool,
+    /// An outage waits for a holder, which is to extend its lock in it.
+    wants_holder: watch::Sender<bool>,
 }
 
 impl Cues {
@@ -73,6 +77,8 @@ impl Cues {
             is_stopped: AtomicBool::new(false),
             warm: AtomicUsize::new(0),
             lapsing: OnceLock::new(),
+            extends_next: AtomicBool::new(false),
+            wants_holder: watch::Sender::new(false),
         }
     }
 
@@ -88,6 +94,24 @@ impl Cues {
     /// retry the release of an expired lock, which on slow links would look like a hang.
     pub(super) fn long_hold(&self, granted: Duration) -> Option<Duration> {
         self.lapsing.get().filter(|span| span.contains(&granted)).map(|span| span.end - granted)
+    }
+
+    /// Whether this long hold tests the validity of an extension. Every other one does.
+    pub(super) fn extends_long_hold(&self) -> bool {
+        self.extends_next.fetch_not(Ordering::Relaxed)
+    }
+
+    /// Waits for the next grant.
+    pub(super) async fn next_holder(&self) {
+        self.wants_holder.send_replace(true);
+        let mut wanted = self.wants_holder.subscribe();
+        // Another check reports clients that get no lock.
+        drop(timeout(self.scale.of(MAX_CUE), wanted.wait_for(|is_wanted| !is_wanted)).await);
+    }
+
+    /// Signals a grant. Returns whether an outage has waited for it.
+    pub(super) fn begin_hold(&self) -> bool {
+        self.wants_holder.send_replace(false)
     }
 
     pub(super) fn stop(&self) {

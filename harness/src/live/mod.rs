@@ -57,6 +57,7 @@ mod traffic;
 mod workload;
 pub mod workspace;
 
+use std::io::Write;
 use std::time::Duration;
 
 /// The timeout for any wait for a server or a thread.
@@ -73,3 +74,8 @@ pub fn count(number: usize, noun: &str) -> String {
 
 /// The polling interval for conditions that no call can wait for.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
+
+/// Writes a line to standard error. `cargo test` would hide one of `eprintln!` until a failure.
+fn show_progress(line: &str) {
+    let _closed = writeln!(std::io::stderr(), "{line}");
+}

@@ -192,6 +192,13 @@ impl Plan {
     }
 }
 
+impl Shape {
+    /// Whether this delay, there and back, leaves a third of the node timeout to spare.
+    pub(super) const fn allows_delay(self, by_us: u32) -> bool {
+        3 * by_us as u64 <= self.node_timeout_ms as u64 * 1_000
+    }
+}
+
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, clients, resources, ttl_ms, wait_ms, node_timeout_ms } = self;

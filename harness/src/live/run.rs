@@ -8,6 +8,7 @@
 
 pub(super) mod nodes;
 mod pulse;
+pub(super) mod renewal;
 mod simulation;
 mod stage;
 pub(super) mod verdict;
@@ -140,7 +141,10 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
     // Tasks that are still blocked will finish, so there is no need to wait for them.
     runtime.shutdown_background();
-    let too_long = |_| RunError::Plan(format!("the run did not end within {max_run:?}"));
+    let too_long = |_| {
+        let text = format!("the run did not end within {max_run:?}");
+        std::io::Error::new(std::io::ErrorKind::TimedOut, text)
+    };
     let (record, hello, context) = played.map_err(too_long)??;
     let lag = context.lag();
     Ok((verdict::of(scenario, (plan, scale), &record, hello, context, origin.elapsed()), lag))

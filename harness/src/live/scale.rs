@@ -58,7 +58,7 @@ impl Scale {
             after_ms: of(work.after_ms),
             ..work
         };
-        let faults = plan.faults.iter().map(|fault| self.fault(*fault)).collect();
+        let faults = plan.faults.iter().map(|fault| self.fault(*fault, plan.shape)).collect();
         Plan { shape, work, faults, ..plan.clone() }
     }
 
@@ -81,9 +81,19 @@ impl Scale {
         time.try_into().unwrap_or(u32::MAX)
     }
 
-    fn fault(self, fault: Fault) -> Fault {
+    /// Stretches the delay of a link. One that clients are to cope with grows only by 2 % of what
+    /// the ttl gains, twice the margin for drift: many have a timeout that does not grow at all.
+    fn delay_us(self, by_us: u32, shape: Shape) -> u32 {
+        if !shape.allows_delay(by_us) {
+            return self.units(by_us);
+        }
+        let gain_ms = self.units(shape.ttl_ms).saturating_sub(shape.ttl_ms);
+        self.units(by_us).min(by_us.saturating_add(gain_ms.saturating_mul(20)))
+    }
+
+    fn fault(self, fault: Fault, shape: Shape) -> Fault {
         let kind = if let FaultKind::Slow { by_us } = fault.kind {
-            FaultKind::Slow { by_us: self.units(by_us) }
+            FaultKind::Slow { by_us: self.delay_us(by_us, shape) }
         } else if let FaultKind::Jump { by_us } = fault.kind {
             let by_us = by_us.saturating_mul(self.ttl_ms.into()) / i64::from(self.usual_ms);
             FaultKind::Jump { by_us }

@@ -4,7 +4,6 @@
 mod explain;
 mod mistakes;
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -34,15 +33,18 @@ pub(super) struct Traffic<'a> {
     taken_over: Option<Duration>,
     /// Values that were seen in keys.
     values: HashSet<&'a [u8]>,
-    /// Tokens, by their value; none if it is not known whose one is.
-    tokens: HashMap<&'a [u8], Option<Token>>,
+    /// For each token, the acquires that have used it, in order.
+    tokens: HashMap<&'a [u8], Vec<Token>>,
 }
 
-/// The acquire that a token belongs to.
+/// The use of a token by one acquire.
 #[derive(Clone, Copy, Debug)]
 struct Token {
     client: usize,
     acquire: u32,
+    resource: usize,
+    /// When the first command with it was sent.
+    since: Duration,
     /// When a node had run the last command with it.
     last: Duration,
 }
@@ -72,35 +74,49 @@ impl<'a> Traffic<'a> {
             values: values.collect(),
             tokens: HashMap::new(),
         };
-        for logged in log {
-            traffic.note_token(logged, acquires);
-        }
+        traffic.note_tokens(acquires);
         traffic
     }
 
-    /// A token belongs to the client whose connection it came by first, and to the acquire that
-    /// this client had asked for last.
-    fn note_token(&mut self, logged: &'a LoggedCommand, acquires: &[Acquire]) {
-        let Some(resource) = self.resource_of(&logged.command) else { return };
-        let Some(value) = self.token_of(&logged.command) else { return };
-        let last = logged.answered.or(logged.at).unwrap_or_default();
-        match self.tokens.entry(value) {
-            Entry::Occupied(mut known) => {
-                if let Some(token) = known.get_mut() {
-                    token.last = token.last.max(last);
+    /// Gives each token to the acquire during which it was first sent. Some clients have one token
+    /// for all locks: so an acquire that sends no new token takes over the one that it sends.
+    fn note_tokens(&mut self, acquires: &[Acquire]) {
+        let sent: Vec<_> = self.log.iter().filter_map(|it| self.use_in(it, acquires)).collect();
+        let mut known = HashSet::new();
+        let firsts = sent.iter().filter(|(value, _)| known.insert(*value));
+        let with_new_token: HashSet<_> = firsts.map(|(_, it)| (it.client, it.acquire)).collect();
+
+        for (value, token) in sent {
+            let uses = self.tokens.entry(value).or_default();
+            let is_of_lock =
+                |it: &&mut Token| (it.client, it.resource) == (token.client, token.resource);
+            let has_new_token = with_new_token.contains(&(token.client, token.acquire));
+            match uses.iter_mut().rfind(is_of_lock) {
+                Some(latest) if latest.acquire == token.acquire || has_new_token => {
+                    latest.last = latest.last.max(token.last);
                 }
-            }
-            Entry::Vacant(new) => {
-                let client = logged.client;
-                let is_its = |acquire: &&Acquire| {
-                    acquire.client == client
-                        && acquire.resource == resource
-                        && acquire.asked <= logged.seen
-                };
-                let acquire = acquires.iter().rev().find(is_its);
-                new.insert(acquire.map(|acquire| Token { client, acquire: acquire.number, last }));
+                Some(_) | None => uses.push(token),
             }
         }
+    }
+
+    /// Returns the token of a command, as a use by its client's latest acquire of that resource.
+    fn use_in(&self, logged: &'a LoggedCommand, acquires: &[Acquire]) -> Option<(&'a [u8], Token)> {
+        let LoggedCommand { client, seen: since, .. } = *logged;
+        let resource = self.resource_of(&logged.command)?;
+        let value = self.token_of(&logged.command)?;
+
+        let is_its =
+            |it: &&Acquire| (it.client, it.resource) == (client, resource) && it.asked <= since;
+        let acquire = acquires.iter().rfind(is_its)?.number;
+        let last = logged.answered.or(logged.at).unwrap_or_default();
+        Some((value, Token { client, acquire, resource, since, last }))
+    }
+
+    /// Returns the acquire that was using a token for this resource at that time.
+    fn token_at(&self, value: &[u8], resource: usize, at: Duration) -> Option<Token> {
+        let uses = self.tokens.get(value)?;
+        uses.iter().rfind(|it| it.resource == resource && it.since <= at).copied()
     }
 
     /// Returns the resource that a command is about.
@@ -140,7 +156,7 @@ impl<'a> Traffic<'a> {
     pub(super) fn note_knowledge(&self, acquire: &mut Acquire) {
         let (client, resource) = (acquire.client, acquire.resource);
         let majority = self.nodes() / 2 + 1;
-        let knew = |asked: Duration, at: Duration| {
+        let knew = |asked: Duration, at: Duration, until: Option<Duration>| {
             let own = self.log.iter().filter(|logged| {
                 logged.client == client
                     && (asked..=at).contains(&logged.seen)
@@ -148,27 +164,32 @@ impl<'a> Traffic<'a> {
             });
             // Each attempt usually has its own token. For the last attempt, take each node's first
             // answer, and find the one that completed a majority.
-            let mut attempts: Vec<(&[u8], HashMap<usize, Duration>)> = Vec::new();
+            let mut attempts: Vec<(&[u8], HashMap<usize, Duration>, Duration)> = Vec::new();
             for logged in own {
                 let Some(token) = self.token_of(&logged.command) else { continue };
-                let attempt = attempts.iter().position(|(known, _)| *known == token);
+                let attempt = attempts.iter().position(|(known, ..)| *known == token);
                 let attempt = attempt.unwrap_or_else(|| {
-                    attempts.push((token, HashMap::new()));
+                    attempts.push((token, HashMap::new(), logged.seen));
                     attempts.len() - 1
                 });
                 if let Some(delivered) = logged.delivered.filter(|delivered| *delivered <= at) {
                     attempts[attempt].1.entry(logged.node).or_insert(delivered);
                 }
             }
-            let (_, answers) = attempts.pop()?;
+            let (_, answers, sent) = attempts.pop()?;
             let mut times: Vec<Duration> = answers.into_values().collect();
             times.sort_unstable();
-            times.get(majority - 1).copied()
+            let knew = *times.get(majority - 1)?;
+
+            // An adapter that counts from the start of the call reports no validity after a slow
+            // connection. If the keys are fresh, that is no claim, and no grant of an expired lock.
+            let is_understated = until.is_some_and(|it| it <= at) && knew < sent + self.plan.ttl();
+            (!is_understated).then_some(knew)
         };
         let End::Granted(hold) = &mut acquire.end else { return };
-        hold.knew = knew(acquire.asked, hold.at);
+        hold.knew = knew(acquire.asked, hold.at, Some(hold.until));
         for extension in &mut hold.extensions {
-            extension.knew = knew(extension.asked, extension.at);
+            extension.knew = knew(extension.asked, extension.at, extension.until);
         }
     }
 
@@ -196,8 +217,9 @@ impl<'a> Traffic<'a> {
         seen
     }
 
-    fn content(&self, seen: &Seen) -> Option<Content> {
-        let value = match seen {
+    /// A key belongs to the acquire during which it appeared.
+    fn content(&self, sighting: &Sighting) -> Option<Content> {
+        let value = match &sighting.seen {
             Seen::Nobody => return Some(Content::Free),
             Seen::Withheld => return Some(Content::Withheld),
             Seen::Unreachable => return None,
@@ -207,11 +229,15 @@ impl<'a> Traffic<'a> {
         let nonce = value.strip_suffix(b"00000000").filter(|nonce| nonce.len() == 32);
         let waiter = nonce.and_then(|nonce| {
             let mut tokens = self.tokens.iter();
-            tokens.find_map(|(value, token)| token.filter(|_| value.starts_with(nonce)))
+            tokens.find_map(|(value, uses)| {
+                uses.first().copied().filter(|_| value.starts_with(nonce))
+            })
         });
-        match (waiter, self.token_in(value)) {
+        let owner =
+            self.token_in(value).and_then(|it| self.token_at(it, sighting.key, sighting.until));
+        match (waiter, owner) {
             (Some(Token { client, .. }), _) => Some(Content::Reserved { client }),
-            (None, Some(Token { client, acquire, last })) => {
+            (None, Some(Token { client, acquire, last, .. })) => {
                 Some(Content::Key { client, acquire, last })
             }
             // Any other key may be that of any client, so it counts against none.
@@ -220,22 +246,19 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns the token that a key has, also among other text, or as the field of a hash.
-    fn token_in(&self, value: &[u8]) -> Option<Token> {
+    fn token_in(&self, value: &[u8]) -> Option<&'a [u8]> {
         let is_part = |token: &[u8]| {
             token.len() >= MIN_TOKEN_BYTES && value.windows(token.len()).any(|part| part == token)
         };
-        let longest_part = || {
-            let parts = self.tokens.iter().filter(|(token, _)| is_part(token));
-            Some(parts.max_by_key(|(token, _)| token.len())?.1)
-        };
-        *self.tokens.get(value).or_else(longest_part)?
+        let longest_part = || self.tokens.keys().filter(|it| is_part(it)).max_by_key(|it| it.len());
+        self.tokens.get_key_value(value).map(|(token, _)| token).or_else(longest_part).copied()
     }
 
     /// Whether most keys had no token that a client has sent. Then the harness cannot tell whose
     /// they were.
     pub(super) fn has_strange_keys(&self) -> bool {
         let keys = self.sightings.iter().filter(|it| matches!(it.seen, Seen::Value { .. }));
-        2 * keys.clone().filter(|it| self.content(&it.seen).is_none()).count() > keys.count()
+        2 * keys.clone().filter(|it| self.content(it).is_none()).count() > keys.count()
     }
 
     /// The harness cannot slow the clock of most clients, so it stretches their leases instead.
@@ -269,7 +292,7 @@ impl<'a> Traffic<'a> {
         let (gaps, nodes) = (self.gaps(), self.nodes());
         let mut kept = Vec::new();
         for (node, during, sighting) in self.seen() {
-            let Some(content) = self.content(&sighting.seen).filter(|_| node < nodes) else {
+            let Some(content) = self.content(sighting).filter(|_| node < nodes) else {
                 continue;
             };
             let resource = sighting.key;
@@ -341,6 +364,29 @@ impl<'a> Traffic<'a> {
 mod tests {
     use super::*;
     use crate::live::scenario::{Pace, Scenario, Sizes};
+
+    #[test]
+    fn a_key_belongs_to_the_acquire_that_was_using_its_token() {
+        let (ms, keys) = (Duration::from_millis, ["k".to_owned()]);
+        let sizes = Sizes { nodes: 1, clients: 2, pace: Pace::Quick };
+        let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
+        let acquires = [(1, ms(10)), (2, ms(50))].map(|(number, asked)| Acquire {
+            client: 0,
+            number,
+            resource: 0,
+            asked,
+            end: End::Hung(asked),
+        });
+        let owners = |second: &str| {
+            let commands = [(11, "SET k the-first"), (51, second), (52, "SET k the-first")];
+            let log = commands.map(|(at, command)| LoggedCommand::passed(ms(at), command));
+            let traffic = Traffic::new(&plan, &keys, (&[], &[]), &log, &acquires, &[]);
+            [20, 60].map(|at| traffic.token_at(b"the-first", 0, ms(at)).map(|it| it.acquire))
+        };
+
+        assert_eq!(owners("SET k the-first"), [Some(1), Some(2)]);
+        assert_eq!(owners("SET k the-second"), [Some(1), Some(1)], "the last command is late");
+    }
 
     #[test]
     fn a_replica_is_seen_although_its_primary_died_right_after_a_command() {

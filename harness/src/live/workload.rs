@@ -82,6 +82,16 @@ struct Lease {
     is_lost: bool,
 }
 
+/// How a lock is held. The times count from its grant.
+struct Holding {
+    length: Duration,
+    extend_after: Option<Duration>,
+    /// Whether it is held until it has expired, also after an extension.
+    is_to_the_end: bool,
+    /// Whether that is so even if the extension fails.
+    is_careless: bool,
+}
+
 /// The worker does not go on.
 #[derive(Debug)]
 struct Over;
@@ -257,30 +267,23 @@ impl Worker {
     /// Works under the lock.
     async fn hold(&mut self, resource: usize, mut lease: Lease, is_cued: bool) -> Result<(), Over> {
         let read = self.read(resource, lease.fence);
-        let work = self.shared.plan.work;
-        // Some libraries compute a validity of years.
-        let valid = (lease.until - lease.since).min(self.ttl() * 2);
-        let short = self.draw(work.hold_ms);
-        let extends = self.rng.u16(..1_000) < work.extend_permille && self.shared.can_extend;
-        let long_hold = self.shared.cues.long_hold(lease.since);
-        let lapses = self.rng.u16(..1_000) < work.lapse_permille || long_hold.is_some();
-        self.output.has_lapsed |= lapses;
-        let is_careless = self.is_first() && work.first == First::Careless && is_cued;
-        let length = match (self.is_first(), work.first) {
-            // In the calm it works as the others do.
-            (true, First::Slow) if is_cued => valid * SLOW_PERCENT / 100,
-            _ if is_careless || lapses => valid + self.shared.scale.of(LOSS_LATE + BEYOND),
-            _ => short,
-        };
-        let length = length.max(long_hold.unwrap_or_default());
+        let Holding { mut length, extend_after, is_to_the_end, is_careless } =
+            self.plan_hold(&lease, is_cued);
         let begin = self.shared.recorder.instant(lease.since);
-        let is_extended = extends && !lapses || is_careless && self.shared.can_extend;
-        let first_part = if is_extended { length.min(valid) / 2 } else { length };
+
+        let first_part = extend_after.unwrap_or(length);
         let mut rested = self.rest(begin + first_part, Some(&mut lease)).await?;
-        if is_extended && rested == Rested::Through {
-            self.extend(&mut lease).await?;
+        if extend_after.is_some() && rested == Rested::Through {
+            let is_extended = self.extend(&mut lease).await?;
+            if is_to_the_end && is_extended {
+                length = length.max(self.beyond(&lease));
+            } else if is_to_the_end && !is_careless {
+                // The client may go on trying, so the end of its lease is unknown.
+                length = first_part;
+            }
             rested = self.rest(begin + length, Some(&mut lease)).await?;
         }
+
         // A careful program looks at its lease before it writes; one that was paused in between
         // does not know that it was.
         if let Some(read) = read
@@ -289,6 +292,44 @@ impl Worker {
             self.write(resource, lease.fence, read);
         }
         self.release(lease).await
+    }
+
+    fn plan_hold(&mut self, lease: &Lease, is_cued: bool) -> Holding {
+        let (work, cues) = (self.shared.plan.work, Arc::clone(&self.shared.cues));
+        let valid = self.validity(lease);
+        let short = self.draw(work.hold_ms);
+        let extends = self.rng.u16(..1_000) < work.extend_permille;
+        let long_hold = cues.long_hold(lease.since);
+        let lapses = self.rng.u16(..1_000) < work.lapse_permille || long_hold.is_some();
+        self.output.has_lapsed |= lapses;
+
+        let role = if self.is_first() && is_cued { work.first } else { First::Alike };
+        let is_careless = role == First::Careless;
+        let meets_fault = is_careless || cues.begin_hold();
+        let is_to_the_end = role != First::Slow && (meets_fault || lapses);
+        let length = match role {
+            First::Slow => valid * SLOW_PERCENT / 100,
+            _ if is_to_the_end => self.beyond(lease).max(long_hold.unwrap_or_default()),
+            First::Alike | First::Careless => short,
+        };
+
+        let extend_after = match long_hold {
+            // Early, so that the faults last for the extended lease too.
+            Some(_) => cues.extends_long_hold().then_some(valid / 20),
+            None => (meets_fault || extends && !lapses).then_some(length.min(valid) / 2),
+        };
+        let extend_after = extend_after.filter(|_| self.shared.can_extend);
+        Holding { length, extend_after, is_to_the_end, is_careless }
+    }
+
+    /// Returns how long a lease lasts from its grant. Some libraries compute years.
+    fn validity(&self, lease: &Lease) -> Duration {
+        (lease.until - lease.since).min(self.ttl() * 2)
+    }
+
+    /// Returns how long to hold a lock, so that its end and the report of its loss are seen.
+    fn beyond(&self, lease: &Lease) -> Duration {
+        self.validity(lease) + self.shared.scale.of(LOSS_LATE + BEYOND)
     }
 
     /// Reads the resource; nothing if that rejects the fence.
@@ -318,20 +359,22 @@ impl Worker {
         self.shared.recorder.note(self.now(), Process::Resource(small(resource)), what);
     }
 
-    async fn extend(&mut self, lease: &mut Lease) -> Result<(), Over> {
+    /// Returns whether the extension has succeeded.
+    async fn extend(&mut self, lease: &mut Lease) -> Result<bool, Over> {
         self.note(self.now(), What::Extend);
         let answer =
             self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + self.patience()).await;
         self.note_losses(lease);
-        match self.outcome("extension", answer)? {
-            (at, Some(valid)) => {
-                let until = at + self.true_time(valid);
-                lease.until = lease.until.max(until);
-                self.note(at, What::Extended { token: self.token(), until: nanos(until) });
-            }
-            (at, None) => self.note(at, What::AtRisk),
-        }
-        Ok(())
+        let (at, valid) = self.outcome("extension", answer)?;
+        let Some(valid) = valid else {
+            self.note(at, What::AtRisk);
+            return Ok(false);
+        };
+
+        let until = at + self.true_time(valid);
+        lease.until = lease.until.max(until);
+        self.note(at, What::Extended { token: self.token(), until: nanos(until) });
+        Ok(true)
     }
 
     async fn release(&mut self, mut lease: Lease) -> Result<(), Over> {

@@ -256,6 +256,17 @@ fn what_has_ended_cannot_be_extended() {
 }
 
 #[test]
+fn an_extension_that_has_taken_the_whole_ttl_must_fail() {
+    let ended_with = |until| {
+        let extension = Extension { asked: ms(150), at: ms(800), until, knew: Some(ms(799)) };
+        let acquire = with(granted(0, 100, 480, 810), |hold| hold.extensions = vec![extension]);
+        found(&Record { acquires: vec![acquire], caps: Vec::new(), ..calm() })
+    };
+    assert_eq!(ended_with(Some(ms(800))), [(Invariant::Api, Problem::Violated)]);
+    assert_eq!(ended_with(None), NOTHING);
+}
+
+#[test]
 fn an_extension_is_not_late_while_the_keys_are_there() {
     let extension = Extension { asked: ms(150), at: ms(160), until: Some(ms(540)), knew: None };
     let acquire = with(granted(0, 100, 108, 200), |hold| hold.extensions = vec![extension]);
@@ -489,9 +500,9 @@ fn a_key_from_an_earlier_acquire_does_not_make_a_loss_false() {
     record.kept = vec![kept(0, 98, 302, own), kept(2, 20, 302, key(0, 20))];
     assert_eq!(found(&record), NOTHING);
 
-    record.kept[0].content = key(0, 98);
+    record.kept[1].content = own;
     let false_loss = [(Invariant::NoFalseLoss, Problem::Violated)];
-    assert_eq!(found(&record), false_loss, "this client has one token for both acquires");
+    assert_eq!(found(&record), false_loss);
 }
 
 #[test]

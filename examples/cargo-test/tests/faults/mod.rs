@@ -9,12 +9,13 @@ use redlatch_harness::live::rehearsal::Rehearsal;
 use crate::Servers;
 
 #[test]
-fn the_client_survives_random_faults() -> Result<(), Box<dyn Error>> {
+fn the_client_survives_faults() -> Result<(), Box<dyn Error>> {
     let subject = Subject::new(Servers::new(), 5, [env!("CARGO_BIN_EXE_adapter")])?;
 
-    subject.check_scenario("calm", 1)?;
-    subject.check_scenario("node-down", 1)?;
-    proptest!(ProptestConfig::with_cases(5), |(plan in subject.plans())| {
+    subject.check_all_scenarios(1)?;
+
+    let config = ProptestConfig { max_shrink_time: 60_000, ..ProptestConfig::with_cases(5) };
+    proptest!(config, |(plan in subject.plans())| {
         subject.check(&plan)?;
     });
     Ok(())

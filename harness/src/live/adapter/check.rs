@@ -11,8 +11,8 @@ use nodes::Nodes;
 use rules::{Found, Harm, Trial, Trouble};
 
 /// The rules that a library can break without failing in the workload of `live`.
-const OF_LIBRARY: &str =
-    "start free key taken wait long-wait refused release extend revive check stale renewal nobody";
+const OF_LIBRARY: &str = "start free key taken wait long-wait refused release extend revive check \
+    stale own-next renewal nobody";
 /// Longer ttls would come close to those of the locks that must not expire.
 const MAX_SHORT: Duration = Duration::from_secs(8);
 
@@ -121,8 +121,8 @@ pub(in crate::live) struct Bugs {
     pub(in crate::live) certain: Vec<(Harm, String)>,
     /// A correct library can look the same.
     pub(in crate::live) doubtful: Vec<(Harm, String)>,
-    /// A sentence about a rule that could not be tried, although `caps` does not show that.
-    pub(in crate::live) skipped: Option<String>,
+    /// A sentence about each rule that could not be tried.
+    pub(in crate::live) skipped: Vec<String>,
 }
 
 /// Tries the rules for `live`, and describes each bug. Clients use the first `used` servers.
@@ -151,10 +151,14 @@ pub(in crate::live) async fn find_bugs(
             }
             Ok(Found::Doubtful(harm, seen)) => (&mut bugs.doubtful, harm, seen),
             Err(Trouble::Skipped(why)) if name == "renewal" => {
-                bugs.skipped = Some(format!("Renewal in the background was skipped: {why}."));
+                bugs.skipped.push(format!("Renewal in the background was skipped: {why}."));
                 continue;
             }
             Err(Trouble::Ended(error)) => return Err(error),
+            Err(Trouble::Skipped(why) | Trouble::Wrong { seen: why, .. }) if name != "nobody" => {
+                bugs.skipped.push(format!("The rule `{name}` was skipped: {why}."));
+                continue;
+            }
             Ok(_) | Err(_) => continue,
         };
 
@@ -165,7 +169,8 @@ pub(in crate::live) async fn find_bugs(
             list.push((harm, format!("the rule is that {rule} ({repeat}). Seen: {seen}")));
         }
         // Each further rule would wait as long.
-        if problem == Problem::Hung {
+        if problem == Problem::Hung && name != "nobody" {
+            bugs.skipped.push(format!("The rules after `{name}` were skipped, because it hung."));
             break;
         }
     }

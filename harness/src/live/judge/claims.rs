@@ -22,23 +22,32 @@ pub(super) fn judge(record: &Scaled<'_>) -> Vec<Finding> {
     findings
 }
 
-/// I13: a grant without any validity, whose majority had answered only when the ttl had passed.
-/// If it had answered earlier, the adapter may have spent the time on asking for the validity.
+/// I13: a grant or an extension without any validity, whose majority had answered only when the ttl
+/// had passed. If it had answered earlier, the adapter may have spent the time on asking for the
+/// validity.
 fn find_expired(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
-    let (Acquire { client, resource, asked, .. }, knew) = (acquire, hold.knew?);
-    let is_expired = hold.until <= hold.at
-        && knew >= *asked + record.ttl
-        && standstill(record, *client, knew, hold.at) < record.ttl / 4;
-    is_expired.then(|| Finding {
+    let Acquire { client, resource, asked, .. } = *acquire;
+    let is_expired = |call: &Extension| {
+        call.until.zip(call.knew).is_some_and(|(until, knew)| {
+            let is_late = until <= call.at && knew >= call.asked + record.ttl;
+            is_late && standstill(record, client, knew, call.at) < record.ttl / 4
+        })
+    };
+
+    let grant = Extension { asked, at: hold.at, until: Some(hold.until), knew: hold.knew };
+    let extensions = hold.extensions.iter().map(|it| ("extended", it));
+    let mut calls = [("was granted", &grant)].into_iter().chain(extensions);
+    let (verb, call) = calls.find(|(_, call)| is_expired(call))?;
+    Some(Finding {
         invariant: Invariant::Api,
         problem: Problem::Violated,
-        at: hold.at,
-        client: Some(*client),
+        at: call.at,
+        client: Some(client),
         story: format!(
-            "c{client} was granted r{resource} at {}, when its validity had ended. Fail an attempt \
-             that has taken longer than the ttl",
-            ms(hold.at)
+            "c{client} {verb} r{resource} at {}, when its validity had ended. Fail an attempt that \
+             has taken longer than the ttl",
+            ms(call.at)
         ),
     })
 }

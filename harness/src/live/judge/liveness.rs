@@ -92,17 +92,11 @@ fn judge_loss(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
 
 /// Counts the nodes that have the key of this acquire. Keys that earlier ones left do not count.
 fn nodes_with_key(record: &Scaled<'_>, own: &Acquire, at: Duration) -> usize {
-    let keys = record.kept.iter().filter_map(|kept| {
-        let Content::Key { client, acquire, .. } = kept.content else { return None };
-        let is_candidate = (client, kept.resource) == (own.client, own.resource);
-        (is_candidate && acquire <= own.number).then_some((acquire, kept))
+    let present = record.kept.iter().filter(|kept| {
+        let Content::Key { client, acquire, .. } = kept.content else { return false };
+        (client, acquire) == (own.client, own.number) && kept.during.contains(&at)
     });
-    // If a client reuses its token, the key has the number of the acquire that used it first.
-    let latest = keys.clone().map(|(number, _)| number).max();
-
-    let present =
-        keys.filter(|(number, kept)| Some(*number) == latest && kept.during.contains(&at));
-    (0..record.nodes).filter(|node| present.clone().any(|(_, kept)| kept.node == *node)).count()
+    (0..record.nodes).filter(|node| present.clone().any(|kept| kept.node == *node)).count()
 }
 
 /// Whether a loss was reported in time; `None` if there was none to report.

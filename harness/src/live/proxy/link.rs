@@ -215,7 +215,8 @@ impl Link {
         let (done, is_done) = std::sync::mpsc::sync_channel(1);
         let ended = |_| io::Error::other("the network's thread ended");
         self.controls.send(Order { control, done }).map_err(ended)?;
-        let silent = |_| io::Error::other("the network's thread does not answer");
+        let silent =
+            |_| io::Error::new(io::ErrorKind::TimedOut, "the network's thread does not answer");
         is_done.recv_timeout(PATIENCE).map_err(silent)?
     }
 }

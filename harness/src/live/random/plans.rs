@@ -8,10 +8,11 @@ use proptest::test_runner::TestRunner;
 use crate::live::adapter::Ability;
 use crate::live::node::Ability as NodeAbility;
 use crate::live::plan::{Cue, Fault, Plan, Shape, Work};
-use crate::live::scenario::{DRIFT_PPM, RANDOM, Sizes};
+use crate::live::scenario::{DRIFT_PPM, RANDOM, Scenario, Sizes};
 use crate::plan::{Direction, FaultKind, Keep, Shrinker, Target};
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.
+/// In half of them, a node hangs for longer than a call may take, and locks must still be granted.
 ///
 /// Shrinking leaves out faults and clients. A plan takes seconds on real servers, so it does not
 /// search for the shortest durations.
@@ -50,6 +51,43 @@ impl Plans {
     }
 
     fn draw(&self, seed: u64) -> Plan {
+        let hung =
+            Scenario::named("node-hung").filter(|it| seed % 2 == 1 && it.fits(self.sizes.nodes));
+        match hung {
+            Some(scenario) => self.add_to_hang(scenario.plan(seed, self.sizes)),
+            None => self.draw_freely(seed),
+        }
+    }
+
+    /// Adds faults that last as long as the hang, and leave the clients a majority.
+    fn add_to_hang(&self, plan: Plan) -> Plan {
+        let mut rng = Rng::with_seed(plan.seed);
+        let mut hang =
+            Fault { at_ms: 0, target: Target::Node(rng.u8(..plan.shape.nodes)), ..plan.faults[0] };
+        if !self.nodes.contains(&NodeAbility::Pause) {
+            hang.kind = FaultKind::Cut { direction: Direction::Both };
+        }
+        let mut plan = Plan { scenario: RANDOM.name.to_owned(), faults: vec![hang], ..plan };
+        let goes_on = RANDOM.under(&plan).goes_on;
+
+        let mut choices = self.choices(plan.shape, &mut rng);
+        choices
+            .retain(|it| it.for_ms > plan.shape.ttl_ms && !matches!(it.target, Target::Client(_)));
+        rng.shuffle(&mut choices);
+        let count = rng.usize(2..=4);
+        for fault in choices {
+            if plan.faults.len() < count && !plan.faults.iter().any(|it| collide(it, &fault)) {
+                plan.faults.push(Fault { for_ms: hang.for_ms - fault.at_ms, ..fault });
+                if RANDOM.under(&plan).goes_on != goes_on {
+                    plan.faults.pop();
+                }
+            }
+        }
+        plan.faults.sort_by_key(|fault| fault.at_ms);
+        plan
+    }
+
+    fn draw_freely(&self, seed: u64) -> Plan {
         let (mut plan, mut rng) = (RANDOM.plan(seed, self.sizes), Rng::with_seed(seed));
         // Long enough for a fault at a random time to meet a holder.
         plan.work = Work { hold_ms: (5, plan.shape.ttl_ms / 4), ..plan.work };
@@ -204,6 +242,16 @@ mod tests {
             assert!(demands(plans(SIZES).within(&all)).any(|it| it.breaks == breaks));
         }
         assert!(demands(plans(SIZES).strict()).any(|it| !keeps_fences(it.promised(&all))));
+    }
+
+    #[test]
+    fn half_of_the_plans_demand_locks_while_a_node_hangs_for_longer_than_a_call_may_take() {
+        let demands = |plan: &Plan| {
+            let max_call_ms = plan.shape.wait_ms + plan.shape.ttl_ms + 2_000;
+            let lasts = plan.faults.iter().all(|it| it.for_ms > max_call_ms);
+            lasts && plan.has(FaultKind::Pause) && RANDOM.under(plan).goes_on
+        };
+        assert_eq!((0..500).map(|seed| plans(SIZES).draw(seed)).filter(demands).count(), 250);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! A lock client under test in `cargo test`.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::{env, panic, thread};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::{env, iter, panic, thread};
 
 use proptest::test_runner::TestCaseError;
 
@@ -15,7 +16,8 @@ use crate::live::plan::Plan;
 use crate::live::run::verdict::MISSED;
 use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
-use crate::live::scenario::Sizes;
+use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
+use crate::live::{count, show_progress};
 use crate::report::{self, Case};
 
 /// How many processes of the client compete.
@@ -84,6 +86,14 @@ impl Subject {
     /// error has the seed, the cause, the faults and the path of the timeline.
     pub fn check(&self, plan: &Plan) -> Result<Run, TestCaseError> {
         let is_shrinking = self.is_shrinking.load(Ordering::Relaxed);
+        if is_shrinking {
+            let faults = count(plan.faults.len(), "fault");
+            show_progress(&format!(
+                "shrinking: trying {faults} and {} clients",
+                plan.shape.clients
+            ));
+        }
+
         let mut verdict = self.judge(plan);
         // On real machines, a violation does not show every time.
         if is_shrinking && verdict.is_ok() {
@@ -107,14 +117,66 @@ impl Subject {
     /// As [`check`](Self::check), and if these servers cannot have the scenario's fault.
     pub fn check_scenario(&self, name: &str, seed: u64) -> Result<Run, RunError> {
         let scenario = run::scenario(name)?;
-        if !scenario.fits(self.sizes.nodes) {
-            return Err(RunError::Plan(format!("{name} needs more nodes")));
+        match self.obstacle(scenario) {
+            Some(why) => Err(RunError::Plan(format!("{name} {why}"))),
+            None => self.judge(&scenario.plan(seed, self.sizes)),
         }
-        if let Some(need) = scenario.needs.iter().find(|it| !self.possible_faults.contains(it)) {
-            return Err(RunError::Plan(format!("{name} needs nodes that can {need}")));
+    }
+
+    /// Runs each scenario that applies to the client and the servers, two at a time. That takes a
+    /// minute or two, so it writes each verdict and its warnings to standard error. It also names
+    /// the scenarios and rules that it leaves out.
+    ///
+    /// # Errors
+    /// As [`check`](Self::check). The error lists each scenario that has not passed.
+    pub fn check_all_scenarios(&self, seed: u64) -> Result<Vec<Run>, RunError> {
+        let next = AtomicUsize::new(0);
+        let work = || -> Vec<_> {
+            let scenarios = iter::from_fn(|| SCENARIOS.get(next.fetch_add(1, Ordering::Relaxed)));
+            scenarios.filter_map(|scenario| self.judge_aloud(scenario, seed)).collect()
+        };
+        let halves = thread::scope(|scope| {
+            let other = scope.spawn(work);
+            [work(), other.join().unwrap_or_else(|cause| panic::resume_unwind(cause))]
+        });
+
+        let verdicts: Vec<_> = halves.into_iter().flatten().collect();
+        let mut errors = verdicts.iter().filter_map(|verdict| verdict.as_ref().err());
+        let texts: Vec<_> = errors.clone().map(RunError::to_string).collect();
+        if errors.any(|error| matches!(error, RunError::Violated(_))) {
+            return Err(RunError::Violated(texts.join("\n")));
+        }
+        if !texts.is_empty() {
+            return Err(RunError::Unknown(texts.join("\n")));
+        }
+        verdicts.into_iter().collect()
+    }
+
+    /// Says why these servers cannot have a scenario, if that is so.
+    fn obstacle(&self, scenario: &Scenario) -> Option<String> {
+        if !scenario.fits(self.sizes.nodes) {
+            return Some("needs more nodes".to_owned());
+        }
+        let need = scenario.needs.iter().find(|it| !self.possible_faults.contains(it))?;
+        Some(format!("needs nodes that can {need}"))
+    }
+
+    /// Runs a scenario if it applies, and shows the result.
+    fn judge_aloud(&self, scenario: &Scenario, seed: u64) -> Option<Result<Run, RunError>> {
+        let name = scenario.name;
+        if let Some(why) = self.obstacle(scenario) {
+            show_progress(&format!("{name}: left out, because it {why}"));
+            return None;
         }
 
-        self.judge(&scenario.plan(seed, self.sizes))
+        let verdict = self.judge(&scenario.plan(seed, self.sizes));
+        let lines = match &verdict {
+            Ok(run) => iter::once("passed".to_owned()).chain(remarks(run)).collect(),
+            Err(RunError::Violated(_)) => vec!["FAILED".to_owned()],
+            Err(_) => vec!["unknown".to_owned()],
+        };
+        show_progress(&format!("{name}: {}", lines.join("\n  ")));
+        Some(verdict)
     }
 
     fn judge(&self, plan: &Plan) -> Result<Run, RunError> {
@@ -184,6 +246,14 @@ impl Subject {
         // Only a zero byte cannot be quoted, and the adapter would not have started with one.
         shlex::try_join(words).unwrap_or_default()
     }
+}
+
+/// Returns the first warning of each kind, and the rules that a run has skipped.
+fn remarks(run: &Run) -> impl Iterator<Item = String> {
+    let mut kinds = HashSet::new();
+    let warnings = run.warnings.iter().filter(move |it| kinds.insert(it.headline()));
+    let lines = warnings.map(|it| format!("warning: {}: {}", it.headline(), it.story));
+    lines.chain(run.case.proven.clone())
 }
 
 /// Returns the folder in which cargo has built this test. In a workspace, that is not `./target`.

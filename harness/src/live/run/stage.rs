@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::pulse::Pulse;
 use super::verdict::Context;
-use super::{LOOK_EVERY, RunError, Setup, nodes};
+use super::{LOOK_EVERY, RunError, Setup, nodes, renewal};
 use crate::history::{Process, What};
 use crate::judge::Resource;
 use crate::live::adapter::check::{Bugs, find_bugs};
@@ -65,6 +65,7 @@ struct Crew {
     cues: Arc<Cues>,
     orders: Vec<mpsc::Sender<Order>>,
     tasks: Vec<JoinHandle<Worker>>,
+    can_extend: bool,
 }
 
 /// The workers after their run, and what was done to them.
@@ -115,6 +116,10 @@ impl<'a> Stage<'a> {
         Ok((record, hello, context))
     }
 
+    fn max_start(&self) -> Duration {
+        self.scale.of(MAX_START).clamp(MAX_START, MAX_START * 4)
+    }
+
     fn resources(&self) -> impl Iterator<Item = String> {
         (0..self.plan.shape.resources).map(|place| format!("{}-r{place}", self.setup.prefix))
     }
@@ -146,7 +151,8 @@ impl<'a> Stage<'a> {
             resources: resources.collect(),
         });
 
-        let mut crew = Crew { cues, orders: Vec::new(), tasks: Vec::new() };
+        let mut crew =
+            Crew { cues, orders: Vec::new(), tasks: Vec::new(), can_extend: shared.can_extend };
         for (client, adapter) in adapters.into_iter().enumerate() {
             let (order, to_worker) = mpsc::channel(4);
             let worker = Worker::new(client, adapter, Arc::clone(&shared), to_worker);
@@ -158,7 +164,7 @@ impl<'a> Stage<'a> {
 
     /// Lets the workers warm up, meet the faults, and show that they have recovered.
     async fn play_faults(&self, crew: Crew, keys: &[String]) -> Result<Played, RunError> {
-        let Crew { cues, orders, tasks } = crew;
+        let Crew { cues, orders, tasks, can_extend } = crew;
         let cold = self.warm_up(&cues, &tasks).await;
 
         let field = Arc::new(Field {
@@ -175,7 +181,7 @@ impl<'a> Stage<'a> {
             recorder: Arc::clone(&self.recorder),
             in_effect: None,
         });
-        let (faults, disturbed) = self.disturb(&field, cold.is_none()).await?;
+        let (faults, disturbed) = self.disturb(&field, cold.is_none(), can_extend).await?;
 
         cues.stop();
         let mut workers = Vec::new();
@@ -246,16 +252,21 @@ impl<'a> Stage<'a> {
         (record, context)
     }
 
-    /// Tries the rules of `adapter check`, and adds the stalls that may explain a finding.
+    /// Tries the rules of `adapter check`, and renewals. Adds the stalls that may explain a bug.
     async fn try_rules(
         &self,
         record: &Record,
         lags: &mut Vec<Range<Duration>>,
     ) -> Result<Bugs, RunError> {
         let pulse = Pulse::start(Arc::clone(&self.recorder), || {});
-        let (urls, times) = (self.network.urls(0), (record.ttl, MAX_START));
+        let (urls, times) = (self.network.urls(0), (record.ttl, self.max_start()));
         let found = find_bugs(&self.setup.adapter, (&urls, record.nodes), times);
-        let found = found.await.map_err(|error| RunError::Plan(error.to_string()))?;
+        let renewals = renewal::find_bugs(self.setup, &self.nodes, record.ttl);
+        let (found, renewals) = tokio::join!(found, renewals);
+
+        let mut found = found.map_err(|error| RunError::Plan(error.to_string()))?;
+        found.doubtful.extend(renewals.doubtful);
+        found.skipped.extend(renewals.skipped);
         lags.extend(pulse.stop().into_iter().filter(|_| !found.certain.is_empty()));
         Ok(found)
     }
@@ -279,10 +290,15 @@ impl<'a> Stage<'a> {
         &self,
         field: &Arc<Field>,
         is_warm: bool,
+        can_extend: bool,
     ) -> Result<(Vec<FaultRecord>, Range<Duration>), RunError> {
         let (work, recorder) = (self.plan.work, &self.recorder);
         let wait = |millis: u32| sleep(Duration::from_millis(millis.into()));
         wait(work.before_ms).await;
+        if self.scenario.is_outage && is_warm && can_extend {
+            field.cues.next_holder().await;
+        }
+
         let armed = recorder.now();
         field.cues.arm();
         if self.scenario.focus == Focus::Validity {
@@ -348,6 +364,7 @@ impl<'a> Stage<'a> {
             restart_guard: true,
             node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
         };
+        let max_start = self.max_start();
         let mut starting = Vec::new();
         for client in 0..clients {
             let (nodes, name) = (self.network.urls(client), format!("c{client}"));
@@ -360,7 +377,7 @@ impl<'a> Stage<'a> {
             }
             let init = Init { nodes, client: name, options };
             starting.push(tokio::spawn(
-                async move { Adapter::start(&command, &init, MAX_START).await },
+                async move { Adapter::start(&command, &init, max_start).await },
             ));
         }
         let (mut adapters, mut first) = (Vec::new(), None);

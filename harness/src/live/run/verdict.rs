@@ -86,7 +86,7 @@ pub(super) fn of(
 
     // The rules were tried without any fault, so they hold whatever the client claims.
     let Bugs { certain, doubtful, skipped } = &context.rules;
-    let skipped = skipped.clone();
+    let skipped = (!skipped.is_empty()).then(|| skipped.join(" "));
     for (bugs, list) in [(certain, &mut violations), (doubtful, &mut warnings)] {
         for ((invariant, problem), story) in bugs.iter().cloned() {
             let finding = Finding { invariant, problem, at: record.ended, client: None, story };
@@ -115,7 +115,7 @@ pub(super) fn of(
     let is_mutex = |finding: &&Finding| finding.invariant == Invariant::Mutex;
     let shown = wrong.iter().find(is_mutex).or(wrong.first());
     events.extend(&record.events);
-    let headline = unknown.as_ref().map(|why| format!("Unknown: {why}.")).or(skipped);
+    let headline = unknown.as_ref().map(|why| format!("Unknown: {why}."));
     let case = Case {
         tier: "live".to_owned(),
         title: format!("{}: {}", plan.scenario, hello.name),
@@ -130,7 +130,7 @@ pub(super) fn of(
             client: finding.client,
             story: finding.story.clone(),
         }),
-        proven: headline.filter(|_| shown.is_none()),
+        proven: headline.filter(|_| shown.is_none()).or(skipped),
         ..Case::default()
     };
     Run { plan: original.clone(), hello, judgement, violations, warnings, unknown, case }
@@ -171,19 +171,26 @@ fn holds(record: &Record) -> impl Iterator<Item = (&Acquire, &Hold)> {
     acquires.filter_map(|it| if let End::Granted(hold) = &it.end { Some((it, hold)) } else { None })
 }
 
-/// Whether the machine lagged at the grant or at the end of each lock that was held to its end.
-/// A validity is too long by milliseconds, which such a lag hides.
+/// Whether the machine lagged at the grant or at the end of each lock that was held to its end,
+/// among the extended locks or among the others. A validity is too long by milliseconds, which such
+/// a lag hides.
 fn is_validity_blurred(record: &Record, scale: Scale, lags: &[Range<Duration>]) -> bool {
     let is_long = |it: &&Range<Duration>| it.end - it.start > scale.of(MIN_STALL);
     let lagged = |from, to| lags.iter().filter(is_long).any(|it| it.start < to && from < it.end);
-    let is_lapsed = |it: &Hold| it.given_up.is_some_and(|at| at + record.ttl / 4 > it.until);
-    let mut lapsed = holds(record).filter(|(_, hold)| is_lapsed(hold)).peekable();
-    lapsed.peek().is_some()
-        && lapsed.all(|(acquire, hold)| {
-            let attempt = hold.until.saturating_sub(record.ttl + scale.of(PIPE)).max(acquire.asked);
-            lagged(attempt, hold.at)
-                || lagged(hold.until.saturating_sub(scale.of(PIPE)), hold.until)
-        })
+    let is_lapsed = |it: &Hold| it.given_up.is_some_and(|at| at + record.ttl / 4 > it.max_until());
+    let is_blurred = |(acquire, hold): (&Acquire, &Hold)| {
+        let (asked, at) =
+            hold.extensions.last().map_or((acquire.asked, hold.at), |it| (it.asked, it.at));
+        let until = hold.max_until();
+        let attempt = until.saturating_sub(record.ttl + scale.of(PIPE)).max(asked);
+        lagged(attempt, at) || lagged(until.saturating_sub(scale.of(PIPE)), until)
+    };
+
+    [false, true].into_iter().any(|is_extended| {
+        let is_of_kind = |hold: &Hold| hold.extensions.is_empty() != is_extended;
+        let mut lapsed = holds(record).filter(|(_, it)| is_lapsed(it) && is_of_kind(it)).peekable();
+        lapsed.peek().is_some() && lapsed.all(is_blurred)
+    })
 }
 
 /// Whether client 0 still relied on its lock when node 0 was seen after a fault, or had noticed it.
@@ -275,7 +282,9 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
     let explain = |(it, hold): (&Acquire, &Hold)| {
         let late =
             hold.max_until().saturating_sub(record.ttl / 2)..hold.given_up.unwrap_or(hold.until);
-        if hold.until < hold.at + record.ttl || !late.contains(&finding.at) {
+        let last =
+            hold.extensions.iter().rfind(|it| it.until.is_some()).map_or(hold.at, |it| it.at);
+        if hold.max_until() < last + record.ttl || !late.contains(&finding.at) {
             return None;
         }
         // The record has stretched the lease of a client whose clock is slow.
@@ -284,7 +293,7 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
                 "The validity that the client reports has too little margin for drift: subtract 1 % of the ttl"
             }
             0.. => {
-                "The client relies on the whole ttl from the grant, but its keys were set earlier"
+                "The client relies on the whole ttl from the grant or extension, but its keys were set earlier"
             }
         })
     };

@@ -56,8 +56,7 @@ const fn is_wrong_clock(fault: &Fault) -> bool {
 const fn hinders(fault: &Fault, plan: &Plan) -> bool {
     match fault.kind {
         FaultKind::Duplicate { .. } | FaultKind::ForgetScripts | FaultKind::Rate { .. } => false,
-        // There and back, with a third to spare.
-        FaultKind::Slow { by_us } => 3 * by_us as u64 > plan.shape.node_timeout_ms as u64 * 1_000,
+        FaultKind::Slow { by_us } => !plan.shape.allows_delay(by_us),
         _ => true,
     }
 }

@@ -20,9 +20,8 @@ impl Traffic<'_> {
             let (at, resource) = (logged.answered?, self.resource_of(command)?);
             let before = seen.iter().filter(|(on, during, _)| on == node && during.start < at);
             let keys = before.filter(|(.., it)| it.key == resource && it.seen != Seen::Nobody);
-            let (since, content) = keys
-                .rev()
-                .find_map(|(_, during, it)| Some((during.start, self.content(&it.seen)?)))?;
+            let (since, content) =
+                keys.rev().find_map(|(_, during, it)| Some((during.start, self.content(it)?)))?;
             // The client may have set a key since, which no look has seen.
             let sets_own = |it: &LoggedCommand| {
                 (it.client, it.node) == (*client, *node)
@@ -52,7 +51,7 @@ impl Traffic<'_> {
         let Sighting { node, key: resource, seen: Seen::Value { remaining, .. }, .. } = *key else {
             return None;
         };
-        let Content::Key { client: owner, .. } = self.content(&key.seen)? else { return None };
+        let Content::Key { client: owner, .. } = self.content(key)? else { return None };
         let is_next = |it: &&Sighting| (it.node, it.key) == (node, resource) && it.at > key.at;
         let gone = self.sightings.iter().find(is_next).filter(|it| it.seen == Seen::Nobody)?;
         let meets = |from: Option<Duration>, to: Option<Duration>| {
@@ -99,7 +98,7 @@ impl Traffic<'_> {
         let nodes = self.nodes();
         let mut owners: HashMap<(usize, usize), TokenName> = HashMap::new();
         for (node, during, sighting) in self.seen().into_iter().filter(|(node, ..)| *node < nodes) {
-            let Some(content) = self.content(&sighting.seen) else { continue };
+            let Some(content) = self.content(sighting) else { continue };
             let process = Process::Node(small(node));
             let owner = match content {
                 Content::Free => None,
@@ -134,13 +133,11 @@ impl Traffic<'_> {
         // The latest request with each token, by client and node.
         let mut before: HashMap<_, Asked> = HashMap::new();
         for (message, logged) in (0..).zip(self.log).filter(|(_, logged)| logged.node < nodes) {
-            if self.resource_of(&logged.command).is_none() {
-                continue;
-            }
+            let Some(resource) = self.resource_of(&logged.command) else { continue };
             let value = self.token_of(&logged.command);
-            let token = value.and_then(|value| self.tokens.get(value).copied().flatten());
+            let token = value.and_then(|value| self.token_at(value, resource, logged.seen));
             let is_copy = logged.fate == Fate::Copied;
-            let place = (logged.client, logged.node, value);
+            let place = (logged.client, logged.node, value, token.map(|it| it.acquire));
             let is_its = |it: &&Acquire| it.client == logged.client && it.asked <= logged.seen;
             let latest = acquires.iter().rfind(is_its);
             let (asked, token) = match (token, unchecked(&logged.command).zip(latest)) {

@@ -26,7 +26,7 @@ impl Traffic<'_> {
         let ttl = self.plan.ttl();
         self.sightings.iter().find_map(|it| {
             let Seen::Value { remaining: Some(left), .. } = it.seen else { return None };
-            let Content::Key { client, .. } = self.content(&it.seen)? else { return None };
+            let Content::Key { client, .. } = self.content(it)? else { return None };
             let cause = match left <= ttl + Duration::from_secs(1) {
                 true => "If the library knows only whole seconds, reply to init with \"ttl_step_ms\":1000",
                 false => "Check the unit of the ttl in acquire and extend",

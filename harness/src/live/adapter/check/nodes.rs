@@ -41,6 +41,11 @@ impl Nodes {
         Ok(self.ask_all::<usize>(&["DEL", key])?.iter().sum())
     }
 
+    /// Deletes `key` on just so many nodes that the others are no majority.
+    pub(super) fn leave_minority(&self, key: &str) -> Result<(), (usize, RedisError)> {
+        Self(self.0[..self.0.len().div_ceil(2)].to_vec()).delete(key).map(drop)
+    }
+
     /// Reads `key` from each node.
     pub(super) fn look(&self, key: &str) -> Result<Vec<Key>, (usize, RedisError)> {
         let state = |remaining_ms: i64| match remaining_ms {

@@ -37,12 +37,13 @@ pub(super) const RULES: &[(&str, &str)] = &[
     ("refused", "nothing of an acquire that has failed takes the lock later"),
     ("release", "release deletes the lock on the nodes, and other clients can acquire it"),
     ("handle", "the reply for an unknown handle has `ok` false"),
-    ("extend", "extend sets the ttl of the keys to `ttl_ms` again"),
+    ("extend", "extend sets the ttl of the keys to `ttl_ms` again, on a majority"),
     ("revive", "extend of an expired lock fails"),
     ("check", "check returns how long the lock is still valid, and fails after its ttl"),
     ("fence", "`fence` grows with each grant"),
     ("expiry", "a lock that is not extended expires after its ttl"),
     ("stale", "extend and release of an expired lock leave the keys of its next holder alone"),
+    ("own-next", "release of an expired lock leaves the next lock of the same process alone"),
     ("renewal", "a renewal in the background does not set a key again that is gone"),
     ("lost", "the event `lost` reports a lock that has expired"),
     ("nobody", "init or acquire fails if no node can be reached"),
@@ -114,7 +115,9 @@ impl From<AdapterError> for Trouble {
             }
             AdapterError::Busy => "answer every request once",
         };
-        let hangs = matches!(error, AdapterError::Hung { .. }).then_some(Problem::Hung);
+        // A slow start says nothing about the library.
+        let hangs = matches!(error, AdapterError::Hung { what, .. } if what != "init");
+        let hangs = hangs.then_some(Problem::Hung);
         let dies = matches!(error, AdapterError::Died { .. }).then_some(Problem::Stuck);
         let harm = hangs.or(dies).map(|problem| (Invariant::Termination, problem));
         Self::Wrong { seen: error.to_string(), advice: advice.into(), harm }
@@ -183,6 +186,7 @@ impl Trial<'_> {
             "fence" => self.fences().await,
             "expiry" => self.expires().await,
             "stale" => self.compares_tokens().await,
+            "own-next" => self.spares_own_next_lock().await,
             "renewal" => self.renews_nothing_gone().await,
             "lost" => self.tells_loss().await,
             "nobody" => self.bears_silence().await,
@@ -386,19 +390,29 @@ impl Trial<'_> {
             (Key::Absent | Key::Forever | Key::For(_), _) => false,
         });
         let grown = grown.count();
-        client.give_back(&grant.handle).await?;
         if grown == 0 {
-            return Err(bug(
-                UNBACKED,
-                "`ok` true, and no key lives longer for it",
-                "extend with the library's own call, or leave \"extend\" out of `caps`",
-            ));
+            let has_key = |keys: &[Key]| keys.iter().any(|it| *it != Key::Absent);
+            let (seen, advice) = match has_key(&before) && !has_key(&after) {
+                true => (
+                    "`ok` true, and no key lives longer for it: the extension has deleted them",
+                    "correct the library's extension, which may run the script for a release",
+                ),
+                false => (
+                    "`ok` true, and no key lives longer for it",
+                    "extend with the library's own call, or leave \"extend\" out of `caps`",
+                ),
+            };
+            return Err(bug(UNBACKED, seen, advice));
         }
-        let majority = self.nodes.majority();
-        Ok(kept_or_note(match grown < majority {
-            true => vec![format!("on {grown} of {} nodes, which is no majority", after.len())],
-            false => vec![],
-        }))
+        client.give_back(&grant.handle).await?;
+
+        if grown < self.nodes.majority() {
+            return Ok(Found::Note(format!(
+                "on {grown} of {} nodes, which is no majority",
+                after.len()
+            )));
+        }
+        self.extends_no_minority(client).await
     }
 
     async fn revives_nothing(&mut self) -> Attempt {

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{Attempt, BRIEF, Found, Harm, Key, LONG, REVIVED, Trial, Trouble, UNBACKED, fresh};
+use super::{
+    Attempt, BRIEF, Client, Found, Harm, Key, LONG, REVIVED, Trial, Trouble, UNBACKED, UNSAFE,
+    fresh,
+};
 use crate::check::Invariant;
 use crate::live::adapter::Ability;
 use crate::live::problem::Problem;
@@ -91,6 +94,47 @@ impl Trial<'_> {
         let seen = "a client that had given up took the lock when it became free, and blocks it \
                     for its ttl. Stop the retries when the wait ends";
         Ok(Found::Unsafe(LEFT_BEHIND, seen.to_owned()))
+    }
+
+    pub(super) async fn extends_no_minority(&mut self, mut holder: Client) -> Attempt {
+        let resource = fresh();
+        let key = holder.hello.key_of(&resource);
+        let grant = holder.take(&resource, LONG).await?;
+        // Slower nodes may not have the key yet.
+        sleep(BRIEF).await;
+        self.nodes.leave_minority(&key)?;
+
+        let answer = holder.adapter.extend(&grant.handle, LONG, self.patience).await?;
+        if answer.outcome.is_err() || self.is_on_majority(&key, Duration::ZERO)? {
+            return Ok(Found::Kept);
+        }
+        let seen = "extend succeeds although only a minority has the key. Count its votes as those \
+                    of an acquire";
+        Ok(Found::Unsafe(UNBACKED, seen.to_owned()))
+    }
+
+    pub(super) async fn spares_own_next_lock(&mut self) -> Attempt {
+        let mut client = self.client().await?;
+        let resource = fresh();
+        let key = client.hello.key_of(&resource);
+        let expired = client.take_short(&resource, self.short).await?;
+        self.wait_for_expiry(&key).await?;
+
+        // A library may keep other callers of its process out until the release.
+        let Ok(next) = client.take(&resource, LONG).await else {
+            return Ok(Found::Note("the process got no second lock before its release".to_owned()));
+        };
+        let can_see_key = self.is_on_majority(&key, Duration::ZERO)?;
+        client.adapter.release(&expired.handle, self.patience).await?;
+        if !can_see_key || self.is_on_majority(&key, Duration::ZERO)? {
+            client.adapter.release(&next.handle, self.patience).await?;
+            return Ok(Found::Kept);
+        }
+
+        let seen = "the late release deleted the next lock, which another process can then take \
+                    too. Draw a token for each lock. A reentrant lock with one token for each \
+                    thread looks the same, and has no bug";
+        Ok(Found::Doubtful(UNSAFE, seen.to_owned()))
     }
 
     pub(super) async fn renews_nothing_gone(&mut self) -> Attempt {
