@@ -229,7 +229,9 @@ impl Worker {
         self.acquires += 1;
         self.note(self.now(), What::Acquire { resource: small(resource), acquire: self.acquires });
         let (name, ttl) = (&self.shared.resources[resource].0, self.ttl());
-        let answer = self.adapter.acquire(name, ttl, wait, wait + ttl + self.patience()).await;
+        // A library may connect during its first call.
+        let patience = self.patience() * if self.acquires == 1 { 4 } else { 1 };
+        let answer = self.adapter.acquire(name, ttl, wait, wait + ttl + patience).await;
         let (at, grant) = self.outcome("acquire", answer)?;
         let Some(Grant { handle, valid, fence }) = grant else {
             self.note(at, What::Failed);

@@ -72,8 +72,11 @@ pub(super) async fn find_bugs(setup: &Setup, nodes: &[Arc<dyn Node>], usual_ttl:
     let mut bugs = Bugs::default();
     for (name, outcome) in [taken, silent] {
         let seen = match outcome {
-            // The rule `renewal` says so if the op is missing.
-            Ok(Outcome::Reported | Outcome::NotAcquired(_)) => continue,
+            Ok(Outcome::Reported) => continue,
+            Ok(Outcome::NotAcquired(why)) => {
+                bugs.skipped.push(format!("`scripted {name}` was skipped: {why}."));
+                continue;
+            }
             Ok(Outcome::Violated(seen)) => seen,
             Ok(Outcome::LostEarly) => LOST_EARLY.to_owned(),
             Err(error) => {
@@ -106,18 +109,30 @@ impl Trial<'_> {
         if let Err(failure) = answer.outcome {
             return Ok(Outcome::NotAcquired(failure.to_string()));
         }
+
+        let key = hello.key_of(resource);
+        let has_key = |node: &Arc<dyn Node>| node.query::<bool>(&["EXISTS", &key]).unwrap_or(true);
+        if !nodes.iter().any(has_key) {
+            return Ok(Outcome::NotAcquired(
+                "no node has the `key` that the reply to init names".to_owned(),
+            ));
+        }
+
         if timeout(limit, holder.lost()).await.is_ok() {
             return Ok(Outcome::LostEarly);
         }
 
-        let key = hello.key_of(resource);
-        let has_key = |node: &Arc<dyn Node>| node.query::<bool>(&["EXISTS", &key]).unwrap_or(true);
         if !nodes.iter().any(has_key) {
             let seen = "the keys of c0 expired on healthy nodes, and it reported no loss";
             return Ok(Outcome::Violated(seen.to_owned()));
         }
 
-        for (node, link) in nodes.iter().zip(&links) {
+        // The others are just short of a majority, so the holder has to count its votes.
+        let struck = match loss {
+            Loss::Silent | Loss::Taken => nodes.len().div_ceil(2),
+            Loss::Gone => nodes.len(),
+        };
+        for (node, link) in nodes.iter().zip(&links).take(struck) {
             loss.strike(&**node, link, &key, limit * 2)?;
         }
         let (fault, advice) = loss.words();
@@ -160,11 +175,11 @@ impl Loss {
     const fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Silent => (
-                "its links went silent",
+                "its links to most nodes went silent",
                 "Give each renewal a deadline, and report the loss by a timer when the validity ends",
             ),
             Self::Taken => (
-                "another holder got its keys",
+                "another holder got its keys on most nodes",
                 "Compare the token in each renewal, and report the loss if no majority accepts it",
             ),
             Self::Gone => (

@@ -225,7 +225,9 @@ impl<'a> Stage<'a> {
         let record = Record::read(scenario, plan, &hello.abilities, events, faults, disturbed);
         let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
         // Without a first lock, the harness cannot tell a wrong client from a busy machine.
-        if cold.is_some() {
+        // And a delay that was stretched may exceed the fixed timeout of a correct client.
+        let has_delay = plan.faults.iter().any(|it| matches!(it.kind, FaultKind::Slow { .. }));
+        if cold.is_some() || has_delay && self.scale.ttl().is_some() {
             record.goes_on = None;
         }
 

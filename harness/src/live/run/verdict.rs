@@ -395,7 +395,11 @@ fn unknown(
     // A simulated run has no outputs.
     let none_lapsed = !outputs.is_empty() && outputs.iter().all(|output| !output.has_lapsed);
     if scenario.focus == Focus::Validity && none_lapsed {
-        return Some("no lock was granted during the faults, so no validity was tested".to_owned());
+        return Some(
+            "no lock was granted during the faults, so no validity was tested; the \
+             client's timeout may be too short for a slow link"
+                .to_owned(),
+        );
     }
     let grants = judgement.counts.grants;
     (grants < MIN_GRANTS && hung().next().is_none())

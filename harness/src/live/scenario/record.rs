@@ -10,9 +10,6 @@ use crate::live::plan::Plan;
 use crate::live::record::{Acquire, End, Extension, FaultRecord, Hold, Record, client_of};
 use crate::plan::FaultKind;
 
-/// A correct client may have a fixed timeout that a slower link exceeds, however long its ttl is.
-const MAX_DELAY_US: u32 = 100_000;
-
 impl Record {
     /// Records what the clients did, and what the plan expects of them. `disturbed` is the time
     /// between its two calm phases. The caller adds what it saw on the nodes.
@@ -36,8 +33,6 @@ impl Record {
         let surely = began + ttl / 8..lasted.fold(ended, Duration::min);
         // With no vote to spare, one key that is left to expire blocks a lock for a ttl.
         let enough = if scenario.focus == Focus::Mixture { ttl * 2 } else { ttl };
-        let is_too_slow = |kind| matches!(kind, FaultKind::Slow { by_us } if by_us > MAX_DELAY_US);
-        let goes_on = scenario.goes_on && !plan.faults.iter().any(|it| is_too_slow(it.kind));
         let has_fences = abilities.contains(&Ability::Fence);
         let mut pauses = Vec::new();
         for (fault, record) in plan.faults.iter().zip(&faults) {
@@ -53,7 +48,7 @@ impl Record {
             clients,
             ttl,
             max_keep: plan.max_keep(),
-            goes_on: (goes_on && surely.end >= surely.start + enough).then_some(surely),
+            goes_on: (scenario.goes_on && surely.end >= surely.start + enough).then_some(surely),
             outage: scenario.is_outage.then_some(began..ended),
             acquires: (0..clients)
                 .flat_map(|client| acquires(client, &events, has_fences))
