@@ -27,6 +27,8 @@ download() { # download FILE
 # A function, so that nothing runs if only half of this file arrives.
 main() {
     program=${1:-redlatch}
+    [ -n "${REDLATCH_INSTALL_DIR:-${HOME:-}}" ] ||
+        fail "HOME is not set; name the folder in REDLATCH_INSTALL_DIR, such as /usr/local/bin"
     folder=${REDLATCH_INSTALL_DIR:-$HOME/.local/bin}
 
     case $(uname -s) in

@@ -161,13 +161,12 @@ command, and at a terminal only the command.
 Signals: if HUP, INT (Ctrl-C) or TERM ends the command, redlatch releases the lock
 and ends by the same signal, so that Ctrl-C also ends the script around it.
 
-Redlatch passes HUP, TERM, USR1 and USR2 on to the command. With a terminal, Ctrl-C,
-Ctrl-\\, Ctrl-Z and window changes reach the command directly. After Ctrl-Z the lock is
-not renewed, and workers in another process group (as below `timeout`) go on.
-Without a terminal (cron, services, CI), the command gets a process group, and redlatch
-passes those four and INT, QUIT, TSTP, CONT and WINCH on to all of it. Signals that
-redlatch was started to ignore, for example by nohup, stay ignored. While
-redlatch waits for the lock, HUP, INT, QUIT and TERM end it.
+Redlatch passes signals on to the command. Without a terminal (cron, services, CI), they
+go to its whole process group, unless you pass --signal-command-only. With a terminal,
+Ctrl-C, Ctrl-\\, Ctrl-Z and window changes reach the command directly. After Ctrl-Z the
+lock is not renewed, and workers in another process group (as below `timeout`) go on.
+Signals that redlatch was started to ignore, for example by nohup, stay ignored. While
+redlatch waits for the lock, HUP, INT, QUIT and TERM end it. docs/services.md has a table.
 
 In a systemd unit, set KillMode=mixed. Otherwise the command gets SIGTERM twice: from
 systemd and from redlatch.
@@ -189,7 +188,7 @@ that begins with `redlatch:`.";
 /// token in REDLATCH_FENCE, which is higher for each new leader. Redlatch waits through outages,
 /// but exits with 69 if the nodes keep rejecting its password or rights for 5 s.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: redlatch lead scheduler -- ./scheduler --port 8080")]
+#[command(after_help = LEAD_DETAILS)]
 pub(crate) struct LeadArgs {
     /// The lock that the leader holds
     #[arg(value_name = "ROLE")]
@@ -205,6 +204,21 @@ pub(crate) struct LeadArgs {
     #[command(flatten)]
     pub(crate) common: CommonFlags,
 }
+
+const LEAD_DETAILS: &str = "\
+Example: redlatch lead --config /etc/redlatch.toml scheduler -- ./scheduler --port 8080
+
+A service needs:
+  - --config. Its user does not see the file in your home folder, and without your key
+    prefix, the lock has two holders.
+  - a command that stays in the foreground. A daemon would go on without the lock.
+  - --signal-command-only, if the command stops its own workers, as Celery and gunicorn do.
+  - with systemd, Restart=always, and KillMode=mixed so that SIGTERM comes only once.
+    A standby runs no program, so use neither Type=notify, WatchdogSec nor a port probe.
+
+If the command fails or is killed, its workers are stopped, so that another host can lead.
+Without a terminal, a standby ignores SIGHUP. See also `redlatch run --help`, and
+docs/services.md for a unit, a Dockerfile and a Deployment.";
 
 /// The command to run.
 #[derive(Debug, Args)]
@@ -222,6 +236,10 @@ pub(crate) struct ProgramFlags {
     /// Hold the lock until the daemons that the command has started have ended, too
     #[arg(long, conflicts_with = "close")]
     pub(crate) wait_for_daemons: bool,
+    /// Pass signals on to the command alone, so that it can stop its workers itself. Those that are
+    /// left get SIGTERM when it has ended. If the lock is lost, all get SIGTERM at once
+    #[arg(long)]
+    pub(crate) signal_command_only: bool,
     /// Leave REDLATCH_NODES, which may have passwords, in the environment of the command
     #[arg(long)]
     pub(crate) keep_nodes: bool,

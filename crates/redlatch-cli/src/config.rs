@@ -11,7 +11,7 @@ use std::time::Duration;
 use redlatch::{Builder, Options, Problem, Redlatch};
 use toml::{Table, Value};
 
-use crate::args::{AcquireFlags, NodeFlags};
+use crate::args::{AcquireFlags, CommonFlags, NodeFlags};
 use crate::exit::Failure;
 use crate::output::Log;
 
@@ -36,13 +36,15 @@ pub(crate) struct Settings {
     pub(crate) grace: Option<Duration>,
     pub(crate) node_timeout: Option<Duration>,
     restart_guard: Option<Duration>,
-    key_prefix: Option<String>,
+    pub(crate) key_prefix: Option<String>,
     anonymous: bool,
     accept_other_nodes: bool,
     plain: bool,
     no_fence: bool,
     /// Only a flag sets it.
     pub(crate) is_shared: bool,
+    /// The file that was read.
+    pub(crate) path: Option<PathBuf>,
 }
 
 /// The address of a node. It may have a password, so it is not `Debug` and never printed.
@@ -53,13 +55,43 @@ struct NodeAddress {
 
 impl Settings {
     /// Reads the settings.
-    pub(crate) fn load(flags: &NodeFlags) -> Result<Self, Failure> {
-        let file = match config_file(flags.config.as_deref()) {
-            Some(path) => parse_file(&path)?,
+    pub(crate) fn load(
+        CommonFlags { nodes: flags, verbosity }: &CommonFlags,
+    ) -> Result<Self, Failure> {
+        let log = Log::new(verbosity);
+        let file = match config_file(flags.config.as_deref(), log) {
+            Some(path) => Self { path: Some(path.clone()), ..parse_file(&path)? },
             None => Self::default(),
         };
+        let settings = Self::merge(flags, file)?;
+        log.info(settings.origin());
+
+        // To read it would change the keys of a running system in which it is set.
+        let prefix = settings.key_prefix.as_deref().unwrap_or_default();
+        if variable("REDLATCH_KEY_PREFIX").is_some_and(|guess| guess != prefix) {
+            log.warn(format_args!(
+                "REDLATCH_KEY_PREFIX has no effect, so the key prefix is {prefix:?}. Set it with \
+                 --key-prefix or in the file of settings, to that of the lock's other clients"
+            ));
+        }
+        Ok(settings)
+    }
+
+    /// Names the file and the key prefix. Clients that disagree on the prefix do not share locks.
+    pub(crate) fn origin(&self) -> String {
+        let file = match &self.path {
+            Some(path) => format!("settings from {}", path.display()),
+            None => "no file of settings".to_owned(),
+        };
+        match &self.key_prefix {
+            Some(prefix) => format!("{file}; key prefix {prefix:?}"),
+            None => format!("{file}; no key prefix"),
+        }
+    }
+
+    fn merge(flags: &NodeFlags, file: Self) -> Result<Self, Failure> {
         let from_flags = flags.nodes.iter().map(|url| NodeAddress::unnamed(url)).collect();
-        let from_env = nodes_of_environment()?;
+        let from_env = if flags.nodes.is_empty() { nodes_of_environment()? } else { Vec::new() };
         let sources = [from_flags, from_env, file.nodes];
         let nodes: Vec<_> = sources.into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default();
         if nodes.is_empty() && std::env::var_os(RESOURCE).is_some() {
@@ -218,6 +250,13 @@ fn nodes_of_environment() -> Result<Vec<NodeAddress>, Failure> {
     let text = value.into_string().map_err(|_| {
         Failure::usage("REDLATCH_NODES is not UTF-8; percent-encode other characters")
     })?;
+    if text.lines().skip(1).any(continues_address) {
+        return Err(Failure::usage(
+            "an address in REDLATCH_NODES has a line break. If a part of it comes from a secret, \
+             store that without one: use `printf %s` instead of `echo`",
+        ));
+    }
+
     let mut urls: Vec<String> = Vec::new();
     // Some readers of env files keep the quotation marks in the value.
     let quotes = ['"', '\''];
@@ -239,6 +278,12 @@ fn nodes_of_environment() -> Result<Vec<NodeAddress>, Failure> {
     Ok(urls.iter().map(|url| NodeAddress::unnamed(url)).collect())
 }
 
+/// Whether a line is the rest of an address, and not the start of the next.
+fn continues_address(line: &str) -> bool {
+    let before_scheme = line.split(":/").next().unwrap_or_default();
+    line.starts_with([':', '/', '?', '&']) || before_scheme.contains('@')
+}
+
 /// Whether such a URL can have several hosts.
 fn names_several(url: &str) -> bool {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
@@ -246,7 +291,7 @@ fn names_several(url: &str) -> bool {
 }
 
 /// The configuration file, if there is one. A file that was named explicitly must exist.
-fn config_file(flag: Option<&Path>) -> Option<PathBuf> {
+fn config_file(flag: Option<&Path>, log: Log) -> Option<PathBuf> {
     let named = flag.map(Path::to_owned).or_else(|| variable("REDLATCH_CONFIG").map(PathBuf::from));
     named.or_else(|| {
         // Not in the working directory, whose owner could then choose the nodes.
@@ -254,7 +299,20 @@ fn config_file(flag: Option<&Path>) -> Option<PathBuf> {
             .map(PathBuf::from)
             .filter(|folder| folder.is_absolute())
             .or_else(|| env::home_dir().map(|home| home.join(".config")))?;
-        Some(folder.join("redlatch.toml")).filter(|path| path.exists())
+        let path = folder.join("redlatch.toml");
+        match path.try_exists() {
+            Ok(exists) => exists.then_some(path),
+            // As for a system user whose home is /dev/null.
+            Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => None,
+            Err(error) => {
+                log.warn(format_args!(
+                    "cannot look for {}: {error}. Any settings in it, such as the key prefix, are \
+                     not used; name a file with --config, or /dev/null for none",
+                    path.display()
+                ));
+                None
+            }
+        }
     })
 }
 

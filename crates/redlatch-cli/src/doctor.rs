@@ -21,6 +21,9 @@ const ALL: &str = "(all)";
 #[derive(Serialize)]
 struct Document<'a> {
     version: u32,
+    /// The file of settings; null if there is none.
+    config: Option<String>,
+    key_prefix: &'a str,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
     /// The diagnostics again, with the field names of commit c9ff9eb.
@@ -55,13 +58,13 @@ struct Diagnostic<'a> {
 
 /// Checks the nodes.
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common.nodes)?.with_ttl(args.ttl);
+    let settings = Settings::load(&args.common)?.with_ttl(args.ttl);
     let report = settings.connect().await?.check_health(settings.options()).await?;
     let diagnostics = diagnostics(&report, settings.is_local());
     output::print(&if args.json {
-        output::json(&document(&report, &diagnostics))?
+        output::json(&document(&settings, &report, &diagnostics))?
     } else {
-        table(&report, &diagnostics)
+        format!("{}\n\n{}", settings.origin(), table(&report, &diagnostics))
     })?;
     let all_well = diagnostics.iter().all(|diagnostic| diagnostic.severity == Severity::Advice);
     Ok(if all_well { Exit::Done } else { Exit::Problems })
@@ -93,7 +96,11 @@ fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     problems.filter(|it| !is_test || it.kind != "not_persistent").chain(test_nodes).collect()
 }
 
-fn document<'a>(report: &'a HealthReport, diagnostics: &'a [Diagnostic<'a>]) -> Document<'a> {
+fn document<'a>(
+    settings: &'a Settings,
+    report: &'a HealthReport,
+    diagnostics: &'a [Diagnostic<'a>],
+) -> Document<'a> {
     let micros =
         |duration: std::time::Duration| duration.as_micros().try_into().unwrap_or(u64::MAX);
     let nodes = report.nodes.iter().map(|node| NodeDocument {
@@ -107,7 +114,14 @@ fn document<'a>(report: &'a HealthReport, diagnostics: &'a [Diagnostic<'a>]) -> 
         let weight = if *severity == Severity::Warning { "mend" } else { word(*severity) };
         json!({ "node": node, "kind": kind, "weight": weight, "finding": message, "remedy": hint })
     });
-    Document { version: VERSION, nodes: nodes.collect(), diagnostics, findings: findings.collect() }
+    Document {
+        version: VERSION,
+        config: settings.path.as_ref().map(|path| path.display().to_string()),
+        key_prefix: settings.key_prefix.as_deref().unwrap_or_default(),
+        nodes: nodes.collect(),
+        diagnostics,
+        findings: findings.collect(),
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

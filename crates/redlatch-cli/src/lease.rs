@@ -37,7 +37,7 @@ pub(crate) fn max_release(settings: &Settings) -> Duration {
 
 /// Acquires a lock and prints its lease.
 pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common.nodes)?.with(&args.acquire);
+    let settings = Settings::load(&args.common)?.with(&args.acquire);
     let form = if args.json { Form::Json } else { Form::Line };
     // Open the file first: if the lease cannot be written, nothing can release the lock.
     let file = args.lease_file.as_deref().map(LeaseFile::prepare).transpose()?;
@@ -86,7 +86,7 @@ fn acquired(lease: &LeaseParts) -> String {
 
 /// Extends a lock and prints its lease again.
 pub(crate) async fn extend(args: ExtendArgs, log: Log) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common.nodes)?;
+    let settings = Settings::load(&args.common)?;
     let file = args.source.lease_file.as_deref();
     let (lease, form) = document::read(&read(file)?)?;
     let form = if args.json { Form::Json } else { form };
@@ -139,7 +139,7 @@ struct ReleasedDocument {
 
 /// Releases a lock.
 pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common.nodes)?;
+    let settings = Settings::load(&args.common)?;
     let (lease, _) = document::read(&read(args.source.lease_file.as_deref())?)?;
     let redlatch = settings.connect().await?;
     redlatch.connect_within(Duration::MAX).await;

@@ -21,7 +21,7 @@ use crate::supervisor::{Ended, Limits, Supervisor};
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     let ttl = args.once.into_iter().chain(args.recover_after).min();
-    let mut settings = Settings::load(&args.common.nodes)?.with(&args.acquire).with_ttl(ttl);
+    let mut settings = Settings::load(&args.common)?.with(&args.acquire).with_ttl(ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
         // The configuration file's `wait` does not apply to jobs.
@@ -40,9 +40,10 @@ pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
 
 /// Runs a command whenever this host is elected.
 pub(crate) async fn lead(args: LeadArgs, log: Log) -> Result<Exit, Failure> {
-    let mut settings = Settings::load(&args.common.nodes)?.with_ttl(args.ttl);
+    let mut settings = Settings::load(&args.common)?.with_ttl(args.ttl);
     settings.is_shared = args.shared;
     let mut runner = Runner::new(settings, vec![args.role], args.program, Duration::MAX, log)?;
+    runner.supervisor.treat_as_service();
     let result = runner.lead().await;
     runner.end(result).await
 }
@@ -156,6 +157,8 @@ impl Runner {
                 Ok(guard) => guard?,
                 Err(signal) => return Ok(self.stop_waiting(signal).await),
             };
+            log.warn(format_args!("elected for {}; starting the command", guard.resources()));
+
             let ended = self.run_command(&guard, begun).await;
             let released = self.release(guard).await;
             match ended.and_then(|ended| released.map(|()| ended)) {

@@ -1,10 +1,14 @@
-//! Signals that redlatch handles, and those that it passes on to the command.
+//! Signals that redlatch handles, and those that it passes on to the command. `docs/services.md`
+//! has them as a table, which `tests/services` runs.
 
 use std::fs;
 use std::future::poll_fn;
+use std::io;
 use std::task::Poll;
 
 use rustix::process::{Signal, getpid};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 
 use crate::exit::{Exit, Failure};
@@ -26,37 +30,43 @@ impl Terminal {
     }
 }
 
-/// When a signal is passed on to the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Relay {
-    Always,
-    /// With a terminal, the command gets the signal from there. Redlatch ignores it, because it has
-    /// to release the lock.
-    UnlessTerminal,
-    /// With a terminal, redlatch does not handle the signal: Ctrl-Z suspends both.
-    OnlyWithoutTerminal,
+/// Signals that ask a program to end.
+pub(crate) const STOPS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+/// Signals that only mean something to the command.
+const MESSAGES: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
+/// With a terminal, redlatch does not handle these: Ctrl-Z suspends it along with the command.
+/// CONT is last, so that it undoes a signal that is pending with it.
+const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT];
+/// Signals that a terminal sends to the command, and to redlatch too.
+const OF_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
+
+/// Returns the other signals that would end redlatch, except those that report its own faults.
+fn fatal_signals() -> impl Iterator<Item = Signal> {
+    let all =
+        [Signal::ABORT, Signal::ALARM, Signal::VTALARM, Signal::PROF, Signal::XCPU, Signal::XFSZ]
+            .into_iter();
+
+    #[cfg(target_os = "linux")]
+    let all = {
+        use rustix_libc_wrappers::process::SignalExt;
+        all.chain([Signal::IO, Signal::POWER]).chain((0..).map_while(Signal::rt))
+    };
+    all
 }
 
-/// Signals that are handled while the command runs.
-const RELAYED: [(Signal, Relay); 9] = [
-    (Signal::HUP, Relay::Always),
-    (Signal::TERM, Relay::Always),
-    (Signal::USR1, Relay::Always),
-    (Signal::USR2, Relay::Always),
-    (Signal::INT, Relay::UnlessTerminal),
-    (Signal::QUIT, Relay::UnlessTerminal),
-    (Signal::TSTP, Relay::OnlyWithoutTerminal),
-    (Signal::CONT, Relay::OnlyWithoutTerminal),
-    (Signal::WINCH, Relay::OnlyWithoutTerminal),
-];
-
-/// Signals that ask a program to end, and redlatch while it waits for a lock.
-pub(crate) const STOPS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+/// A signal that redlatch has got.
+#[derive(Clone, Copy)]
+pub(crate) struct Received {
+    pub(crate) signal: Signal,
+    /// If so, all processes in the foreground have got it.
+    pub(crate) is_from_terminal: bool,
+}
 
 /// Receives signals.
 pub(crate) struct Signals {
-    terminal: Terminal,
-    streams: Vec<(Signal, unix::Signal)>,
+    listeners: Vec<Listener>,
+    /// The signals that end the wait for a lock.
+    ending_wait: Vec<Signal>,
 }
 
 impl Signals {
@@ -67,28 +77,36 @@ impl Signals {
 
     /// Receives these, and the signals that are passed on to a command.
     pub(crate) fn for_command(terminal: Terminal) -> Result<Self, Failure> {
-        let heard = RELAYED.into_iter().filter(|(_, relay)| match relay {
-            Relay::Always | Relay::UnlessTerminal => true,
-            Relay::OnlyWithoutTerminal => terminal == Terminal::Absent,
-        });
-        Self::listen(terminal, heard.map(|(signal, _)| signal))
+        let job_control = JOB_CONTROL.into_iter().filter(|_| terminal == Terminal::Absent);
+        let all = STOPS.into_iter().chain(fatal_signals()).chain(MESSAGES).chain(job_control);
+        Self::listen(terminal, all)
     }
 
     fn listen(terminal: Terminal, signals: impl Iterator<Item = Signal>) -> Result<Self, Failure> {
         let ignored = ignored();
-        let mut streams = Vec::new();
+        let mut listeners = Vec::new();
         for signal in signals.filter(|signal| !is_in(ignored, *signal)) {
-            streams.push((signal, hear(signal)?));
+            match Listener::new(signal, terminal) {
+                Ok(listener) => listeners.push(listener),
+                Err(error) if STOPS.contains(&signal) => return Err(cannot_handle(&error)),
+                // Emulators such as QEMU keep some real-time signals for themselves.
+                Err(_) => {}
+            }
         }
-        Ok(Self { terminal, streams })
+        Ok(Self { listeners, ending_wait: STOPS.into_iter().chain(fatal_signals()).collect() })
+    }
+
+    /// Lets the wait for a lock go on after this signal.
+    pub(crate) fn wait_through(&mut self, signal: Signal) {
+        self.ending_wait.retain(|it| *it != signal);
     }
 
     /// The next signal.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub(crate) async fn next(&mut self) -> Received {
         poll_fn(|context| {
-            for (signal, stream) in &mut self.streams {
-                if stream.poll_recv(context).is_ready() {
-                    return Poll::Ready(*signal);
+            for listener in &mut self.listeners {
+                if listener.stream.poll_recv(context).is_ready() {
+                    return Poll::Ready(listener.received());
                 }
             }
             Poll::Pending
@@ -96,12 +114,12 @@ impl Signals {
         .await
     }
 
-    /// The next signal that asks to end.
-    pub(crate) async fn next_ending(&mut self) -> Signal {
+    /// The next signal that is one of these. Others are dropped.
+    pub(crate) async fn next_of(&mut self, wanted: &[Signal]) -> Received {
         loop {
-            let signal = self.next().await;
-            if STOPS.contains(&signal) {
-                return signal;
+            let received = self.next().await;
+            if wanted.contains(&received.signal) {
+                return received;
             }
         }
     }
@@ -111,23 +129,48 @@ impl Signals {
         &mut self,
         task: impl Future<Output = T>,
     ) -> Result<T, Signal> {
+        let ending = self.ending_wait.clone();
         tokio::select! {
             biased;
-            signal = self.next_ending() => Err(signal),
+            received = self.next_of(&ending) => Err(received.signal),
             output = task => Ok(output),
         }
     }
+}
 
-    /// Whether the command gets the signal from the terminal, and not from us.
-    pub(crate) fn is_from_terminal(&self, signal: Signal) -> bool {
-        self.terminal == Terminal::Present && RELAYED.contains(&(signal, Relay::UnlessTerminal))
+struct Listener {
+    signal: Signal,
+    stream: unix::Signal,
+    /// Who has sent the signal, if that may be the terminal.
+    origins: Option<SignalsInfo<WithRawSiginfo>>,
+}
+
+impl Listener {
+    fn new(signal: Signal, terminal: Terminal) -> io::Result<Self> {
+        // Handlers run in the order of their registration, so the origin is known before the
+        // stream wakes up.
+        let may_be_typed = terminal == Terminal::Present && OF_TERMINAL.contains(&signal);
+        let origins = may_be_typed.then(|| SignalsInfo::new([signal.as_raw()])).transpose()?;
+        Ok(Self { signal, origins, stream: unix::signal(SignalKind::from_raw(signal.as_raw()))? })
+    }
+
+    fn received(&mut self) -> Received {
+        // On Linux, the code is positive if the kernel is the sender. Other systems do not tell.
+        let is_from_terminal = self.origins.as_mut().is_some_and(|origins| {
+            let from_processes = origins.pending().filter(|origin| origin.si_code <= 0).count();
+            from_processes == 0 || cfg!(not(target_os = "linux"))
+        });
+        Received { signal: self.signal, is_from_terminal }
     }
 }
 
 /// Receives one signal, even if redlatch was started to ignore it.
 pub(crate) fn hear(signal: Signal) -> Result<unix::Signal, Failure> {
-    unix::signal(SignalKind::from_raw(signal.as_raw()))
-        .map_err(|error| Failure::new(Exit::Internal, format!("cannot handle signals: {error}")))
+    unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| cannot_handle(&error))
+}
+
+fn cannot_handle(error: &io::Error) -> Failure {
+    Failure::new(Exit::Internal, format!("cannot handle signals: {error}"))
 }
 
 /// The exit code of a process that `signal` has ended.

@@ -55,7 +55,7 @@ struct NodeStatus<'a> {
 
 /// Shows whether a lock is held.
 pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common)?.connect().await?;
     let inspection = redlatch.inspect(args.resources.clone()).await?;
     output::print(&if args.json {
         output::json(&document(&args.resources, &inspection))?
@@ -169,7 +169,7 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
 
 /// Takes a lock away from its holder.
 pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common)?.connect().await?;
     let resources = args.resources.clone();
     let is_revoked = match (args.foreign, args.now) {
         (true, now) => redlatch.revoke_foreign(resources, now).await,
@@ -197,7 +197,7 @@ struct Fresh<'a> {
 
 /// Lets new nodes vote at once.
 pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common.nodes)?;
+    let settings = Settings::load(&args.common)?;
     let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
     output::print(&if args.json {
         let fresh = fresh.iter().map(|name| &**name).collect();
@@ -218,7 +218,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
 
 /// Loads the scripts of Redlatch into the nodes, and warns of replicas that lack them.
 pub(crate) async fn load_scripts(args: LoadScriptsArgs, log: Log) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.common.nodes)?.connect().await?;
+    let redlatch = Settings::load(&args.common)?.connect().await?;
 
     let mut failed = Vec::new();
     for (node, result) in redlatch.load_scripts_and_list_replicas().await {

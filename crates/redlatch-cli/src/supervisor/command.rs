@@ -98,10 +98,24 @@ pub(crate) fn act_as_helper() -> Option<ExitCode> {
     }
     let program = args.next()?;
     let error = match die_with(pid) {
-        Ok(()) => Command::new(&program).args(args).exec(),
+        Ok(()) => take_over_from(pid, &mut Command::new(&program)).args(args).exec(),
         Err(error) => error,
     };
     Some(not_started(&program, &error).into())
+}
+
+/// systemd names the one process that may use its sockets and its watchdog. If that is `parent`,
+/// this names the command instead, which will have our pid.
+fn take_over_from(parent: Pid, command: &mut Command) -> &mut Command {
+    let names_parent = |variable| env::var(variable).is_ok_and(|pid| pid == parent.to_string());
+    if names_parent("LISTEN_PID") {
+        // Newer versions also identify the process by this optional number.
+        command.env("LISTEN_PID", getpid().to_string()).env_remove("LISTEN_PIDFDID");
+    }
+    if names_parent("WATCHDOG_PID") {
+        command.env("WATCHDOG_PID", getpid().to_string());
+    }
+    command
 }
 
 fn watch(command: Pid) {

@@ -18,7 +18,7 @@ use rustix::process::{
 
 use super::command::{self, Environment, Watchdog};
 use super::process::Process;
-use crate::signals::{STOPS, Terminal};
+use crate::signals::{Received, Terminal};
 
 pub(super) struct Family {
     command: Pid,
@@ -26,12 +26,13 @@ pub(super) struct Family {
     status: Option<ExitStatus>,
     /// The process group of the command, unless it is in ours or the group has ended.
     group: Option<Pid>,
-    terminal: Terminal,
     /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
     strangers: Vec<Process>,
     watchdog: Option<Watchdog>,
     /// The members that were sent SIGTERM individually.
     asked: Vec<Option<Pid>>,
+    /// Whether daemons are left out when the members are terminated or killed.
+    pub(super) spares_daemons: bool,
 }
 
 /// A process of a family that has not ended.
@@ -61,7 +62,15 @@ impl Family {
         let command = command::start(command, environment, terminal)?;
         let group = (terminal == Terminal::Absent).then_some(command);
         let watchdog = Watchdog::start(command);
-        Ok(Self { command, status: None, group, terminal, strangers, watchdog, asked: Vec::new() })
+        Ok(Self {
+            command,
+            status: None,
+            group,
+            strangers,
+            watchdog,
+            asked: Vec::new(),
+            spares_daemons: false,
+        })
     }
 
     /// Lets the members that are left outlive redlatch.
@@ -137,13 +146,16 @@ impl Family {
 
     /// Passes a signal on to the process group of the command, or at a terminal to the command.
     pub(super) fn signal(&self, signal: Signal) {
+        let Some(group) = self.group else { return self.signal_command(signal) };
         // Errors are ignored: the supervisor checks later which processes are left.
-        let _failed = match (self.group, self.status) {
-            (Some(group), _) => kill_process_group(group, signal),
-            (None, None) => kill_process(self.command, signal),
-            // The command was reaped, so another process may have its pid.
-            (None, Some(_)) => return,
-        };
+        let _failed = kill_process_group(group, signal);
+    }
+
+    pub(super) fn signal_command(&self, signal: Signal) {
+        // Once the command is reaped, another process may have its pid.
+        if self.status.is_none() {
+            let _failed = kill_process(self.command, signal);
+        }
     }
 
     /// Asks the command and all other members to end.
@@ -152,20 +164,24 @@ impl Family {
         // A suspended process handles TERM only after CONT.
         self.signal(Signal::CONT);
         self.asked.push(Some(self.command));
-        self.terminate_rest(Signal::TERM);
+        self.terminate_new();
     }
 
-    /// Asks the remaining members to end, after `signal` has ended the command or asked it to end.
-    /// No process is asked twice, because some programs then abandon their work.
-    pub(super) fn terminate_rest(&mut self, signal: Signal) {
-        let had_it = match self.terminal {
-            Terminal::Absent if STOPS.contains(&signal) => self.group,
-            // The terminal has sent these to the foreground group, which is redlatch's.
-            Terminal::Present if [Signal::INT, Signal::QUIT].contains(&signal) => Some(getpgrp()),
-            Terminal::Absent | Terminal::Present => None,
-        };
-        for member in self.members() {
-            let is_deaf = signal == Signal::INT && member.ignores_interrupt;
+    /// After [`terminate`](Self::terminate), asks the members that it has not reached.
+    pub(super) fn terminate_new(&mut self) {
+        self.terminate_rest(Some(Received { signal: Signal::TERM, is_from_terminal: false }));
+    }
+
+    /// Asks the remaining members to end, except those of a process group that has got the signal
+    /// `to_group`. No process is asked twice, because some programs then abandon their work.
+    pub(super) fn terminate_rest(&mut self, to_group: Option<Received>) {
+        // The terminal signals the foreground group, which is redlatch's.
+        let had_it =
+            to_group.and_then(|it| if it.is_from_terminal { Some(getpgrp()) } else { self.group });
+        let was_interrupt = to_group.is_some_and(|it| it.signal == Signal::INT);
+
+        for member in self.members_to_stop() {
+            let is_deaf = was_interrupt && member.ignores_interrupt;
             let has_heard = had_it.is_some() && member.group == had_it && !is_deaf;
             if !has_heard && !member.is_nested && !self.asked.contains(&member.pid) {
                 member.signal(Signal::TERM);
@@ -177,8 +193,14 @@ impl Family {
 
     pub(super) fn kill(&self) {
         // Kill the members first, because they may be impossible to find once the command ends.
-        self.members().iter().for_each(|member| member.signal(Signal::KILL));
+        self.members_to_stop().iter().for_each(|member| member.signal(Signal::KILL));
         self.signal(Signal::KILL);
+    }
+
+    pub(super) fn members_to_stop(&self) -> Vec<Member> {
+        let mut members = self.members();
+        members.retain(|member| !(self.spares_daemons && member.is_daemon));
+        members
     }
 }
 

@@ -1,7 +1,8 @@
 //! Keeps a command and its processes within their lock.
 //!
 //! The lock is held until the command and its workers have ended; a process that makes a session
-//! is a daemon, and lives on after a normal end. A loss or a signal stops all of them.
+//! is a daemon, and lives on after a normal end. A loss or a signal stops all of them. If a
+//! service fails, its workers are stopped, so that another host can take over.
 
 mod command;
 mod family;
@@ -27,7 +28,7 @@ use self::stage::Stage;
 use crate::args::ProgramFlags;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Log, human};
-use crate::signals::{self, STOPS, Signals, Terminal};
+use crate::signals::{self, Received, STOPS, Signals, Terminal};
 
 /// When to explain why redlatch goes on, after the command has ended or was killed.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
@@ -44,6 +45,7 @@ pub(crate) struct Supervisor {
     program: ProgramFlags,
     limits: Limits,
     terminal: Terminal,
+    is_service: bool,
     signals: Signals,
     child_ended: unix::Signal,
     /// A signal that has asked the command to end. It holds for redlatch, too.
@@ -70,12 +72,22 @@ impl Supervisor {
             program,
             limits,
             terminal,
+            is_service: false,
             signals,
             child_ended,
             stop: None,
             has_survivors: false,
             log,
         })
+    }
+
+    /// Applies the rules of `lead`.
+    pub(crate) fn treat_as_service(&mut self) {
+        self.is_service = true;
+        // A service manager sends HUP for a reload, to the standbys too.
+        if self.terminal == Terminal::Absent {
+            self.signals.wait_through(Signal::HUP);
+        }
     }
 
     /// Waits for `task`, unless a signal asks to end, or has asked an earlier command to.
@@ -142,7 +154,7 @@ struct Run<'a> {
     /// When the lock was granted, or a little later.
     held_since: Instant,
     stage: Stage,
-    latest_signal: Option<Signal>,
+    latest_signal: Option<Received>,
     stopped_by: Option<Signal>,
     /// When to say which processes are still there.
     explain_at: Option<Instant>,
@@ -158,14 +170,13 @@ impl Run<'_> {
             }
         };
         // The terminal and systemd signal both processes. Ours may arrive after the command's exit.
-        if let Ok(signal) = timeout(SIGNAL_DELAY, self.supervisor.signals.next_ending()).await {
-            self.note(signal);
+        if let Ok(received) = timeout(SIGNAL_DELAY, self.supervisor.signals.next_of(&STOPS)).await {
+            self.note(received);
         }
-        let fatal = self.latest_signal.filter(|signal| has_ended_it(*signal, status));
-        match (self.stage, fatal) {
-            (Stage::Running, Some(signal)) => self.terminate_rest(signal),
-            (Stage::Terminated { .. }, _) => self.family.terminate_rest(Signal::TERM),
-            (Stage::Running, None) | (Stage::Killed { .. }, _) => {}
+        match self.stage {
+            Stage::Running => self.stop_rest_after(status),
+            Stage::Terminated { .. } => self.family.terminate_new(),
+            Stage::Killed { .. } => {}
         }
         if !self.supervisor.program.close || self.stage != Stage::Running {
             self.wait_for_rest().await?;
@@ -185,12 +196,31 @@ impl Run<'_> {
         }
     }
 
+    /// Decides what becomes of the processes that the command has left.
+    fn stop_rest_after(&mut self, status: ExitStatus) {
+        if let Some(received) = self.latest_signal.filter(|it| has_ended_it(it.signal, status)) {
+            return self.stop_rest_for(received);
+        }
+
+        let Supervisor { program, is_service, .. } = &*self.supervisor;
+        if program.close {
+            return;
+        }
+        if status.signal().is_some() {
+            return self.stop_all(None);
+        }
+
+        self.family.spares_daemons = !program.wait_for_daemons;
+        if *is_service && !status.success() && !program.wait_for_daemons {
+            self.stop_workers();
+        }
+    }
+
     /// Waits until the workers have ended, and the daemons too unless they may live on.
     async fn wait_for_rest(&mut self) -> Result<(), Failure> {
         self.explain_at.get_or_insert(Instant::now() + EXPLAIN_AFTER);
         loop {
-            let spares_daemons =
-                self.stage == Stage::Running && !self.supervisor.program.wait_for_daemons;
+            let spares_daemons = self.family.spares_daemons;
             match self.family.settled_members().as_deref() {
                 Some([]) => return Ok(()),
                 Some(rest) if spares_daemons && rest.iter().all(|member| member.is_daemon) => {
@@ -219,7 +249,7 @@ impl Run<'_> {
                     self.enter(stage);
                 }
             }
-            signal = signals.next() => self.relay(signal, has_command_ended),
+            received = signals.next() => self.relay(received, has_command_ended),
             _ = child_ended.recv() => {}
             () = sleep(self.look_interval), if has_command_ended || is_killed => {
                 self.look_interval = LOOK_INTERVAL.1.min(2 * self.look_interval);
@@ -233,10 +263,7 @@ impl Run<'_> {
 
     /// Says what redlatch is waiting for. Fails if the lock is lost and processes have survived.
     fn explain(&mut self) -> Result<(), Failure> {
-        let mut rest = self.family.members();
-        if self.stage == Stage::Running && !self.supervisor.program.wait_for_daemons {
-            rest.retain(|member| !member.is_daemon);
-        }
+        let rest = self.family.members_to_stop();
         if rest.is_empty() && self.family.status().is_some() {
             return Ok(());
         }
@@ -258,31 +285,58 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn note(&mut self, signal: Signal) {
+    fn note(&mut self, received: Received) {
+        let Received { signal, .. } = received;
         if STOPS.contains(&signal) {
             self.stopped_by = Some(signal);
         }
         if ENDS.contains(&signal) {
             self.supervisor.stop = Some(signal);
         }
-        // `timeout` and systemd send CONT after TERM, which must not hide the TERM.
-        if signal != Signal::CONT {
-            self.latest_signal = Some(signal);
+        // `timeout` and systemd send CONT after TERM, which must not hide the TERM. Neither must a
+        // reload while a service finishes its work.
+        let is_stopping = self.supervisor.is_service && self.supervisor.stop.is_some();
+        if ENDS.contains(&signal) || (signal != Signal::CONT && !is_stopping) {
+            self.latest_signal = Some(received);
         }
     }
 
-    fn relay(&mut self, signal: Signal, has_command_ended: bool) {
-        self.note(signal);
-        if !self.supervisor.signals.is_from_terminal(signal) {
-            self.family.signal(signal);
+    fn relay(&mut self, received: Received, has_command_ended: bool) {
+        let Received { signal, is_from_terminal } = received;
+        self.note(received);
+        match (is_from_terminal, self.supervisor.program.signal_command_only) {
+            (true, _) => {}
+            (false, true) => self.family.signal_command(signal),
+            (false, false) => self.family.signal(signal),
         }
+
         if has_command_ended && STOPS.contains(&signal) && self.stage == Stage::Running {
-            self.terminate_rest(signal);
+            self.stop_rest_for(received);
         }
     }
 
-    fn terminate_rest(&mut self, signal: Signal) {
-        self.stopped_by = Some(signal);
+    /// Stops all that is left, after a signal that redlatch has got.
+    fn stop_rest_for(&mut self, received: Received) {
+        self.stopped_by = Some(received.signal);
+        let reached_group =
+            received.is_from_terminal || !self.supervisor.program.signal_command_only;
+        self.stop_all((reached_group && STOPS.contains(&received.signal)).then_some(received));
+    }
+
+    fn stop_workers(&mut self) {
+        let workers = self.family.members_to_stop();
+        if !workers.is_empty() {
+            self.warn(format_args!(
+                "the command has failed, so its workers are stopped: {}",
+                names(&workers)
+            ));
+        }
+        self.family.terminate_rest(None);
+        self.stage = Stage::terminated(None, self.supervisor.limits);
+    }
+
+    fn stop_all(&mut self, to_group: Option<Received>) {
+        self.family.spares_daemons = false;
         let mut daemons = self.family.members();
         daemons.retain(|member| member.is_daemon);
         if !daemons.is_empty() {
@@ -291,13 +345,17 @@ impl Run<'_> {
                 names(&daemons)
             ));
         }
-        self.family.terminate_rest(signal);
+        self.family.terminate_rest(to_group);
         self.stage = Stage::terminated(None, self.supervisor.limits);
     }
 
     fn enter(&mut self, stage: Stage) {
         let before = std::mem::replace(&mut self.stage, stage);
         self.look_interval = LOOK_INTERVAL.0;
+        if stage.loss().is_some() {
+            self.family.spares_daemons = false;
+        }
+
         match stage {
             Stage::Running | Stage::Terminated { loss: None, .. } => {}
             Stage::Terminated { loss: Some(loss), .. } => {

@@ -59,7 +59,8 @@ fn three_good_nodes_are_well() {
     let cluster = Cluster::start_with(3, |_, builder| builder.args(SAFE));
     let ended = run(&cluster.urls(), ["doctor"]).with_code(0);
     assert_eq!(ended.stderr, "");
-    let mut lines = ended.stdout.lines();
+    let (_settings, table) = ended.stdout.split_once("\n\n").unwrap();
+    let mut lines = table.lines();
     assert!(lines.next().is_some_and(|head| head.starts_with("NODE")), "{ended:?}");
     for (node, line) in cluster.iter().zip(lines.by_ref()) {
         let words: Vec<_> = line.split_whitespace().take(3).collect();

@@ -9,6 +9,7 @@ mod generated;
 mod lease;
 mod run;
 mod secrets;
+mod service;
 mod settings;
 mod signals;
 mod status;

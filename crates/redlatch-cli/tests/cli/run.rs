@@ -161,7 +161,8 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
         assert!(ended.stderr.starts_with(summary), "{ended:?}");
         assert_eq!(ended.stderr.lines().count(), 1, "{ended:?}");
         let ended = run(&cluster.urls(), ["run", "-v"].iter().chain(&args[1..])).with_code(69);
-        assert!(ended.stderr.starts_with(summary), "{ended:?}");
+        let (_settings, error) = ended.stderr.split_once('\n').unwrap();
+        assert!(error.starts_with(summary), "{ended:?}");
         for (index, node) in cluster.iter().enumerate() {
             let is_named = ended.stderr.contains(&format!("{}: ", node.addr()));
             assert_eq!(is_named, index < 3, "{ended:?}");
@@ -216,9 +217,10 @@ fn what_happens_is_told_on_request() {
     let cluster = Cluster::start(3);
     let ended = run(&cluster.urls(), ["run", "-v", "job", "--", "true"]).with_code(0);
     let lines: Vec<_> = ended.stderr.lines().collect();
-    assert_eq!(lines.len(), 2, "{ended:?}");
-    assert!(lines[0].starts_with("redlatch: acquired job after "), "{ended:?}");
-    assert_eq!(lines[1], "redlatch: released job");
+    assert_eq!(lines.len(), 3, "{ended:?}");
+    assert!(lines[0].starts_with("redlatch: settings from "), "{ended:?}");
+    assert!(lines[1].starts_with("redlatch: acquired job after "), "{ended:?}");
+    assert_eq!(lines[2], "redlatch: released job");
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! The command below a service manager. `tests/services` has the table of signals.
+
+use std::iter;
+use std::os::unix::fs::symlink;
+use std::process::Stdio;
+
+use redlatch_tests::Cluster;
+use rustix::process::Signal;
+
+use crate::support::{REDLATCH, ended, is_free, program, redlatch, start, start_script, started};
+
+/// Returns a script in which a worker and a daemon outlive the `ending`. Each says if it is
+/// stopped, and ends by itself when redlatch's input does.
+fn leaving_both(ending: &str) -> String {
+    let process = r#"trap "echo $0; exit" TERM; echo >&5; exec 5>&-; read line"#;
+    format!(
+        "exec 3<&0 4>&1
+        : $(sh -c '{process}' worker 5>&1 <&3 >&4 & setsid sh -c '{process}' daemon 5>&1 <&3 >&4 &)
+        {ending}"
+    )
+}
+
+#[test]
+fn a_crash_stops_the_processes_that_would_keep_the_lock() {
+    let cluster = Cluster::start(1);
+    for (args, ending, code, stopped) in [
+        ("lead", "kill -9 $$", 137, "daemon worker"),
+        ("run", "kill -9 $$", 137, "daemon worker"),
+        ("lead --wait-for-daemons", "kill -9 $$", 137, "daemon worker"),
+        ("lead", "exit 3", 3, "worker"),
+        ("lead --close", "exit 3", 3, ""),
+        ("lead --close", "kill -9 $$", 137, ""),
+    ] {
+        let args: Vec<_> = args.split(' ').chain(["--grace=1m", "job"]).collect();
+        let mut running = start_script(&cluster, &args, &leaving_both(ending));
+        let input = running.stdin();
+        running.status();
+        assert!(is_free(&cluster, "job"));
+
+        drop(input);
+        let output = running.end().with_code(code).stdout;
+        let mut lines: Vec<_> = output.lines().collect();
+        lines.sort_unstable();
+        assert_eq!(lines.join(" "), stopped, "{args:?}, {ending}");
+    }
+}
+
+#[test]
+fn other_endings_leave_the_lock_to_the_workers() {
+    let cluster = Cluster::start(1);
+    for (args, code) in [("lead", 0), ("run", 3), ("lead --wait-for-daemons", 3)] {
+        let words = ["-c", r#"exec "$0" "$@" 2>&1"#, REDLATCH].into_iter().chain(args.split(' '));
+        let mut command = program("sh", &cluster.urls(), words);
+        command.args(["job", "--", "sh", "-c", &leaving_both(&format!("exit {code}"))]);
+        command.stdin(Stdio::piped());
+
+        let mut running = start(command);
+        let mut lines =
+            iter::repeat_with(|| running.line()).take_while(|it| it.starts_with("redlatch"));
+        assert!(lines.any(|line| line.contains("the lock is held until")), "{args}");
+        drop(running.stdin());
+        running.end().with_code(code);
+    }
+}
+
+#[test]
+fn with_the_flag_the_workers_get_a_signal_only_when_the_command_has_ended() {
+    let cluster = Cluster::start(1);
+    let master = "trap 'echo reloaded' HUP; trap 'echo drained; exit' TERM; echo started
+        while :; do sleep 0.01; done";
+    let args = ["lead", "--signal-command-only", "--grace=1m", "job"];
+    let mut running = started(&cluster, &args, &leaving_both(master));
+
+    running.signal(Signal::HUP);
+    running.wait_for("reloaded");
+    running.signal(Signal::TERM);
+    running.wait_for("drained");
+    let mut stopped = [running.line(), running.line()];
+    stopped.sort();
+    assert_eq!(stopped, ["daemon", "worker"]);
+    running.end().with_code(0).saying("elected");
+}
+
+#[test]
+fn the_command_gets_the_sockets_and_the_watchdog_only_if_they_were_for_redlatch() {
+    let cluster = Cluster::start(1);
+    for (verb, given, expected) in [("run", "$$", "$$"), ("lead", "$$", "$$"), ("run", "1", "1")] {
+        let script = format!(
+            r#"LISTEN_PID={given} WATCHDOG_PID={given} exec "$0" {verb} job -- \
+            sh -c '[ $LISTEN_PID,$WATCHDOG_PID = {expected},{expected} ] && echo open >&3' 3>&1"#
+        );
+        let output = ended(program("sh", &cluster.urls(), ["-c", &script, REDLATCH]));
+        assert_eq!(output.with_code(0).stdout, "open\n");
+    }
+}
+
+#[test]
+fn an_operator_learns_which_settings_are_used() {
+    let cluster = Cluster::start(1);
+    let with = |args: &str, variables: &[(&str, &str)]| {
+        let mut command = redlatch(&cluster.urls(), args.split(' '));
+        command.envs(variables.iter().copied());
+        ended(command)
+    };
+
+    let origin = r#"redlatch.toml; key prefix "a:""#;
+    with("status -v --key-prefix=a: job", &[]).saying(origin);
+    assert!(with("doctor --key-prefix=a:", &[]).stdout.contains(origin));
+
+    let guess = [("REDLATCH_KEY_PREFIX", "a:")];
+    with("status job", &guess).saying(r#"has no effect, so the key prefix is """#);
+    assert_eq!(with("status --key-prefix=a: job", &guess).stderr, "");
+
+    // Not even root can search this folder.
+    let folder = cluster[0].directory().join("loop");
+    symlink(&folder, &folder).unwrap();
+    let home = [("REDLATCH_CONFIG", ""), ("XDG_CONFIG_HOME", folder.to_str().unwrap())];
+    with("status job", &home).saying("cannot look for");
+
+    let address = cluster[0].url().replace("//", "//:sesame\n@");
+    let refused = with("status job", &[("REDLATCH_NODES", &address)]).with_code(64);
+    assert!(!refused.saying("line break").stderr.contains("sesame"));
+}
