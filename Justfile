@@ -63,6 +63,10 @@ test-conformance *ARGS: build-commands pack
 test-failovers ROWS="": build-commands pack
     {{ node_test }} --test-force-exit --test-name-pattern={{ quote(ROWS + ".*") }} tests/failovers/failovers.test.js
 
+# Test the command lines and the table of signals in docs/services.md
+test-services *ARGS: build-commands
+    PYTHONPATH=tests/promises python3 -B -m unittest discover --verbose --start-directory tests/services {{ ARGS }}
+
 # Test the programs, files and clients of earlier releases, e.g. `just test-promises -k Surface`
 test-promises *ARGS: build-commands pack
     python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}

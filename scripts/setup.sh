@@ -96,6 +96,8 @@ setup_packages() {
     if wants_all; then
         has_chromium || packages="$packages chromium"
         has chromedriver || packages="$packages chromium-driver"
+        has systemd-analyze || packages="$packages systemd" # it only checks a unit
+        has openssl || packages="$packages openssl"
         has lua5.4 || packages="$packages lua5.4"
         has prometheus || packages="$packages prometheus"
         has_postgres || packages="$packages postgresql"

@@ -107,6 +107,7 @@ REST = {
         "earlier releases against today's", "build-promises", f"{REAL_TIME} test-conformance"
     ),
     "failovers": Stage("one failover of each topology", "prepare", REAL_TIME),
+    "test-services": Stage("the command below a service manager", "prepare", REAL_TIME),
     "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
 }
 
@@ -138,7 +139,7 @@ GATE_JOBS = {
     "faults": "live test-faults failovers simulate",
     "checks": "check-rust lint prove test-site",
     "npm": "other-npm other-seeds",
-    "clients": "test-conformance test-promises",
+    "clients": "test-conformance test-promises test-services",
 }
 NIGHTLY_JOBS = {"test": " ".join(TEST)} | {name: name for name in NIGHTLY}
 
@@ -211,7 +212,7 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
     elif stage == "failovers":
         rows = "restart of the sentinels|cluster: a silent primary|without a link"
         yield [just, "--no-deps", "test-failovers", rows]
-    elif stage in ("test-conformance", "test-promises"):
+    elif stage in ("test-conformance", "test-promises", "test-services"):
         # Packing again would replace the package that other stages are testing.
         yield [just, "--no-deps", stage]
     else:

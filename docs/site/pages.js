@@ -18,6 +18,7 @@ export const sections = [
             { text: "Recipes", file: "docs/recipes.md" },
             { text: "Edge workers", file: "docs/edge.md" },
             { text: "Node services", file: "docs/node-services.md" },
+            { text: "Run it as a service", file: "docs/services.md" },
             { text: "Frameworks", file: "docs/frameworks.md" },
             { text: "Webhooks and queues", file: "docs/webhooks.md" },
             { text: "Test your application", file: "docs/testing.md" },
