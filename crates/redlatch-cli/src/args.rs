@@ -216,7 +216,7 @@ A service needs:
   - with systemd, Restart=always, and KillMode=mixed so that SIGTERM comes only once.
     A standby runs no program, so use neither Type=notify, WatchdogSec nor a port probe.
 
-If the command fails or is killed, its workers are stopped, so that another host can lead.
+By default, the workers of a command that fails are stopped, so that another host can lead.
 Without a terminal, a standby ignores SIGHUP. See also `redlatch run --help`, and
 docs/services.md for a unit, a Dockerfile and a Deployment.";
 
@@ -237,7 +237,7 @@ pub(crate) struct ProgramFlags {
     #[arg(long, conflicts_with = "close")]
     pub(crate) wait_for_daemons: bool,
     /// Pass signals on to the command alone, so that it can stop its workers itself. Those that are
-    /// left get SIGTERM when it has ended. If the lock is lost, all get SIGTERM at once
+    /// left after a stop get SIGTERM when it has ended. If the lock is lost, all get it at once
     #[arg(long)]
     pub(crate) signal_command_only: bool,
     /// Leave REDLATCH_NODES, which may have passwords, in the environment of the command

@@ -40,8 +40,9 @@ const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Sign
 /// Signals that a terminal sends to the command, and to redlatch too.
 const OF_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 
-/// Returns the other signals that would end redlatch, except those that report its own faults.
-fn fatal_signals() -> impl Iterator<Item = Signal> {
+/// Returns [`STOPS`], and the other signals that mean the end for most programs. Those that report
+/// a fault of redlatch itself are not handled.
+pub(crate) fn endings() -> impl Iterator<Item = Signal> {
     let all =
         [Signal::ABORT, Signal::ALARM, Signal::VTALARM, Signal::PROF, Signal::XCPU, Signal::XFSZ]
             .into_iter();
@@ -51,7 +52,7 @@ fn fatal_signals() -> impl Iterator<Item = Signal> {
         use rustix_libc_wrappers::process::SignalExt;
         all.chain([Signal::IO, Signal::POWER]).chain((0..).map_while(Signal::rt))
     };
-    all
+    STOPS.into_iter().chain(all)
 }
 
 /// A signal that redlatch has got.
@@ -78,7 +79,7 @@ impl Signals {
     /// Receives these, and the signals that are passed on to a command.
     pub(crate) fn for_command(terminal: Terminal) -> Result<Self, Failure> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| terminal == Terminal::Absent);
-        let all = STOPS.into_iter().chain(fatal_signals()).chain(MESSAGES).chain(job_control);
+        let all = endings().chain(MESSAGES).chain(job_control);
         Self::listen(terminal, all)
     }
 
@@ -93,7 +94,7 @@ impl Signals {
                 Err(_) => {}
             }
         }
-        Ok(Self { listeners, ending_wait: STOPS.into_iter().chain(fatal_signals()).collect() })
+        Ok(Self { listeners, ending_wait: endings().collect() })
     }
 
     /// Lets the wait for a lock go on after this signal.

@@ -287,16 +287,16 @@ impl Run<'_> {
 
     fn note(&mut self, received: Received) {
         let Received { signal, .. } = received;
-        if STOPS.contains(&signal) {
+        if signals::endings().any(|it| it == signal) {
             self.stopped_by = Some(signal);
         }
         if ENDS.contains(&signal) {
             self.supervisor.stop = Some(signal);
         }
-        // `timeout` and systemd send CONT after TERM, which must not hide the TERM. Neither must a
-        // reload while a service finishes its work.
-        let is_stopping = self.supervisor.is_service && self.supervisor.stop.is_some();
-        if ENDS.contains(&signal) || (signal != Signal::CONT && !is_stopping) {
+        // No later signal may hide a stop: `timeout` and systemd send CONT after theirs, and a
+        // window may be resized while the command finishes.
+        let is_harmless = [Signal::CONT, Signal::WINCH, Signal::URG].contains(&signal);
+        if ENDS.contains(&signal) || (!is_harmless && self.supervisor.stop.is_none()) {
             self.latest_signal = Some(received);
         }
     }
@@ -366,6 +366,10 @@ impl Run<'_> {
                 match before {
                     Stage::Running => {
                         self.warn("the lock has expired already; killing the command")
+                    }
+                    Stage::Terminated { .. } if self.family.status().is_some() => {
+                        let rest = names(&self.family.members_to_stop());
+                        self.warn(format_args!("{rest} did not stop in time; killing it"));
                     }
                     Stage::Terminated { .. } => {
                         self.warn("the command did not stop in time; killing it")

@@ -7,7 +7,9 @@ use std::process::Stdio;
 use redlatch_tests::Cluster;
 use rustix::process::Signal;
 
-use crate::support::{REDLATCH, ended, is_free, program, redlatch, start, start_script, started};
+use crate::support::{
+    REDLATCH, ended, eventually, is_free, program, redlatch, start, start_script, started,
+};
 
 /// Returns a script in which a worker and a daemon outlive the `ending`. Each says if it is
 /// stopped, and ends by itself when redlatch's input does.
@@ -79,6 +81,29 @@ fn with_the_flag_the_workers_get_a_signal_only_when_the_command_has_ended() {
     stopped.sort();
     assert_eq!(stopped, ["daemon", "worker"]);
     running.end().with_code(0).saying("elected");
+}
+
+#[test]
+fn a_later_signal_does_not_hide_a_stop() {
+    let cluster = Cluster::start(1);
+    let master = "trap 'echo draining' TERM; trap exit USR1; echo started
+        while :; do sleep 0.01; done";
+    let args = ["run", "--signal-command-only", "--grace=1m", "job"];
+    let mut running = started(&cluster, &args, &leaving_both(master));
+
+    running.signal(Signal::TERM);
+    running.wait_for("draining");
+    running.signal(Signal::USR1);
+    eventually("the workers are stopped", || running.has_ended());
+}
+
+#[test]
+fn a_job_that_an_alarm_has_cut_short_is_not_done() {
+    let cluster = Cluster::start(1);
+    let script = "trap 'exit 0' ALRM; echo started; while :; do sleep 0.01; done";
+    let running = started(&cluster, &["run", "--once=1h", "job"], script);
+    running.signal(Signal::ALARM);
+    running.end().with_code(142).saying("not done");
 }
 
 #[test]
