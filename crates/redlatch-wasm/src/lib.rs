@@ -46,7 +46,17 @@
 //! - **Requests are limited**, to 50 for each call of a Worker in the free plan. A lock that is
 //!   taken costs about 40 of them, unless you set [`Options::wait`] to more than half a minute,
 //!   or a number of attempts or delays.
-//! - Create the client for each call: I/O belongs to the call that began it.
+//! - Create the client for each call, or share one whose `wait_until` is not that of one call, as
+//!   `docs/edge.md` shows.
+//! - **A panic** on wasm drops nothing. If the work of a call such as [`Redlatch::using`] panics,
+//!   the client stops renewing its lock, which then expires. The client cannot notice a panic
+//!   outside such work: it renews a plain [`Guard`] for as long as [`Options::renew_up_to`] says.
+//!
+//! # Without JavaScript
+//!
+//! The default [`Runtime`], [`Upstash`] and [`Webdis`] need a JavaScript engine. On WASI, and in
+//! `cargo test` on the host, the first lock fails with an error that says so. Pass your own
+//! [`Runtime`] and [`Node`] there, as `examples/wasi` in the repository does.
 //!
 //! # Features
 //!
@@ -62,6 +72,8 @@ mod client;
 mod clock;
 #[cfg(any(feature = "client", feature = "npm"))]
 mod driver;
+#[cfg(feature = "client")]
+mod engine;
 #[cfg(feature = "client")]
 mod invocation;
 #[cfg(feature = "client")]

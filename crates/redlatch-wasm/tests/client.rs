@@ -8,12 +8,12 @@ use std::future::{pending, ready};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::future::{join, join_all, select};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use redlatch_wasm::{
     Builder, Error, LeaseView, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task,
-    Upstash, Vote,
+    Upstash, Vote, Webdis,
 };
 
 use world::{Fault, World};
@@ -56,6 +56,51 @@ fn a_lock_that_is_not_renewed_is_lost_before_its_keys_expire() {
         assert!(world.now() - before <= SECOND && !lock.is_valid());
         assert!(matches!(lock.release().await, Err(Error::Lost { loss: Loss::Expired, .. })));
     });
+}
+
+/// After a panic on wasm, timers fire although the work has not returned from its poll.
+#[test]
+fn the_lock_of_work_that_has_panicked_is_neither_renewed_nor_released() {
+    let world = World::of(3);
+    let redlatch = world.client();
+    let call = redlatch.using("report", 10 * SECOND, async |lock| {
+        for _ in 0..9 {
+            world.pass(SECOND);
+            assert!(lock.is_valid() && world.tokens("report").len() == 3);
+        }
+        world.pass(2 * SECOND);
+        assert!(world.tokens("report").is_empty());
+        assert_eq!(lock.lost().now_or_never(), Some(Loss::Expired));
+    });
+    assert!(matches!(world.run(call), Err(Error::Lost { .. })));
+}
+
+#[test]
+fn without_javascript_each_call_fails_and_points_to_the_example() {
+    let world = World::of(1);
+    let node = || Upstash::new("http://127.0.0.1:1", "token");
+    let redlatch = Redlatch::new([node()]).unwrap();
+    let with_runtime = || Redlatch::builder().runtime(world.clone());
+    let of_upstash = with_runtime().node(node()).build().unwrap();
+    let of_webdis = with_runtime().node(Webdis::new("http://127.0.0.1:1")).build().unwrap();
+
+    let errors = world.run(async {
+        [
+            redlatch.acquire("a", SECOND).await.err(),
+            redlatch.once("a", 1, 60 * SECOND, async |_| Ok(())).await.err(),
+            redlatch.is_done("a", 1).await.err(),
+            redlatch.lead("a", SECOND, pending::<()>(), |_| ready(())).await.err(),
+            redlatch.semaphore("a", 2).unwrap().acquire(SECOND).await.err(),
+            redlatch.inspect("a").await.err(),
+            redlatch.revoke("a").await.err(),
+            redlatch.announce("me").await.err(),
+            of_upstash.acquire("a", SECOND).await.err(),
+            of_webdis.acquire("a", SECOND).await.err(),
+        ]
+    });
+    for error in errors.map(|error| error.unwrap().to_string()) {
+        assert!(error.contains("examples/wasi"), "{error}");
+    }
 }
 
 #[test]

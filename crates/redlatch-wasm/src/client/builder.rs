@@ -40,7 +40,7 @@ impl Redlatch {
             fence_retention: None,
             key_prefix: Vec::new(),
             defaults: Options::new(Duration::ZERO),
-            runtime: Rc::new(JavaScript),
+            runtime: None,
             wait_until: None,
         }
     }
@@ -63,7 +63,7 @@ pub struct Builder {
     fence_retention: Option<Duration>,
     key_prefix: Vec<u8>,
     defaults: Options,
-    runtime: Rc<dyn Runtime>,
+    runtime: Option<Rc<dyn Runtime>>,
     wait_until: Option<Box<dyn Fn(Task)>>,
 }
 
@@ -234,7 +234,7 @@ impl Builder {
 
     /// Uses other clocks, timers and tasks than those of the JavaScript engine.
     pub fn runtime(self, runtime: impl Runtime) -> Self {
-        Self { runtime: Rc::new(runtime), ..self }
+        Self { runtime: Some(Rc::new(runtime)), ..self }
     }
 
     /// Lets a majority of this client's nodes decide alone, even if one of them has the key of a
@@ -253,11 +253,16 @@ impl Builder {
         if self.releases_in_background && self.wait_until.is_none() {
             return Err(InvalidInput::Options("`release_in_background` needs `wait_until`").into());
         }
+
+        let has_runtime = if self.runtime.is_some() { Ok(()) } else { crate::engine::check() };
+        let runtime = self.runtime.unwrap_or_else(|| Rc::new(JavaScript));
         for check in self.checks {
             // Warn once, because a Worker builds a client for each request.
             static WARNED: Once = Once::new();
-            if let Some(warning) = check.map_err(InvalidInput::Options)? {
-                WARNED.call_once(|| self.runtime.warn(&warning));
+            if let Some(warning) = check.map_err(InvalidInput::Options)?
+                && has_runtime.is_ok()
+            {
+                WARNED.call_once(|| runtime.warn(&warning));
             }
         }
         for (index, Peer { name, .. }) in self.nodes.iter().enumerate() {
@@ -289,7 +294,8 @@ impl Builder {
                 dialect,
                 key_prefix: self.key_prefix,
                 defaults: self.defaults.for_defaults()?,
-                runtime: self.runtime,
+                runtime,
+                has_runtime,
                 wait_until: self.wait_until,
                 releases_in_background: self.releases_in_background,
                 clock: Clock::new(quorum),

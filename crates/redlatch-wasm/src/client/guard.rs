@@ -309,7 +309,12 @@ impl Guard {
             if !self.is_valid() {
                 return Poll::Ready(None);
             }
-            work.as_mut().poll(context).map(Some)
+
+            let is_polling = &self.view.driver.host.is_polling_work;
+            is_polling.set(true);
+            let poll = work.as_mut().poll(context);
+            is_polling.set(false);
+            poll.map(Some)
         });
 
         let Either::Right((output, _)) = select(lost, work).await else { return None };

@@ -58,6 +58,8 @@ pub(super) struct Host {
     held_back: Cell<Option<Caller<()>>>,
     /// The end of the wait, by the steady clock.
     give_up_at: Duration,
+    /// Set while the lock's work is polled. On wasm, a panic leaves it set.
+    pub(super) is_polling_work: Cell<bool>,
 }
 
 impl Host {
@@ -83,6 +85,7 @@ impl Host {
             attempt_ends_at: Cell::new(Instant::MAX),
             held_back: Cell::new(None),
             give_up_at: Duration::ZERO,
+            is_polling_work: Cell::new(false),
         }
     }
 
@@ -239,6 +242,14 @@ impl Host {
             if let Either::Right((admission, _)) = select(resumed, admission).await {
                 slot.set(admission.ok());
             }
+        }
+
+        // The work has panicked, and nothing will drop its guard. Let the lease run out instead of
+        // releasing it, because tasks that the work has spawned may go on.
+        while driver.host.is_polling_work.get()
+            && let Some((end, now)) = driver.held_until()
+        {
+            client.runtime.sleep(end.saturating_duration_since(now)).await;
         }
 
         driver.wake();

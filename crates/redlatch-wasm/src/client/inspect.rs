@@ -39,6 +39,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn inspect(&self, resources: impl Into<Resources>) -> Result<Inspection, Error> {
+        self.inner.check_runtime()?;
         let inner = &self.inner;
         let target = inner.target(&resources.into())?;
         let nodes = 0..inner.nodes.len();

@@ -1,5 +1,7 @@
 //! The runtime of JavaScript engines.
 
+use std::cell::Cell;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use js_sys::Promise;
@@ -47,9 +49,10 @@ impl Runtime for JavaScript {
     fn sleep(&self, duration: Duration) -> Task {
         let ms = (duration.as_secs_f64() * 1e3).min(MAX_TIMEOUT_MS);
         Box::pin(async move {
-            let mut timer = None;
+            // With `-Cpanic=unwind`, wasm-bindgen demands this of whatever a closure borrows.
+            let timer = AssertUnwindSafe(Cell::new(None));
             let over = Promise::new(&mut |resolve, _| {
-                timer = Some(Timer(set_timeout(&resolve, ms)));
+                timer.set(Some(Timer(set_timeout(&resolve, ms))));
             });
             drop(JsFuture::from(over).await);
             drop(timer);

@@ -57,6 +57,8 @@ struct Inner {
     key_prefix: Vec<u8>,
     defaults: Options,
     runtime: Rc<dyn Runtime>,
+    /// An error if `runtime` would panic on this target.
+    has_runtime: Result<(), &'static str>,
     /// Receives work that goes on after the application waits for nothing any more.
     wait_until: Option<Box<dyn Fn(Task)>>,
     releases_in_background: bool,
@@ -183,6 +185,7 @@ impl Redlatch {
             target.wire()?.check_shared()?;
         }
         inner.config(options)?;
+        inner.check_runtime()?;
 
         let max_outage = if options.can_wait() { options.max_wait() } else { Duration::ZERO };
         let deadline = begin_by.min(inner.runtime.steady() + MAX_ADMISSION);
@@ -266,6 +269,11 @@ impl Redlatch {
 }
 
 impl Inner {
+    /// Has to precede a call's first use of the runtime.
+    fn check_runtime(&self) -> Result<(), Error> {
+        self.has_runtime.map_err(|why| Error::System(why.to_owned()))
+    }
+
     fn now(&self) -> Instant {
         self.clock.read(self.runtime.wall(), self.runtime.steady())
     }

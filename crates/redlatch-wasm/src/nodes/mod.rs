@@ -41,8 +41,8 @@ pub use self::webdis::Webdis;
 /// ```
 pub trait Node: 'static {
     /// Sends one command, its name first, and returns what the node answers. Does not repeat it.
-    /// Gives up after `timeout`, if it can; a late answer does no harm, and an answer to something
-    /// else must not be returned.
+    /// Gives up after `timeout`, if it can, with the error `no answer in time`. A late answer does
+    /// no harm, and an answer to something else must not be returned.
     fn send(
         &self,
         command: Vec<Vec<u8>>,

@@ -186,6 +186,7 @@ impl Node for Upstash {
 
         let this = self.clone();
         async move {
+            crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let command = list(&command)?;
             if !this.is_batched || steady() < this.paused_until.get() {
                 return this.post_alone(&command, timeout).await;

@@ -57,6 +57,7 @@ impl Node for Webdis {
     ) -> impl Future<Output = Result<Value, NodeError>> + 'static {
         let proxy = self.proxy.clone();
         async move {
+            crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
             // Not a counter, which a cached answer to another client could match.

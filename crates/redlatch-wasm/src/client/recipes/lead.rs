@@ -43,6 +43,7 @@ impl Redlatch {
         stop: impl Future<Output = ()>,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<Option<T>, Error> {
+        self.inner.check_runtime()?;
         let role = role.into();
         let options = self.options(options.into().for_term());
         let mut stop = pin!(stop.fuse());

@@ -14,6 +14,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::System`] if there are no random bytes for the id of the client.
     pub async fn announce(&self, name: &str) -> Result<(), Error> {
+        self.inner.check_runtime()?;
         let token = Token::new(self.inner.nonce()?, 0);
         let retention = CLIENT_NAME_RETENTION.as_secs().to_string();
         let key = self.inner.name_key(&token);

@@ -80,6 +80,7 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
+        self.inner.check_runtime()?;
         let keep = keep.into();
         let guard = match self.compete(Resources::of_run(job, run), &keep).await? {
             Outcome::Ran(guard) => guard,
@@ -119,6 +120,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.
     pub async fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
+        self.inner.check_runtime()?;
         let quorum = self.inner.quorum;
         let mut contest = Contest::new(self.inner.now(), quorum, Duration::MAX, None, false);
         let is_enough = |node, sighting: &Sighting| {

@@ -84,6 +84,7 @@ impl Redlatch {
         is_foreign: bool,
         now: bool,
     ) -> Result<bool, Error> {
+        self.inner.check_runtime()?;
         let inner = &self.inner;
         let target = inner.target(&resources)?;
 

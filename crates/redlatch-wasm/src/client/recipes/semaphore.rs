@@ -70,6 +70,7 @@ impl Semaphore {
     pub async fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
         let Self { redlatch, permits } = self;
         let inner = &self.redlatch.inner;
+        inner.check_runtime()?;
         let options = redlatch.options(options).for_permit(inner.is_http)?;
         let explain = |error: Error| error.of_semaphore(&permits.name);
 
