@@ -37,8 +37,8 @@ fn published(metadata: &Metadata) -> Vec<&Package> {
     published
 }
 
-/// Nobody builds Redlatch for Emscripten, for which wasm-bindgen-futures depends on tokio, or for
-/// UEFI, for which each version of getrandom has its own r-efi.
+/// Nobody builds Redlatch for Emscripten, for which js-sys depends on tokio, or for UEFI, for
+/// which each version of getrandom has its own r-efi.
 fn is_unsupported(target: Option<&Platform>) -> bool {
     let target = target.map(Platform::to_string).unwrap_or_default();
     target.contains("emscripten") || target.contains("efi_rng")

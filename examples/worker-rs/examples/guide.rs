@@ -1,0 +1,99 @@
+//! One Worker with all the Rust of docs/edge.md.
+
+use std::cell::RefCell;
+use std::error::Error;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{Response, StatusCode};
+use axum::{Router, routing};
+use redlatch_wasm::{Options, Outcome, Redlatch, Task, Upstash};
+use tower_service::Service as _;
+use worker::js_sys::Promise;
+use worker::send::SendWrapper;
+use worker::wasm_bindgen::{self, JsValue, prelude::wasm_bindgen};
+use worker::wasm_bindgen_futures::future_to_promise;
+use worker::{
+    Context, Env, HttpRequest, MessageBatch, MessageExt as _, ScheduleContext, ScheduledEvent,
+    console_error, console_log, event,
+};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[wasm_bindgen(module = "cloudflare:workers")]
+extern "C" {
+    #[wasm_bindgen(js_name = waitUntil)]
+    fn wait_until(work: Promise);
+}
+
+fn keep_alive(work: Task) {
+    wait_until(future_to_promise(AssertUnwindSafe(async {
+        work.await;
+        Ok(JsValue::UNDEFINED)
+    })));
+}
+
+thread_local!(static CLIENT: RefCell<Option<Redlatch>> = RefCell::default());
+
+fn client(env: &Env) -> Result<Redlatch, redlatch_wasm::Error> {
+    if let Some(redlatch) = CLIENT.with_borrow(Option::clone) {
+        return Ok(redlatch);
+    }
+
+    let node = Upstash::from_env(|name| env.var(name).ok())?;
+    let builder = Redlatch::builder().node(node).key_prefix("lock:");
+    let redlatch = builder.wait_until(keep_alive).build()?;
+    CLIENT.set(Some(redlatch.clone()));
+    Ok(redlatch)
+}
+
+#[event(fetch)]
+async fn fetch(request: HttpRequest, env: Env, _: Context) -> worker::Result<Response<Body>> {
+    let redlatch = client(&env).map_err(|error| error.to_string())?;
+    let router = Router::new().route("/", routing::post(report));
+    Ok(router.with_state(SendWrapper::new(redlatch)).call(request).await?)
+}
+
+#[worker::send]
+async fn report(State(redlatch): State<SendWrapper<Redlatch>>) -> (StatusCode, String) {
+    match redlatch.using("report", Duration::from_secs(30), async |lock| lock.fence()).await {
+        Ok(fence) => (StatusCode::OK, format!("fence {fence:?}")),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    }
+}
+
+async fn run_job(env: &Env, job: &str, run: &str) -> Result<Outcome<()>, Box<dyn Error>> {
+    let keep = Options::new(DAY).recover_after(Duration::from_secs(30));
+    client(env)?.run_once(job, run, keep, async |lock| Ok(write(lock.fence()).await?)).await
+}
+
+#[event(scheduled)]
+async fn scheduled(event: ScheduledEvent, env: Env, _: ScheduleContext) {
+    let day = event.schedule() as u128 / DAY.as_millis();
+    if let Err(error) = run_job(&env, "report", &day.to_string()).await {
+        console_error!("{error}");
+    }
+}
+
+#[event(queue)]
+async fn queue(batch: MessageBatch<String>, env: Env, _: Context) -> worker::Result<()> {
+    for message in batch.messages()? {
+        match run_job(&env, "message", &message.id()).await {
+            Ok(Outcome::Ran(()) | Outcome::DoneElsewhere) => message.ack(),
+            // A job that is running elsewhere may still fail.
+            Ok(Outcome::RunningElsewhere) => message.retry(),
+            Err(error) => {
+                console_error!("{error}");
+                message.retry();
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn write(fence: Option<u64>) -> worker::Result<()> {
+    console_log!("writing with fence {fence:?}");
+    Ok(())
+}
