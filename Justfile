@@ -8,6 +8,7 @@ stages := "python3 -B scripts/run_stages.py " + quote(just_executable())
 with_glue := "export REDLATCH_GLUE=" + quote(justfile_directory() / "target/debug/redlatch-glue") + ";"
 npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
+wasi_example := "--locked --release --manifest-path examples/wasi/Cargo.toml --target wasm32-wasip2 --target-dir target/wasi"
 
 transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
 connect_adapter := "env NODE_PATH=target/npm/fresh/node_modules:target/npm/node_modules node harness/adapters/wasm/adapter.cjs --connect"
@@ -75,6 +76,17 @@ test-promises *ARGS: build-commands pack
 test-servers:
     @scripts/compat.sh
 
+# Test the published crates with the oldest version of each dependency that they allow
+test-oldest:
+    python3 -B scripts/oldest.py
+
+# Test the example for WASI in wasmtime
+test-wasi:
+    rustup target add wasm32-wasip2
+    cargo clippy {{ wasi_example }} -- -D warnings
+    cargo build {{ wasi_example }}
+    {{ node_test }} --test-force-exit --test-timeout=900000 examples/wasi/test.mjs
+
 # Run the simulated tests with other seeds, e.g. `REDLATCH_BASE_SEED=7 just test-seeds`
 test-seeds: simulate-npm
     {{ node_test }} tests/simulation/*.test.js
@@ -105,6 +117,7 @@ check: lint check-rust
 fmt *ARGS:
     cargo fmt --all {{ ARGS }}
     cargo fmt --manifest-path examples/worker-rs/Cargo.toml {{ ARGS }}
+    cargo fmt --manifest-path examples/wasi/Cargo.toml {{ ARGS }}
 
 # Record today's API, flags, JSON and keys in tests/promises; commit the result with the change
 record-surface: build-commands
@@ -192,6 +205,10 @@ lint: (fmt "--check")
 check-rust:
     cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
     ! has_wasm_target || build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
+    @# With the flag of `worker-build --panic-unwind`, for which wasm-bindgen has stricter types.
+    @# The Worker's own crate aborts, because it could not be linked with this std.
+    ! has_wasm_target || RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
+        --lib --examples --target-dir target/worker-rs -- -D warnings -Cpanic=abort
     @# With an example, the dependencies have the features with which clippy has checked them.
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps --lib --example quick_start
     scripts/check-no-std.sh

@@ -114,6 +114,8 @@ REST = {
 # These take long, and rarely break. Each is the recipe of its name, and has the machine to itself.
 RECIPES = {
     "test-edge": "edge Rust in Node and Chromium",
+    "test-wasi": "edge Rust as a WASI component in wasmtime",
+    "test-oldest": "the published crates with the oldest versions of their dependencies",
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
     "test-failovers": "each failover of each topology, with each client",
     "test-all-releases": "clients of all releases side by side",

@@ -23,6 +23,7 @@ export const sections = [
             { text: "Webhooks and queues", file: "docs/webhooks.md" },
             { text: "Test your application", file: "docs/testing.md" },
             { text: "Example: a web shop", file: "examples/service/README.md", name: "web-shop" },
+            { text: "Example: WASI", file: "examples/wasi/README.md", name: "wasi-example" },
             { text: "Errors and stuck locks", file: "docs/errors.md" },
             { text: "Limits and costs", file: "docs/limits.md" },
             { text: "Security", file: "SECURITY.md" },
