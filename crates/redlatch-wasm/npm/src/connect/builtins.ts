@@ -22,7 +22,10 @@ interface Net {
     isIP(host: string): number;
 }
 
-declare const process: { getBuiltinModule?(name: string): unknown };
+declare const process: {
+    readonly versions: object;
+    getBuiltinModule?(name: string): unknown;
+};
 declare function require(name: string): unknown;
 
 export function net(): Net {
@@ -31,4 +34,9 @@ export function net(): Net {
 
 export function tls(): Tls {
     return (process.getBuiltinModule?.("node:tls") ?? require("node:tls")) as Tls;
+}
+
+/** Whether the option `onread` works. Bun 1.2 fills no buffer with it, and Deno 2.4 throws. */
+export function hasOnRead(): boolean {
+    return !("bun" in process.versions || "deno" in process.versions);
 }

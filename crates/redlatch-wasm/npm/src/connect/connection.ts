@@ -5,12 +5,15 @@ import type { Reply } from "../base/node.js";
 import { placeOf } from "../nodes/address.js";
 import { corkOf } from "../nodes/cork.js";
 import { Parser, encodeCommand } from "../nodes/resp-codec.js";
-import { type Socket, net, tls } from "./builtins.js";
+import { type Socket, hasOnRead, net, tls } from "./builtins.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
 
 /** A resolver waits 5 s before it asks its second name server. */
 const LOOKUP_MS = 12_000;
+
+/** All connections share it: the parser copies an incomplete reply before the next read. */
+const READ_BUFFER = new Uint8Array(65_536);
 
 const TCP_OPTIONS = {
     noDelay: true,
@@ -29,6 +32,7 @@ export class Connection {
     /** Gets each reply but those to `ask`. If it throws, the connection ends. */
     onReply: (reply: Reply | NodeError) => void = refuse;
     readonly #place: Place;
+    readonly #tlsOptions: object | undefined;
     /** Kept beside a TLS stream, which cannot be reset. */
     readonly #socket: Socket;
     #stream: Socket;
@@ -46,15 +50,24 @@ export class Connection {
     readonly #beforeWrite = corkOf({ stream: this.#output });
 
     /** Begins to connect. */
-    constructor(place: Place) {
+    constructor(place: Place, tlsOptions: object | undefined) {
         this.name = placeOf(place);
         this.#place = place;
-        this.#socket = net().connect("host" in place ? { ...TCP_OPTIONS, ...place } : place);
+        this.#tlsOptions = tlsOptions;
+
+        // `onread` is faster than the event `data`, which it replaces.
+        const usesOnRead = !tlsOptions && hasOnRead();
+        const callback = (length: number): void => this.#receive(READ_BUFFER.subarray(0, length));
+        this.#socket = net().connect({
+            ...place,
+            ...("host" in place && TCP_OPTIONS),
+            ...(usesOnRead && { onread: { buffer: READ_BUFFER, callback } }),
+        });
         this.#stream = this.#own(this.#socket);
     }
 
     /** Waits for the handshakes of TCP and TLS, each for `timeout` ms. */
-    async establish(tlsOptions: object | undefined, timeout: number): Promise<void> {
+    async establish(timeout: number): Promise<void> {
         const host = "host" in this.#place ? this.#place.host : undefined;
         const servername = host && !net().isIP(host) ? host : undefined;
 
@@ -65,8 +78,8 @@ export class Connection {
         }
         await within(timeout, "not connected", connected);
 
-        if (tlsOptions) {
-            const options = { host, servername, ...tlsOptions, socket: this.#socket };
+        if (this.#tlsOptions) {
+            const options = { host, servername, ...this.#tlsOptions, socket: this.#socket };
             this.#stream = this.#own(tls().connect(options));
             this.#output.encrypted = true;
             const failure = "no answer to TLS (for a server without TLS, use redis://)";

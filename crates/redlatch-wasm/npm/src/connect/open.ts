@@ -55,11 +55,11 @@ async function openOnce(
     signal: AbortSignal,
 ): Promise<Connection> {
     signal.throwIfAborted();
-    const connection = new Connection(place);
+    const connection = new Connection(place, settings.tls);
     const forgetSignal = onAbort(signal, () => connection.close());
 
     try {
-        await connection.establish(settings.tls, settings.timeout);
+        await connection.establish(settings.timeout);
         // Only now, so that an outage of Redis does not flood the store of passwords.
         await greet(connection, await loginOf(settings), settings);
         return connection;
