@@ -105,12 +105,20 @@ function checkUse(addresses: readonly Address[], options: ConnectOptions): void 
     }
 
     try {
-        if (tls) loadTls().createSecureContext(tls);
+        if (tls) checkTls(tls);
     } catch (error) {
         throw new InvalidRequestError(
             `the option \`tls\` is not valid: ${nodeError(error).message}; it takes the contents of files, not their names`,
         );
     }
+}
+
+function checkTls(tls: { readonly ca?: unknown }): void {
+    // Node ignores such a text, and then trusts no server.
+    const isNoPem = (it: unknown) => typeof it === "string" && it && !it.includes("-----BEGIN");
+    if ([tls.ca].flat().some(isNoPem)) throw new Error("`ca` has no certificate");
+
+    loadTls().createSecureContext(tls);
 }
 
 function nodeOf(address: Address, { tls, credentials, nodeTimeout }: ConnectOptions): OwnNode {

@@ -2,11 +2,14 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
+import net from "node:net";
 import { beforeEach, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { build } from "esbuild";
 import { ContendedError, InvalidRequestError, NoQuorumError, Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
-import { freed, startRedis, taken, untilAll, useServers } from "./lib/fleet.js";
+import { FakeRedlatch } from "redlatch/testing";
+import { freed, startCluster, startRedis, taken, untilAll, useServers } from "./lib/fleet.js";
 import { serve, startNetwork } from "./lib/network.js";
 import { folder, port, rejection, run, start, stop, until } from "./lib/processes.js";
 import { block, freezeTime, useVirtualTime } from "./lib/time.js";
@@ -92,6 +95,7 @@ test("bad arguments are refused with their remedy", async () => {
         [`${url(server)}?keyPrefix=a`, {}, /as an option/],
         [url(server), { tls }, /rediss/],
         [`rediss://127.0.0.1:${tlsPort}`, { tls: { cert: "a.pem" } }, /contents of files/],
+        [`rediss://127.0.0.1:${tlsPort}`, { tls: { ca: "a.pem" } }, /contents of files/],
         [url(server), { credentials: { password: "a" } }, /must be a function/],
     ]) {
         const error = await rejection(connect(addresses, options));
@@ -164,6 +168,15 @@ test("errors of TLS and of sentinels name the server and the remedy", async (t) 
     ]) {
         await assert.rejects(tryLock(await open(t, address, patient)), message);
     }
+});
+
+test("a cluster behind the address of one server gets the way with ioredis", async (t) => {
+    const shards = await startCluster(2);
+    t.after(() => Promise.all(shards.map((shard) => shard.close())));
+
+    // The second shard has the slot of the lock.
+    const redlatch = await open(t, url(shards[0]), { nodeTimeout: 60_000 });
+    await assert.rejects(tryLock(redlatch), /MOVED.*ioredis\(new Cluster/);
 });
 
 test("the function for passwords is asked again before a call is denied", async (t) => {
@@ -340,6 +353,17 @@ test("a waiter is notified, and `close` ends its subscription", async (t) => {
     await until("all is closed", () => network.routes.every(({ client }) => client.destroyed), 500);
 });
 
+test("replies that arrive byte by byte are put together", async (t) => {
+    const port = await serve(t, async (client) => {
+        const upstream = client.pipe(net.connect(server.port, "127.0.0.1"));
+        t.after(() => upstream.end());
+        for await (const bytes of upstream) {
+            for (const byte of bytes) await setImmediate(client.write(Uint8Array.of(byte)));
+        }
+    });
+    await tryLock(await open(t, url({ port }), { nodeTimeout: 60_000, acceptOtherNodes: true }));
+});
+
 test("a server that sends garbage only loses its vote", async (t) => {
     const answers = [
         "HTTP/1.1 400 Bad\r\n",
@@ -390,6 +414,27 @@ test("`close` waits for a slow node, releases no lock, and refuses no later comm
     await until("all is closed", () => network.routes.every(({ client }) => client.destroyed));
 });
 
+test("the test double has `close`, which releases no lock either", async () => {
+    const redlatch = new FakeRedlatch();
+    const lock = await redlatch.acquire("a", HOUR);
+    await redlatch.close();
+    await assert.rejects(redlatch.tryAcquire("a", HOUR), ContendedError);
+    await lock.release();
+});
+
+test("sockets get no `onread` in Bun and Deno, whose older versions fail with it", async () => {
+    for (const [runtime, expected] of [
+        ["node", "true"],
+        ["bun", "false"],
+        ["deno", "false"],
+    ]) {
+        const script = `process.versions.${runtime} ??= "1.0.0";
+            require("node:net").connect = (options) => process.exit(console.log("%s", "onread" in options));
+            require("redlatch/connect").connect("${url(server)}")`;
+        assert.equal((await run(process.execPath, ["-e", script])).log, `${expected}\n`);
+    }
+});
+
 const runtimes = {
     Node: () => [process.execPath],
     "another Node": () => [otherNode()],
@@ -409,8 +454,11 @@ for (const [runtime, command] of Object.entries(runtimes)) {
             writeFileSync(
                 file,
                 `${line}
-                connect(...${JSON.stringify([nodes, options])}).then((redlatch) => {
-                    for (const turn of [1, 2]) redlatch.using("a", ${HOUR}, () => console.log(turn));
+                connect(...${JSON.stringify([nodes, options])}).then(async (redlatch) => {
+                    // Only the lock keeps the process alive during this work.
+                    const { setTimeout } = await import("node:timers/promises");
+                    const work = (turn) => setTimeout(700, turn, { ref: false }).then(console.log);
+                    for (const turn of [1, 2]) redlatch.using("a", ${HOUR}, () => work(turn));
                 });`,
             );
             const [program, ...args] = command();

@@ -10,9 +10,10 @@ import { nodeError, overdue } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { afterRepetition, isOfReplica } from "../nodes/shared.js";
 import { type Connection, refuse } from "./connection.js";
-import { LoginError, type Open } from "./open.js";
+import { LoginError, type Open, explained } from "./open.js";
 import { Queue } from "./queue.js";
 import { TICK_MS, inBackground } from "./ticks.js";
+import { CLUSTER } from "./url.js";
 
 /** A node that owes an answer for this long is silent, and gets a second connection. */
 const SILENCE_MS = 500;
@@ -200,7 +201,8 @@ export class Link {
         this.#checkIdle();
 
         if (reply instanceof NodeError) {
-            reject(reply);
+            // A provider's address for a cluster looks like that of one server.
+            reject(reply.code === "MOVED" ? explained("", reply, `; ${CLUSTER}`) : reply);
             // After a failover, the same address may lead to the new primary.
             const isUseless = isOfReplica(reply) || reply.code === "NOAUTH";
             if (isUseless && this.#takeReplacement()) this.#connection?.reset(reply);

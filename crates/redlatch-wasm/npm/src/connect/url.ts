@@ -42,7 +42,7 @@ interface Parts {
 
 const ENCODE =
     "percent-encode the special characters of a password: # as %23, / as %2F, ? as %3F, , as %2C, % as %25, a space as %20";
-const CLUSTER =
+export const CLUSTER =
     '`connect` cannot use a Redis Cluster; install ioredis, and use `new Redlatch([ioredis(new Cluster(["redis://HOST:PORT"]))])` with the options of docs/node-services.md';
 
 /** Parses a list of addresses, or a text in which commas or spaces separate them. */
