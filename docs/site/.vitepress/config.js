@@ -26,7 +26,6 @@ export default {
             { text: "Nodes", link: "/nodes" },
             { text: "How it works", link: "/how-it-works" },
             { text: "Scorecard", link: "/scorecard" },
-            { text: "FAQ", link: "/faq" },
         ],
         docFooter: { prev: false, next: false },
     },
