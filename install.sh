@@ -27,9 +27,11 @@ download() { # download FILE
 # A function, so that nothing runs if only half of this file arrives.
 main() {
     program=${1:-redlatch}
-    [ -n "${REDLATCH_INSTALL_DIR:-${HOME:-}}" ] ||
+    # cloud-init and systemd's services set no HOME.
+    home=${HOME:-$(getent passwd "$(id -u)" 2>/dev/null | cut -d: -f6)}
+    folder=${REDLATCH_INSTALL_DIR:-${home:+$home/.local/bin}}
+    [ -n "$folder" ] ||
         fail "HOME is not set; name the folder in REDLATCH_INSTALL_DIR, such as /usr/local/bin"
-    folder=${REDLATCH_INSTALL_DIR:-$HOME/.local/bin}
 
     case $(uname -s) in
         Linux) system=linux ;;
