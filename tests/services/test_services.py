@@ -105,8 +105,10 @@ class Signals(Service):
             try:
                 yield process, pid, f"lock:{name}"
             finally:
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+                # Once it has been reaped, another process may have its pid.
+                if process.poll() is None:
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
 
     def send(self, pid, number, suspends):
         os.kill(pid, number)
@@ -155,7 +157,8 @@ class Page(Service):
         (self.folder / "redlatch").symlink_to(REDLATCH)
         (self.folder / "app").write_text('#!/bin/sh\necho app "$@"; exec cat\n')
         (self.folder / "app").chmod(0o755)
-        self.page = re.sub("/etc/redlatch|/usr/local/bin|%d", str(self.folder), PAGE)
+        folders = r"/etc/redlatch|/usr/local/bin|\${CREDENTIALS_DIRECTORY}"
+        self.page = re.sub(folders, str(self.folder), PAGE)
         self.env = {"PATH": f"{self.folder}:{os.environ['PATH']}"}
 
     def commands(self, word):
@@ -165,9 +168,13 @@ class Page(Service):
 
     def hand_over(self, command, line, end):
         """Runs the command on two hosts. The second has to begin after the `end` of the first."""
-        with self.start(command, env=self.env) as first:
+        log = self.folder / "second.log"
+        with self.start(command, env=self.env) as first, log.open("w") as stderr:
             self.expect(first, line)
-            with self.start(command, env=self.env) as second:
+            with self.start(command, env=self.env, stderr=stderr) as second:
+                until("the second host waits", lambda: "waiting for" in log.read_text())
+                self.assertFalse(select.select([second.stdout], [], [], 0)[0], "both run")
+
                 end(first)
                 self.expect(second, line)
                 second.stdin.close()
@@ -201,3 +208,31 @@ class Page(Service):
         [command] = self.commands("report")
         self.hand_over(command, "app report", lambda pod: pod.kill())
         self.assertEqual(subprocess.check_output(command, env=self.env, input=b""), b"")
+
+
+class Installer(unittest.TestCase):
+    def install_without_home(self, folder, account):
+        """Installs a release whose program is empty. `getent` prints this `account`."""
+        script = f"""
+            touch redlatch
+            for machine in amd64 arm64; do
+                archive=redlatch-linux-$machine.tar.gz
+                tar -czf $archive redlatch && sha256sum $archive >$archive.sha256
+            done
+            echo 'echo {account}' >getent && chmod +x getent
+            sh "$0"
+        """
+        path = f"{folder}:{os.environ['PATH']}"
+        env = {"PATH": path, "REDLATCH_DOWNLOAD_URL": f"file://{folder}"}
+        command = ["sh", "-ec", script, ROOT / "install.sh"]
+        return subprocess.run(command, cwd=folder, env=env, capture_output=True, check=False)
+
+    def test_without_home_it_takes_the_folder_of_the_account_or_asks_for_one(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+        ended = self.install_without_home(folder, f"app:x:1:1::{folder}:/bin/sh")
+        self.assertTrue((folder / ".local/bin/redlatch").exists(), ended)
+
+        ended = self.install_without_home(folder, "")
+        self.assertEqual(ended.returncode, 1)
+        self.assertIn(b"REDLATCH_INSTALL_DIR", ended.stderr)
