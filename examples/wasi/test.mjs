@@ -52,7 +52,7 @@ test("a wrong token ends the call, and is not shown", async () => {
     const env = environmentOf([{ ...fleet.config.nodes[2], token: "wrong-token" }]);
     const { code, log } = await run(PYTHON, ARGS, { env });
     assert.equal(code, 1, log);
-    assert.match(log, /HTTP 401: check the token/);
+    assert.match(log, /HTTP 401.* the token/);
     assert.doesNotMatch(log, /wrong-token/);
 });
 

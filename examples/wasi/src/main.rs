@@ -16,6 +16,8 @@ use redlatch_wasm::{Options, Redlatch};
 use crate::rest::Rest;
 use crate::runtime::Wasi;
 
+const MAX_NODES: u8 = 9;
+
 fn main() -> ExitCode {
     match wstd::runtime::block_on(report()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -42,14 +44,14 @@ async fn report() -> Result<(), Box<dyn Error>> {
 fn client() -> Result<Redlatch, Box<dyn Error>> {
     let mut builder = Redlatch::builder().runtime(Wasi::new()).key_prefix("lock:");
 
-    for number in 1.. {
+    for number in 1..=MAX_NODES {
         let variable = |suffix| {
             let name = format!("REDIS_{number}_{suffix}");
             env::var(&name).map_err(|_| format!("set {name}"))
         };
         let url = variable("URL");
         if url.is_err() && number > 1 {
-            break;
+            continue;
         }
 
         let node = Rest::new(&url?, &variable("TOKEN")?);

@@ -45,7 +45,7 @@ impl Rest {
         let answer = self.post(command).await;
         let (status, body) = answer.map_err(|failure| self.error(&failure.to_string()))?;
         if status == StatusCode::UNAUTHORIZED {
-            return Err(NodeError::new("HTTP 401: check the token").denied());
+            return Err(NodeError::new("HTTP 401").denied());
         }
 
         let json: Json = serde_json::from_slice(&body).unwrap_or_default();
