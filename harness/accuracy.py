@@ -7,6 +7,7 @@ import argparse
 import subprocess
 import sys
 import tempfile
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -42,7 +43,7 @@ def renew(request):
         while True:
             time.sleep(request["ttl_ms"] / 4000)
             ask(request, RENEWS + SET)
-    except Failure:
+    except (Failure, redis.RedisError):
         print(json.dumps({"event": "lost", "handle": request["handle"]}), flush=True)
 
 def acquire_renewed(request):
@@ -53,7 +54,8 @@ def acquire_renewed(request):
 RENEWS = OWN
 OPS.update(acquire_renewed=acquire_renewed)
 for line in"""
-SETS_AGAIN = """    except Failure:
+ANY_ERROR = "    except (Failure, redis.RedisError):\n"
+SETS_AGAIN = """\
         node.set(*locks[request["handle"]], nx=True, px=request["ttl_ms"])
 """
 SLOW_START = """    connecting = 0.7 if request["id"] <= 2 else 0
@@ -87,17 +89,20 @@ EDITS = {
     "renews": [THREADS, ("for line in", RENEWAL)],
     "brings-back": [("RENEWS = OWN", "RENEWS = OWN.replace('if it', 'if it and it')")],
     "renews-any": [("RENEWS = OWN", "RENEWS = ANY")],
+    "misses-errors": [(ANY_ERROR, "    except Failure:\n")],
     "deletes": [("'SET', KEYS[1], it or ARGV[1], 'PX', ARGV[2]", "'DEL', KEYS[1]")],
     "starts-slowly": [
         ("    while True:", SLOW_START),
+        ("time.sleep(0.05)", "connecting = 0; time.sleep(0.05)"),
         (": valid_ms}", ": max(0, valid_ms - connecting * 1000)}"),
     ],
-    "goes-on": [("    except Failure:\n", SETS_AGAIN)],
+    "goes-on": [(ANY_ERROR, ANY_ERROR + SETS_AGAIN)],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
+NO_EXTENSION = ("extensions of them failed",)
 EXPIRED = ("validity had ended",)
 SURE = ("sent", "crashes", "--rule")
 # Stands for the plans of the guide in place of scenarios.
@@ -151,6 +156,8 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("in-extension refusals-as-votes", "calm", ("only a minority",), "as refusals-as-votes"),
     ("in-extension half", "even-split", UNSAFE, "as stale-votes"),
     ("in-extension majority-of-answers", "even-split", UNSAFE, "as majority-at-start"),
+    ("in-extension all-nodes", "node-down,node-read-only", NO_EXTENSION, "as all-nodes"),
+    ("in-extension one-vote-too-many", "two-hung", NO_EXTENSION, "as one-vote-too-many"),
     ("in-extension validity-from-reply", "slow-link", UNSAFE, "as validity-from-reply"),
     ("in-extension no-drift-margin", "clock-drift", UNSAFE, "as no-drift-margin"),
     ("one-token no-cleanup", "reply-lost", ("key left behind",), "as no-cleanup"),
@@ -162,11 +169,13 @@ WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("silent-renewal", "calm", ("still believed",), "as blind-extension"),
     ("no-renewal", "calm", ("expired on healthy nodes",), "as in-vain"),
     ("one-server extends renews renews-any", "calm", ("renewal-taken",), "as extend-any"),
+    ("one-server extends renews misses-errors", "calm", ("renewal-silent",), "as no-timeout"),
 ]
+# Words of those warnings. A correct client gets none, unless it has the style beside them.
+DOUBTS = {"with renewal in the background": None, "--rule own-next": "one-token"}
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
-# `calm` warns of these.
 STYLES += ["one-token", "one-server starts-slowly"]
 
 
@@ -181,24 +190,24 @@ def client(traits: list[str]) -> list[str]:
     return [str(PYTHON), "-c", source]
 
 
-def live(traits: str, seed: int, *flags: str, shown: str = "FAILED") -> tuple[list[str], list[str]]:
-    """Returns the verdict of each run, and the lines of those with the verdict `shown`."""
+def live(traits: str, seed: int, *flags: str) -> tuple[list[str], dict[str, list[str]]]:
+    """Returns the verdict of each run, and for each verdict the lines of its runs."""
     with tempfile.TemporaryDirectory() as out:
         command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
         command += ["--", *client(traits.split())]
         ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
-    verdicts, failures, verdict = [], [], ""
+    verdicts, lines, verdict = [], defaultdict(list), ""
     for line in ended.stdout.splitlines():
         if not line.startswith(" "):
             verdict = line.split(" ")[0]
             if verdict in ("passed", "skipped", "FAILED", "unknown"):
                 verdicts.append(verdict)
         is_aside = verdict == "FAILED" and "does not claim" in line and "--strict" not in flags
-        if verdict == shown and not is_aside:
-            failures.append(line)
+        if not is_aside:
+            lines[verdict].append(line)
     if not verdicts:
         sys.exit(f"{' '.join(command)} made no run: {ended.stderr}")
-    return verdicts, failures
+    return verdicts, lines
 
 
 SUITE = """
@@ -251,8 +260,8 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
         traits, scenarios, words, _ = bug = bugs[run[0]]
         # This part of the smoke run has to find it.
         flags = scenarios if scenarios == RANDOM else f"--smoke --scenario {scenarios}"
-        shown = "skipped" if bug in WARNINGS else "FAILED"
-        verdicts, failures = live(traits, run[1], *flags.split(), "--jobs", "1", shown=shown)
+        verdicts, lines = live(traits, run[1], *flags.split(), "--jobs", "1")
+        failures = lines["skipped" if bug in WARNINGS else "FAILED"]
         found = any(word in line for word in words for line in failures)
         if not found:
             print(f"missed: {traits}, in {scenarios} with seed {run[1]}:", *verdicts, *failures)
@@ -267,20 +276,24 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
 
 def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
-    verdicts = []
+    verdicts, warned = [], 0
     runs = [(style, seed) for style in STYLES for seed in seeds]
     # A smoke run has its own jobs.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
         ended = pool.map(lambda run: live(run[0], run[1], *flags), runs)
-        for (style, _), (more, failures) in zip(runs, ended, strict=True):
+        for (style, _), (more, lines) in zip(runs, ended, strict=True):
+            doubts = [words for words, allowed in DOUBTS.items() if style != allowed]
+            warnings = [line for line in lines["skipped"] if any(it in line for it in doubts)]
             verdicts += more
-            for line in failures:
+            warned += len(warnings)
+            for line in lines["FAILED"] + warnings:
                 print(f"accused: {style or 'plain'}: {line}", flush=True)
+            for line in lines["unknown"]:
+                print(f"not judged: {style or 'plain'}: {line}", flush=True)
     failed, unknown = verdicts.count("FAILED"), verdicts.count("unknown")
-    print(
-        f"{len(STYLES)} correct clients: {len(verdicts)} runs, {failed} failed, {unknown} unknown"
-    )
-    return (is_sample or rehearse(has_bug=False)) and failed == 0
+    counts = f"{failed} failed, {unknown} unknown, {warned} false warnings"
+    print(f"{len(STYLES)} correct clients: {len(verdicts)} runs, {counts}")
+    return (is_sample or rehearse(has_bug=False)) and failed == warned == 0
 
 
 def main() -> None:

@@ -125,6 +125,26 @@ fn to_wait_for_a_holder_is_no_lack_of_progress() {
 }
 
 #[test]
+fn a_majority_that_grants_locks_has_to_extend_them_too() {
+    // Each hold begins at its first time, and its extension ends at the second.
+    let with_extensions = |holds: &[(u64, u64, bool)]| {
+        let acquire = |&(at, ended, is_extended): &(u64, u64, bool)| {
+            let until = is_extended.then(|| ms(at + 390));
+            let extension = Extension { asked: ms(at + 10), at: ms(ended), until, knew: None };
+            with(granted(0, at, at + 380, ended + 5), |hold| hold.extensions = vec![extension])
+        };
+        let acquires = holds.iter().map(acquire).collect();
+        found(&Record { acquires, goes_on: Some(span(150, 900)), ..calm() })
+    };
+    let (first, second, third) = ((200, 220, false), (300, 320, false), (400, 420, false));
+
+    assert_eq!(with_extensions(&[first, second, third]), [(Invariant::Progress, Problem::Stuck)]);
+    assert_eq!(with_extensions(&[first, second, third, (500, 520, true)]), NOTHING);
+    assert_eq!(with_extensions(&[(100, 180, false), first, second]), NOTHING, "an earlier grant");
+    assert_eq!(with_extensions(&[first, second, (400, 770, false)]), NOTHING, "it took too long");
+}
+
+#[test]
 fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
     let mut record = record_of(vec![granted(0, 100, 480, 400)]);
     record.kept = vec![kept(0, 200, 250, Content::Free), kept(1, 250, 300, Content::Free)];

@@ -10,6 +10,8 @@ use crate::live::record::{Acquire, Content, Demand, End, Extension, Hold};
 
 /// An interval is inconclusive if the harness stalled for more than a twentieth of it.
 const MAX_STALLED: u32 = 20;
+/// Fewer extensions may all fail by chance, when answers come just after their timeout.
+const MIN_EXTENSIONS: usize = 3;
 
 pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     for acquire in &record.acquires {
@@ -17,7 +19,10 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
         findings.extend(judge_loss(record, acquire));
     }
     findings.extend(record.demands.iter().filter_map(judge_demand));
-    findings.extend(judge_progress(record).filter(|_| !is_too_busy(record)));
+    if !is_too_busy(record) {
+        findings.extend(judge_progress(record));
+        findings.extend(judge_extensions(record));
+    }
     findings.extend(judge_errors(record));
     findings.extend(judge_outage(record));
 }
@@ -179,6 +184,37 @@ fn judge_progress(record: &Scaled<'_>) -> Option<Finding> {
         client: None,
         story: format!(
             "a majority of nodes worked, but no lock was granted between {} and {}{last}",
+            ms(window.start),
+            ms(window.end)
+        ),
+    })
+}
+
+/// I10: as long as a majority of nodes is well, the locks that it grants can be extended.
+fn judge_extensions(record: &Scaled<'_>) -> Option<Finding> {
+    let window = record.goes_on.as_ref()?;
+    let mut failed = 0;
+    // An earlier grant may depend on a node that has failed since.
+    for acquire in record.acquires.iter().filter(|acquire| acquire.asked >= window.start) {
+        let End::Granted(hold) = &acquire.end else { continue };
+        for extension in hold.extensions.iter().filter(|it| it.at < window.end) {
+            if extension.until.is_some() {
+                return None;
+            }
+
+            // A client that waits for hung nodes may run out of validity.
+            failed += usize::from(extension.at + record.ttl / 4 < hold.until);
+        }
+    }
+
+    (failed >= MIN_EXTENSIONS).then(|| Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: window.end,
+        client: None,
+        story: format!(
+            "a majority of nodes granted locks between {} and {}, but all {failed} extensions of \
+             them failed. A majority is enough for an extension too",
             ms(window.start),
             ms(window.end)
         ),

@@ -306,10 +306,12 @@ impl Scenario {
         };
         let stage = Stage { shape, lasts_ms: ttl_ms * 3 / 2 };
         let is_short = self.timing == Timing::ShortWait;
+        // The judge needs several extensions while a node fails.
+        let fails_node = matches!(self.timing, Timing::ShortHolds | Timing::HungNodes);
         let work = Work {
             hold_ms: (5, ttl_ms / 8),
             rest_ms: if is_short { (ttl_ms / 20, ttl_ms / 10) } else { (1, ttl_ms / 20) },
-            extend_permille: 300,
+            extend_permille: if fails_node { 600 } else { 300 },
             lapse_permille,
             first: self.first,
             before_ms: ttl_ms / 4,
