@@ -9,7 +9,7 @@ const { Cluster, Redis } = require("ioredis");
 const { Redlatch, ioredis } = require("redlatch");
 const { connect } = require("redlatch/connect");
 
-const { url, passwordFile, documented, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
+const { url, passwordFile, documented, listener, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
 const credentials = () => ({ password: readFileSync(passwordFile, "utf8") });
 const redlatch = url ? await connect(url, { credentials, restartGuard }) : withIoredis();
 
@@ -19,10 +19,11 @@ function withIoredis() {
         ? new Cluster(seeds, { ...options, redisOptions: { ...options.redisOptions, ...login } })
         : new Redis({ ...options, ...place, ...login });
     redis.on("error", () => {});
+    if (listener) runInThisContext(`(redis) => ${listener}`)(redis);
     return new Redlatch([ioredis(redis)], { restartGuard });
 }
 
-await redlatch.using(held, ttl, async () => {
+await redlatch.using(held, ttl, { wait: ttl }, async () => {
     console.log("held");
     for await (const name of createInterface(process.stdin)) {
         try {

@@ -21,7 +21,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let redlatch = builder.build()?;
 
-    let renewed = Options::new(time("ttl").ok_or("no ttl")?).renew_up_to(Duration::MAX);
+    let ttl = time("ttl").ok_or("no ttl")?;
+    let renewed = Options::new(ttl).wait(ttl).renew_up_to(Duration::MAX);
     let held = redlatch.acquire(text("held"), renewed).await?;
     let names = settings["load"].as_array().into_iter().flatten().filter_map(Value::as_str);
     for name in names {

@@ -19,7 +19,7 @@ export const clients = {
     async command(topology, held) {
         const guard = topology.restartGuard ? [`--restart-guard=${topology.restartGuard}ms`] : [];
         const args = (...rest) => ["run", "--config=/dev/null", `--node=${topology.url()}`, ...guard, ...rest];
-        const holder = await program(`${programs}/redlatch`, args(`--ttl=${TTL}ms`, held, "--", "sh", "-c", "echo held; cat"));
+        const holder = await program(`${programs}/redlatch`, args(`--ttl=${TTL}ms`, `--wait=${TTL}ms`, held, "--", "sh", "-c", "echo held; cat"));
 
         async function lock(name) {
             const { code, out, log } = await run(`${programs}/redlatch`, args("--ttl=5s", "--wait=1s", name, "--", "printenv", "REDLATCH_FENCE"));

@@ -11,7 +11,7 @@ import { Cluster, MovingAddress, Sentinel } from "./topologies.js";
 const HANG_MS = TTL + 60_000;
 const common = ["a crash", "a silent primary", "a planned failover", "a rotated password"];
 const table = [
-    ["Sentinel", Sentinel, [...common, "a restart of the sentinels"]],
+    ["Sentinel", Sentinel, [...common, "a restart of the sentinels", "a crash beside a silent sentinel"]],
     ["Sentinel with a restart guard", Sentinel, ["a crash"], { restartGuard: TTL }],
     ["a cluster", Cluster, [...common, "a resharding", "a rotated password, then a resharding"]],
     ["a moving address", MovingAddress, [...common, "a former primary without a link"]],

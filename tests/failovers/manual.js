@@ -2,9 +2,11 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 
+const read = (page) => readFileSync(`${import.meta.dirname}/../../docs/${page}`, "utf8");
+
 /** Returns the code spans in the second column of the row that begins with `label`. */
 function spans(page, label) {
-    const lines = readFileSync(`${import.meta.dirname}/../../docs/${page}`, "utf8").split("\n");
+    const lines = read(page).split("\n");
     const row = lines.find((line) => line.startsWith(`| ${label}`));
     assert.ok(row, `${page} has no row "${label}"`);
     const cell = row.split(" | ")[1].replaceAll("\\|", "|");
@@ -20,4 +22,9 @@ export function rights(...uses) {
 /** Returns the options as source code. */
 export function ioredisOptions(topology) {
     return spans("node-services.md", topology)[0];
+}
+
+/** Returns the statement that reopens the client `redis`, as source code. */
+export function ioredisListener() {
+    return read("nodes.md").match(/`(redis\.on\("end"[^`]+)`/)?.[1] ?? assert.fail("nodes.md has no listener for `end`");
 }

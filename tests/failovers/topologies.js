@@ -8,7 +8,7 @@ import { writeFileSync } from "node:fs";
 import net from "node:net";
 import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
 import { folder, port, run, start, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
-import { ioredisOptions, rights } from "./manual.js";
+import { ioredisListener, ioredisOptions, rights } from "./manual.js";
 
 const HOST = "127.0.0.1";
 const USER = "locker";
@@ -111,7 +111,7 @@ export class Sentinel extends Topology {
     }
 
     ioredis() {
-        return { documented: ioredisOptions("Sentinel"), place: { sentinels: addresses(this.sentinels), name: "main" } };
+        return { documented: ioredisOptions("Sentinel"), listener: ioredisListener(), place: { sentinels: addresses(this.sentinels), name: "main" } };
     }
 
     async "a crash"() {
@@ -129,13 +129,14 @@ export class Sentinel extends Topology {
     async "a planned failover"() {
         // Sentinels demote the former primary after 10 s. Here they cannot: clients have to leave.
         await this.primary.client.call("ACL", "SETUSER", "default", "-slaveof", "-replicaof");
-        await until("a replica is promoted", async () => {
-            // On a slow machine, the sentinel may give a failover up.
-            await this.#ask(this.sentinels[0], "FAILOVER");
-            await until("it has ended", async () => !(await this.#ask(this.sentinels[0], "MASTER")).includes("failover_in_progress") || this.#named(0));
-            return this.#named(0);
-        });
-        await this.#untilPromoted();
+        await this.#force(0);
+    }
+
+    /** The others announce the failover while ioredis, which reconnects, waits for the first. */
+    async "a crash beside a silent sentinel"() {
+        this.sentinels[0].process.kill("SIGSTOP");
+        await stop(this.primary.process);
+        await this.#force(1);
     }
 
     async "a restart of the sentinels"({ untilAllLock }) {
@@ -174,6 +175,18 @@ export class Sentinel extends Topology {
         for (const sentinel of sentinels) await this.#ask(sentinel, "SET", "down-after-milliseconds", `${DETECTION_MS}`);
         await this.#untilPromoted();
         for (const sentinel of sentinels) await this.#ask(sentinel, "SET", "down-after-milliseconds", `${NEVER_MS}`);
+    }
+
+    /** Lets one sentinel fail over without asking the others. */
+    async #force(index) {
+        const ask = (question) => this.#ask(this.sentinels[index], question);
+        await until("a replica is promoted", async () => {
+            // On a slow machine, the sentinel may give a failover up.
+            await ask("FAILOVER");
+            await until("it has ended", async () => !(await ask("MASTER")).includes("failover_in_progress") || this.#named(index));
+            return this.#named(index);
+        });
+        await this.#untilPromoted();
     }
 
     async #untilPromoted() {
