@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use redlatch_harness::live::adapter::{AdapterCommand, Limits};
+use redlatch_harness::live::adapter::{AdapterCommand, AdapterError, Limits};
 #[cfg(feature = "containers")]
 use redlatch_harness::live::node::Containers;
 use redlatch_harness::live::node::{self, Ability, Backend, External, Processes};
-use redlatch_harness::live::run;
+use redlatch_harness::live::run::{self, RunError};
 use redlatch_harness::live::scenario::Pace;
 
 use super::{Error, quote};
@@ -93,9 +93,14 @@ impl Nodes {
         if adapter.name == "native" {
             return Ok(Limits::default());
         }
-        // If the client does not start, its first run says why.
-        let introduction = run::introduce(&*self.backend()?, self.count(), adapter);
-        Ok(introduction.map(|(_, limits)| limits).unwrap_or_default())
+
+        match run::introduce(&*self.backend()?, self.count(), adapter) {
+            Ok((_, limits)) => Ok(limits),
+            // Each run would wait as long, or accuse the client, whose limits are not known.
+            Err(RunError::Adapter(error @ AdapterError::Hung { .. })) => Err(error.into()),
+            // If the client does not start, its first run says why.
+            Err(_) => Ok(Limits::default()),
+        }
     }
 
     pub(crate) fn keep_first(&mut self) {

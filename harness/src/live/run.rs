@@ -29,6 +29,7 @@ use super::node::{Backend, NodeError};
 use super::plan::{MAX_RUN, Plan};
 use super::scale::Scale;
 use super::scenario::{RANDOM, SCENARIOS, Scenario};
+use super::show_progress;
 use crate::report::Case;
 use crate::system::System;
 
@@ -116,8 +117,25 @@ pub fn introduce(
         Init { nodes: nodes.iter().map(|it| it.url()).collect(), client: "c0".into(), options };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (adapter, hello) = runtime.block_on(Adapter::start(command, &init, MAX_START))?;
+    let (adapter, hello) = runtime.block_on(start_patiently(command, &init, MAX_START))?;
     Ok((hello, adapter.limits))
+}
+
+/// Starts a client. If that takes longer than `first`, tries again for as long as any run would.
+async fn start_patiently(
+    command: &AdapterCommand,
+    init: &Init,
+    first: Duration,
+) -> Result<(Adapter, Hello), AdapterError> {
+    match Adapter::start(command, init, first).await {
+        Err(error @ AdapterError::Hung { .. }) => {
+            show_progress(&format!(
+                "the client starts again with more time: {error}. Does it flush each line?"
+            ));
+            Adapter::start(command, init, MAX_START * 4).await
+        }
+        started => started,
+    }
 }
 
 /// Carries `plan` out on real servers, and judges the record. Blocks for some seconds.
@@ -185,4 +203,20 @@ pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {
         let names: Vec<&str> = SCENARIOS.iter().map(|it| it.name).collect();
         RunError::Plan(format!("there is no scenario {name:?}; choose from {}", names.join(", ")))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_starts_too_slowly_gets_more_time_to_name_its_limits() {
+        let hello = r#"{"id":1,"ok":true,"name":"slow","caps":[],"one_server":true}"#;
+        let script = format!("read line; sleep 0.1; echo '{hello}'; read line");
+        let command = AdapterCommand::from(["sh", "-c", script.as_str()]);
+        let init = Init { nodes: Vec::new(), client: "c0".into(), options: Options::default() };
+
+        let started = start_patiently(&command, &init, Duration::ZERO).await;
+        assert!(started.is_ok_and(|(adapter, _)| adapter.limits.is_one_server));
+    }
 }

@@ -57,9 +57,9 @@ pub(super) async fn find_bugs(setup: &Setup, nodes: &[Arc<dyn Node>], usual_ttl:
             Trial { adapter: &setup.adapter, nodes, resource, ttl: ttl * number }
         };
         match trial(1).play(loss).await {
-            outcome @ Ok(Outcome::Reported | Outcome::NotAcquired(_)) => (name, outcome),
+            outcome @ Ok(Outcome::Reported) => (name, outcome),
             // The machine may have stalled.
-            Ok(Outcome::Violated(_) | Outcome::LostEarly) | Err(_) => {
+            Ok(Outcome::Violated(_) | Outcome::NotAcquired(_) | Outcome::LostEarly) | Err(_) => {
                 (name, trial(2).play(loss).await)
             }
         }
