@@ -133,3 +133,29 @@ fn may_explain(stall: Duration, scale: Scale, finding: &Finding) -> bool {
         _ => stall > scale.of(PIPE),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_excuses_a_call_that_hangs_but_never_two_holders() {
+        let is_excused = |problem, invariant| {
+            let (at, story) = (Duration::ZERO, String::new());
+            let finding = Finding { invariant, problem, at, client: None, story };
+            may_explain(Duration::from_secs(60), Scale::ONE, &finding)
+        };
+
+        assert!(is_excused(Problem::Hung, Invariant::Termination));
+        assert!(!is_excused(Problem::Violated, Invariant::Mutex));
+    }
+
+    #[test]
+    fn a_slow_thread_or_a_slow_init_repeats_a_run_but_no_other_error_does() {
+        let hung = |what| RunError::Adapter(AdapterError::Hung { what, after: PATIENCE });
+        let io = |kind: ErrorKind| RunError::Io(kind.into());
+
+        let errors = [hung("init"), io(ErrorKind::TimedOut), hung("quit"), io(ErrorKind::NotFound)];
+        assert_eq!(errors.each_ref().map(is_timeout), [true, true, false, false]);
+    }
+}

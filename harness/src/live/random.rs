@@ -5,10 +5,13 @@
 //! use redlatch_harness::live::node::Processes;
 //! use redlatch_harness::live::random::Subject;
 //!
-//! fn my_client_survives_random_faults() {
+//! fn my_client_survives_faults() {
 //!     let subject = Subject::new(Processes::new(), 5, ["python3", "my_lock.py"]).unwrap();
 //!
-//!     proptest!(ProptestConfig::with_cases(20), |(plan in subject.plans())| {
+//!     subject.check_all_scenarios(1).unwrap();
+//!
+//!     let config = ProptestConfig { max_shrink_time: 60_000, ..ProptestConfig::with_cases(5) };
+//!     proptest!(config, |(plan in subject.plans())| {
 //!         subject.check(&plan)?;
 //!     });
 //! }

@@ -244,16 +244,45 @@ fn pretend<'a>(cap: &'a str, op: &'a str) -> [(&'static str, String); 2] {
 }
 
 fn assert_pretence_caught(rule: &str, told: &str, cap: &str, op: &str) {
+    assert_pretence_marked(("FAILED", 1), rule, told, cap, op);
+}
+
+fn assert_pretence_marked(mark: (&str, i32), rule: &str, told: &str, cap: &str, op: &str) {
     let mistakes = pretend(cap, op);
     let mistakes = mistakes.each_ref().map(|(right, mistaken)| (*right, mistaken.as_str()));
     let used = if op.is_empty() { &mistakes[..1] } else { &mistakes[..] };
-    assert_caught(rule, told, used);
+    assert_marked(mark, rule, told, used);
 }
 
 #[test]
 fn an_extension_that_extends_nothing_is_caught() {
     let op = "\"extend\": lambda request: {\"valid_ms\": 1}, ";
     assert_pretence_caught("extend", "no key lives longer", "extend", op);
+}
+
+#[test]
+fn an_extension_that_deletes_the_key_is_not_blamed_on_the_release() {
+    let op = r#""extend": lambda it: {"valid_ms": node.delete(locks[it["handle"]][0])}, "#;
+    assert_pretence_caught("extend", "the extension has deleted them", "extend", op);
+}
+
+#[test]
+fn an_extension_that_counts_no_votes_is_noted() {
+    for (mark, told, reply) in [
+        ("note", "only a minority has the key", r#"{"valid_ms": 1}"#),
+        ("ok", "", r#"{"ok": False, "kind": "lost", "error": "the key is gone"}"#),
+    ] {
+        let vote = r#"node.pexpire(locks[it["handle"]][0], it["ttl_ms"])"#;
+        let op = format!(r#""extend": lambda it: {{"valid_ms": 1}} if {vote} else {reply}, "#);
+        assert_pretence_marked((mark, 0), "extend", told, "extend", &op);
+    }
+}
+
+#[test]
+fn one_token_for_all_locks_of_a_process_is_noted() {
+    let mistake = ("uuid.uuid4().hex", "'the-only-token'");
+    assert_marked(("note", 0), "own-next", "the late release deleted the next lock", &[mistake]);
+    assert_marked(("ok", 0), "own-next", "", &[]);
 }
 
 #[test]

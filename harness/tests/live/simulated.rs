@@ -92,6 +92,16 @@ fn stretched_times_change_no_verdict() {
 }
 
 #[test]
+fn a_long_ttl_leaves_a_slow_link_within_a_fixed_timeout_of_half_a_second() {
+    let scale = Scale::new(Pace::Quick, Some(Duration::from_secs(8)));
+    for fault in plans("slow-link").flat_map(|plan| scale.plan(&plan).faults) {
+        let FaultKind::Slow { by_us } = fault.kind else { panic!("{fault}") };
+        // There and back, it still exceeds the margin for drift, which would hide it.
+        assert!((80_000..500_000).contains(&(2 * by_us)), "{fault}");
+    }
+}
+
+#[test]
 fn the_judge_finds_the_planted_bugs_of_the_simulator() {
     for (scenario, system, invariant) in [
         ("calm", Planted::node(NodeBug::AcquireOverwrites), Invariant::Mutex),

@@ -7,6 +7,8 @@ use proptest::test_runner::{TestCaseError, TestRunner};
 use redlatch_harness::live::node::Processes;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::random::Subject;
+use redlatch_harness::live::run::RunError;
+use redlatch_harness::live::scenario::SCENARIOS;
 use redlatch_harness::plan::FaultKind;
 
 use crate::adapters::{example, python};
@@ -63,6 +65,41 @@ fn a_run_that_proves_nothing_does_not_replace_a_violation() {
 fn the_command_replays_the_folder_of_a_failure() {
     let folder = assert_fails(&subject(&[("nx=True, ", "")]), "holder");
     assert_status(&harness(&folder, &["replay", "."]), 1);
+}
+
+#[test]
+fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
+    // The adapter counts the validity from the start of its call, so it has none to report.
+    let subject = subject(&[
+        ("    while True:", "    time.sleep(0 if count else ttl_ms / 900)\n    while True:"),
+        (": valid_ms}", ": valid_ms if count > 1 else 0}"),
+    ]);
+    subject.check(&calm_plan(&subject)).expect("a correct client");
+}
+
+#[test]
+fn calm_warns_of_a_renewal_that_never_runs_and_names_the_rules_that_it_skips() {
+    let subject = subject(&[("OPS = {", "OPS = {\"acquire_renewed\": acquire, ")]);
+    let run = subject.check_scenario("calm", 1).expect("only a warning");
+
+    let is_warned = run.warnings.iter().any(|it| it.story.contains("expired on healthy nodes"));
+    assert!(is_warned, "{:?}", run.warnings);
+    let skipped = run.case.proven.expect("a client without `extend`");
+    assert!(skipped.contains("The rule `extend` was skipped"), "{skipped}");
+}
+
+#[test]
+fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() {
+    // It answers only the first start, which has a ttl that no scenario has.
+    let hello = r#"{"id":1,"ok":true,"name":"quitter","caps":[],"one_server":true}"#;
+    let script = format!("read it; case $it in *ttl_max_ms?:1000,*) echo '{hello}'; read it; esac");
+    let servers = Processes::new().without_clocks();
+    let subject = Subject::new(servers, 5, ["sh", "-c", &script]).expect("a client that starts");
+
+    let Err(RunError::Unknown(text)) = subject.check_all_scenarios(1) else { panic!("a verdict") };
+    let was_run = |name: &&str| text.lines().any(|line| line.starts_with(&format!("{name}, ")));
+    let left_out: Vec<_> = SCENARIOS.iter().map(|it| it.name).filter(|it| !was_run(it)).collect();
+    assert_eq!(left_out, ["two-hung", "even-split", "clock-drift", "clock-fast", "clock-slow"]);
 }
 
 /// Rust prints the error of a test with `Debug`.
