@@ -195,8 +195,8 @@ impl Builder {
     /// Existing connections stay open, as they do when a password is changed in Redis. It is not
     /// called for nodes that were added with a connection, a connector or a transport.
     ///
-    /// Its time counts towards the connect timeout. Its error appears in error messages, so it must
-    /// not contain a secret.
+    /// If Redis refuses the login, the client calls it once more. Its time counts towards the
+    /// connect timeout. Its error appears in error messages, so it must not contain a secret.
     ///
     /// ```
     /// use redlatch::{Credentials, Redlatch};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use redlatch_core::wire::{DECLARE_FRESH, Dialect};
 use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
-use redlatch_types::redact;
+use redlatch_types::{Resources, redact};
 
 use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
@@ -21,6 +21,9 @@ const MAX_TIMEOUTS: u32 = 10;
 const MAX_READING: Duration = Duration::from_secs(1);
 /// The ttl of the lock that the check takes.
 const TRIAL_TTL: Duration = Duration::from_secs(10);
+/// How many locks the check takes for each primary of a cluster. Their names are random, and so
+/// many miss a primary with an even share of the slots less than once in a million checks.
+const TRIALS_PER_PRIMARY: usize = 16;
 /// How often the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
 /// The share of the node timeout that the median answer may take. The slowest answers take twice
@@ -82,6 +85,16 @@ struct Trial {
     has_restart_guard: bool,
 }
 
+impl Trial {
+    /// Returns the same trial on a resource whose name ends with `number`.
+    fn numbered(&self, number: usize) -> Self {
+        let name = self.context.resources.names().next().unwrap_or_default();
+        let resources = Resources::from(format!("-{number}")).prefixed(name);
+        let context = LockContext { resources, ..LockContext::clone(&self.context) };
+        Self { context: Arc::new(context), ..*self }
+    }
+}
+
 /// Checks the nodes, with a lock on the resource of `context`.
 pub(crate) async fn check(
     context: Arc<LockContext>,
@@ -99,6 +112,7 @@ pub(crate) async fn check(
             Ok(answers) => answers.problems(node, has_restart_guard, config.node_timeout()),
             Err(error) => vec![unreachable_problem(error)],
         };
+        problems.extend(same_cluster_problem(index, &nodes, &results));
         problems.extend(node.address_problem());
         let of_node = differences.iter().filter(|(of, _)| *of == index);
         problems.extend(of_node.map(|(_, problem)| problem.clone()));
@@ -129,6 +143,19 @@ fn unreachable_problem(error: &NodeError) -> Problem {
         NodeErrorKind::SameServer(other) => Problem::SameServer { other: other.clone() },
         NodeErrorKind::Disconnected | NodeErrorKind::Other => Problem::Unreachable { error: text },
     }
+}
+
+/// Finds an earlier node with a server of the node at `index`. Single servers are compared when the
+/// client connects, but a cluster has no one `run_id`.
+fn same_cluster_problem(
+    index: usize,
+    nodes: &[Arc<Node>],
+    results: &[Result<Answers, NodeError>],
+) -> Option<Problem> {
+    let info = |index: usize| Some(&results.get(index)?.as_ref().ok()?.info);
+    let own = info(index)?;
+    let other = (0..index).find(|&it| info(it).is_some_and(|it| it.shares_a_server_with(own)))?;
+    Some(Problem::SameServer { other: nodes.get(other)?.name().clone() })
 }
 
 fn count_problem(nodes: usize) -> Option<Problem> {
@@ -209,7 +236,7 @@ impl Prober<'_> {
         // Skip the trial on a cluster's primary: its result would depend on the random name.
         let obstacle = match self.is_part_of_cluster(&info).await? {
             true => Some(Problem::PartOfCluster),
-            false => self.lock_problem(trial).await,
+            false => self.lock_problem(trial, info.server_count()).await,
         };
         let runs_scripts =
             obstacle.is_none() && matches!(trial.context.dialect, ClientDialect::Scripts(_));
@@ -295,6 +322,18 @@ impl Prober<'_> {
         Ok(())
     }
 
+    /// Takes locks on all of the node's `servers`: each has its own rights, scripts and memory.
+    async fn try_locks(&self, trial: &Trial, servers: usize) -> Result<(), NodeError> {
+        self.try_lock(trial).await?;
+        if servers == 1 {
+            return Ok(());
+        }
+
+        let trials: Vec<_> =
+            (1..servers * TRIALS_PER_PRIMARY).map(|it| trial.numbered(it)).collect();
+        join_all(trials.iter().map(|it| self.try_lock(it))).await.into_iter().collect()
+    }
+
     /// Lets a script read the identity of the server as the restart guard does, into another key.
     async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
         let key = trial.context.resources.names().next();
@@ -313,13 +352,13 @@ impl Prober<'_> {
     }
 
     /// Finds why the node would not grant locks.
-    async fn lock_problem(&self, trial: &Trial) -> Option<Problem> {
+    async fn lock_problem(&self, trial: &Trial, servers: usize) -> Option<Problem> {
         if let Dialect::Scripts { .. } = trial.context.dialect.with(self.connection.compare)
             && let Err(error) = self.connection.check_scripts().await
         {
             return Some(unreachable_problem(&error));
         }
-        if let Err(error) = self.try_lock(trial).await {
+        if let Err(error) = self.try_locks(trial, servers).await {
             let is_about_key = error.text.starts_with("NOPERM") && error.text.contains("key");
             let error = error.to_string();
             return Some(match is_about_key {

@@ -112,6 +112,8 @@ pub(crate) struct Node {
     replaced_at: AtomicU64,
     /// From when on a connection that leads to a replica may be replaced.
     may_leave_replica_at: AtomicU64,
+    /// From when on a failed redirection may start a probe.
+    may_probe_at: AtomicU64,
     /// Limits the commands that wait for an answer in a task.
     in_flight: Arc<Semaphore>,
     /// The [`ScriptCall`] that has worked last.
@@ -199,7 +201,12 @@ impl Connection {
         if missing.is_empty() {
             return Ok(());
         }
-        Err(NodeError::new(format!("no connection to its primary {}", missing.join(", "))))
+
+        // redis-rs does not say why it has left a server out.
+        Err(NodeError::new(format!(
+            "no connection to its primary {} (it is unreachable, or refuses the login)",
+            missing.join(", ")
+        )))
     }
 
     pub(crate) async fn server_info(&self) -> Result<ServerInfo, NodeError> {
@@ -222,6 +229,7 @@ impl Node {
             silent_at: AtomicU64::new(0),
             replaced_at: AtomicU64::new(0),
             may_leave_replica_at: AtomicU64::new(0),
+            may_probe_at: AtomicU64::new(0),
             in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             script_call: Arc::new(ScriptCall::HASH.to_bits().into()),
             recheck_scripts_at: AtomicU64::new(0),
@@ -320,11 +328,16 @@ impl Node {
         ask: impl Fn(Connection) -> F,
     ) -> Result<T, NodeError> {
         match ask(self.connect_by(deadline).await?).await {
-            Err(error) if error.kind == NodeErrorKind::Disconnected => {
-                ask(self.connection().await?).await
-            }
+            Err(error) if self.is_disconnection(&error) => ask(self.connection().await?).await,
             result => result,
         }
+    }
+
+    /// Whether a command has failed only because its connection broke. In a cluster, redis-rs then
+    /// reconnects with the login that it was given, which may have been rotated since.
+    pub(crate) fn is_disconnection(&self, error: &NodeError) -> bool {
+        error.kind == NodeErrorKind::Disconnected
+            || (error.kind == NodeErrorKind::Denied && self.endpoint.is_cluster())
     }
 
     /// Returns the connection. Tries twice if there is time: the first try may have begun while the

@@ -82,6 +82,23 @@ async fn a_guard_that_is_dropped_releases() {
 }
 
 #[tokio::test]
+async fn a_lock_that_a_shutdown_ends_names_the_shutdown() {
+    let (redlatch, _fake) = Redlatch::fake().expect("a fake");
+    let (begun, begins) = tokio::sync::oneshot::channel();
+    let work = redlatch.using("job", endless(), async |_| {
+        begun.send(()).expect("a receiver");
+        std::future::pending::<()>().await;
+    });
+    let shutdown = async {
+        begins.await.expect("the work begins");
+        redlatch.shutdown_within(Duration::ZERO).await
+    };
+
+    let error = tokio::join!(work, shutdown).0.expect_err("the work never ends").to_string();
+    assert!(error.contains("shut down"), "{error}");
+}
+
+#[tokio::test]
 async fn several_resources_are_locked_together() {
     let (redlatch, fake) = Redlatch::fake().expect("a fake");
     let both = ["{order}:stock", "{order}:invoice"];

@@ -339,7 +339,6 @@ async fn a_redis_cluster_is_one_node() {
     assert!(servers.iter().all(|it| !fences(it).is_empty()), "every server has fences");
 }
 
-/// `docs/permissions.md` adds this right for the servers of a Redis Cluster.
 #[tokio::test]
 async fn the_doctor_reads_the_settings_of_each_server_of_a_cluster() {
     let servers = three_masters().await;
@@ -350,6 +349,26 @@ async fn the_doctor_reads_the_settings_of_each_server_of_a_cluster() {
     servers[1].command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "volatile-lru"]);
     servers[2].command(&["CONFIG", "SET", "appendfsync", "everysec"]);
     assert_eq!(problems(&redlatch).await, ["evicts", "syncs_later", "one_node"]);
+}
+
+#[tokio::test]
+async fn the_doctor_finds_any_one_server_of_a_cluster_that_rejects_locks() {
+    let servers = three_masters().await;
+    let redlatch = new_client([cluster_url(&servers)]);
+    for server in &servers {
+        server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+        assert!(problems(&redlatch).await.contains(&"rejects_locks"), "{}", server.addr());
+        server.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    }
+    assert!(!problems(&redlatch).await.contains(&"rejects_locks"));
+}
+
+#[tokio::test]
+async fn the_doctor_finds_a_cluster_that_is_listed_once_for_each_of_its_servers() {
+    let servers = three_masters().await;
+    let urls = servers.iter().map(|server| format!("redis+cluster://{}", server.addr()));
+    let kinds = problems(&new_client(urls)).await;
+    assert_eq!(kinds.iter().filter(|it| **it == "same_server").count(), 2, "{kinds:?}");
 }
 
 #[tokio::test]
@@ -369,8 +388,10 @@ async fn a_dead_primary_of_a_cluster_is_named_without_advice_to_use_a_cluster() 
     let report = redlatch.check_health(options()).await.expect("a report");
     let first = report.diagnostics[0].to_string();
     assert!(first.contains(&format!("no connection to its primary {address}")), "{first}");
+    assert!(report.diagnostics[0].problem.hint().contains("check that the server runs"));
 }
 
+/// `docs/permissions.md` adds this right for the servers of a Redis Cluster.
 #[tokio::test]
 async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     const RIGHTS: &str = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval \
@@ -573,6 +594,43 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
     eventually("the new password is used", let_in).await;
     guard.release().await.expect("a release");
     assert!(!format!("{:?}", Credentials::new("locker", "second")).contains("second"));
+}
+
+#[tokio::test]
+async fn a_password_that_is_rotated_during_the_login_denies_no_call() {
+    let server = RedisServer::builder().password(PASSWORD).start();
+    let is_first = AtomicBool::new(true);
+    let provider = move |_: &str| {
+        let password = if is_first.swap(false, SeqCst) { "former" } else { PASSWORD };
+        std::future::ready(Ok::<_, String>(Credentials::password(password)))
+    };
+    let builder = client_builder().node(format!("redis://{}", server.addr()));
+    let redlatch = builder.credentials(provider).build().expect("a client");
+    assert_granted(redlatch.try_acquire("job", options())).await;
+}
+
+/// redis-rs reconnects to each server with the former password, and only some orders of events show
+/// its refusal to a call.
+#[tokio::test]
+async fn a_password_that_is_rotated_on_a_cluster_denies_no_call() {
+    let servers = three_masters().await;
+    servers.command(&["ACL", "SETUSER", "locker", "on", ">0", "~*", "+@all"]);
+    let password = Arc::new(Mutex::new(0));
+    let given = password.clone();
+    let provider = move |_: &str| {
+        let password = given.lock().expect("no panic").to_string();
+        std::future::ready(Ok::<_, String>(Credentials::new("locker", password)))
+    };
+    let builder = client_builder().node(cluster_url(&servers));
+    let redlatch = builder.credentials(provider).build().expect("a client");
+
+    for round in 1..=30 {
+        servers.command(&["ACL", "SETUSER", "locker", &format!(">{round}")]);
+        *password.lock().expect("no panic") = round;
+        servers.command(&["ACL", "SETUSER", "locker", &format!("<{}", round - 1)]);
+        servers[round % 3].command(&["CLIENT", "KILL", "USER", "locker"]);
+        assert_granted(redlatch.acquire(format!("job:{round}"), options())).await;
+    }
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use crate::node::{ListRegistry, Node, NodeError, resp};
 use crate::sync::lock;
 
 /// The context that all commands of a lock share.
+#[derive(Clone)]
 pub(crate) struct LockContext {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     /// With the client's key prefix.

@@ -21,8 +21,7 @@ use crate::clock;
 use crate::node::resp::{put_array, put_bulk};
 use crate::node::script::ScriptAttempt;
 use crate::node::{
-    Connection, Inbox, LockId, Message, NodeError, NodeErrorKind, Parts, Progress, Recipient,
-    Socket,
+    Connection, Inbox, LockId, Message, NodeError, Parts, Progress, Recipient, Socket,
 };
 
 /// How a command has ended.
@@ -268,7 +267,8 @@ impl Request {
         let dialect = context.dialect.with(connection.compare);
         let encode = || context.encode(dialect, &op);
 
-        match node.note_answer(connection, answer).map_err(NodeError::from) {
+        let answer = node.note_answer(connection, answer).map_err(NodeError::from);
+        match answer.inspect_err(|error| node.note_failed_redirection(error)) {
             Ok(answer) => {
                 call.worked(node, encode);
                 Some(match context.decode(dialect, &id, &op, &answer) {
@@ -280,7 +280,7 @@ impl Request {
             }
             // Resending is safe even if the node has run the command. It keeps its id, so a promise
             // still counts from the first sending (R1).
-            Err(error) if error.kind == NodeErrorKind::Disconnected && !self.is_repeated => {
+            Err(error) if node.is_disconnection(&error) && !self.is_repeated => {
                 self.is_repeated = true;
                 self.may_have_run = true;
                 self.connection = None;

@@ -102,6 +102,21 @@ impl Connector {
         &self,
         node: &str,
         endpoint: &Endpoint,
+        timeout: Duration,
+        inbox: &Inbox,
+    ) -> Result<Connected, NodeError> {
+        let connect = || self.connect_once(node, endpoint, timeout, inbox);
+        match connect().await {
+            // The password may have been rotated after the provider had returned it.
+            Err(error) if error.is_denied && self.credentials.is_some() => connect().await,
+            result => result,
+        }
+    }
+
+    async fn connect_once(
+        &self,
+        node: &str,
+        endpoint: &Endpoint,
         #[cfg_attr(
             not(feature = "cluster"),
             expect(unused_variables, reason = "only the client for clusters has its own timeouts")

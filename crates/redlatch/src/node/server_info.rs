@@ -74,6 +74,15 @@ impl ServerInfo {
         self.only()?.run_id()
     }
 
+    pub(crate) const fn server_count(&self) -> usize {
+        self.servers.len()
+    }
+
+    pub(crate) fn shares_a_server_with(&self, other: &Self) -> bool {
+        let is_of_other = |id| other.servers.iter().any(|it| it.run_id() == Some(id));
+        self.servers.iter().filter_map(Server::run_id).any(is_of_other)
+    }
+
     pub(crate) fn is_sentinel(&self) -> bool {
         self.servers.iter().any(|it| it.has_mode("sentinel"))
     }

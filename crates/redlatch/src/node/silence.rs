@@ -12,11 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redlatch_core::Instant;
 
-use super::{Connection, Endpoint, Node, State};
+use super::{Connection, Endpoint, Node, NodeError, State};
 use crate::{clock, trace};
 
 /// Load balancers and NAT do not drop a connection that is idle for less than this.
 const MIN_IDLE: Duration = Duration::from_secs(1);
+/// While a primary is down, each command for it is redirected in vain, and a probe cannot help.
+const REDIRECTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// A second connection that is being made.
 pub(super) struct Probe {
@@ -43,9 +45,28 @@ impl Node {
             || self.replaced_at.load(Ordering::Relaxed) > self.silent_at.load(Ordering::Relaxed);
         self.metrics.silent();
         self.silent_at.store(clock::now().as_nanos(), Ordering::Relaxed);
-        if matches!(self.endpoint, Endpoint::Connection(_)) {
+        if !matches!(self.endpoint, Endpoint::Connection(_)) {
+            self.start_probe(is_first);
+        }
+    }
+
+    /// Opens a second connection if `error` says that redis-rs cannot reach a server of a cluster.
+    /// It may be trying a password that has been rotated since.
+    pub(crate) fn note_failed_redirection(self: &Arc<Self>, error: &NodeError) {
+        let is_redirection = matches!(error.text.split(' ').next(), Some("MOVED" | "ASK"));
+        if !(self.endpoint.is_cluster() && is_redirection) {
             return;
         }
+
+        let now = clock::now();
+        if now.as_nanos() >= self.may_probe_at.load(Ordering::Relaxed) {
+            let next = now.saturating_add(REDIRECTION_PAUSE);
+            self.may_probe_at.store(next.as_nanos(), Ordering::Relaxed);
+            self.start_probe(false);
+        }
+    }
+
+    fn start_probe(self: &Arc<Self>, is_first: bool) {
         if let State::Up { probe: probe @ None, .. } = &mut *self.state() {
             let done = tokio::spawn(self.clone().probe()).map(drop).boxed().shared();
             *probe = Some(Probe { is_first, done });
