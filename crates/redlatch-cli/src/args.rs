@@ -226,8 +226,9 @@ pub(crate) struct ProgramFlags {
     /// The command to run, and its arguments
     #[arg(required = true, last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
-    /// How long the command may take to stop, from SIGTERM to SIGKILL, when the lock is being lost
-    /// [default: 10s, at most a third of --ttl and --max-hold]
+    /// How long the command may take to stop, from SIGTERM to SIGKILL, when the lock is being
+    /// lost. Processes that it leaves after a signal get as long [default: 10s, at most a third of
+    /// --ttl and --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
     /// Release the lock when the command ends, even if processes that it has started go on
@@ -363,7 +364,7 @@ pub(crate) struct DoctorArgs {
     /// 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
-    /// Print JSON: version, nodes, diagnostics
+    /// Print JSON: version, config, key_prefix, nodes, diagnostics
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]

@@ -1,5 +1,6 @@
 //! The command below a service manager. `tests/services` has the table of signals.
 
+use std::io::Write;
 use std::iter;
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
@@ -8,16 +9,18 @@ use redlatch_tests::Cluster;
 use rustix::process::Signal;
 
 use crate::support::{
-    REDLATCH, ended, eventually, is_free, program, redlatch, start, start_script, started,
+    REDLATCH, SHORT_TTL, ended, eventually, is_free, program, redlatch, run, start, start_script,
+    started,
 };
 
 /// Returns a script in which a worker and a daemon outlive the `ending`. Each says if it is
 /// stopped, and ends by itself when redlatch's input does.
 fn leaving_both(ending: &str) -> String {
-    let process = r#"trap "echo $0; exit" TERM; echo >&5; exec 5>&-; read line"#;
+    // A shell misses a signal that comes just before its `read` blocks, but not before a `wait`.
+    let process = r#"cat <&3 5>&- & trap "echo $0; exit" TERM; exec 5>&-; wait"#;
     format!(
         "exec 3<&0 4>&1
-        : $(sh -c '{process}' worker 5>&1 <&3 >&4 & setsid sh -c '{process}' daemon 5>&1 <&3 >&4 &)
+        : $(sh -c '{process}' worker 5>&1 >&4 & setsid sh -c '{process}' daemon 5>&1 >&4 &)
         {ending}"
     )
 }
@@ -45,6 +48,21 @@ fn a_crash_stops_the_processes_that_would_keep_the_lock() {
         lines.sort_unstable();
         assert_eq!(lines.join(" "), stopped, "{args:?}, {ending}");
     }
+}
+
+#[test]
+fn a_worker_of_a_failed_leader_is_killed_if_it_does_not_stop_and_a_daemon_lives_on() {
+    let cluster = Cluster::start(1);
+    let script = "trap '' TERM; exec 3<&0 4>&1
+        : $(setsid sh -c 'exec >&4; read line && echo alive' <&3 &)
+        sleep 600 & exit 3";
+    let mut running = start_script(&cluster, &["lead", "--grace=200ms", "job"], script);
+    let mut input = running.stdin().unwrap();
+    running.status();
+    assert!(is_free(&cluster, "job"));
+
+    writeln!(input).unwrap();
+    assert_eq!(running.end().with_code(3).saying("killing it").stdout, "alive\n");
 }
 
 #[test]
@@ -81,6 +99,22 @@ fn with_the_flag_the_workers_get_a_signal_only_when_the_command_has_ended() {
     stopped.sort();
     assert_eq!(stopped, ["daemon", "worker"]);
     running.end().with_code(0).saying("elected");
+}
+
+#[test]
+fn with_the_flag_a_lost_lock_stops_the_workers_while_the_command_runs() {
+    let cluster = Cluster::start(1);
+    let args = ["run", "--signal-command-only", "--ttl", SHORT_TTL, "--grace=10m", "job"];
+    let mut running = started(&cluster, &args, &leaving_both("trap '' TERM; echo started; cat"));
+
+    run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
+    let mut stopped = [running.line(), running.line()];
+    stopped.sort();
+    assert_eq!(stopped, ["daemon", "worker"]);
+    assert!(!running.has_ended());
+
+    drop(running.stdin());
+    running.end().with_code(76);
 }
 
 #[test]
@@ -131,6 +165,8 @@ fn an_operator_learns_which_settings_are_used() {
     let origin = r#"redlatch.toml; key prefix "a:""#;
     with("status -v --key-prefix=a: job", &[]).saying(origin);
     assert!(with("doctor --key-prefix=a:", &[]).stdout.contains(origin));
+    let report = with("doctor --json --config=/dev/null --key-prefix=a:", &[]).json();
+    assert_eq!([&report["config"], &report["key_prefix"]], ["/dev/null", "a:"]);
 
     let guess = [("REDLATCH_KEY_PREFIX", "a:")];
     with("status job", &guess).saying(r#"has no effect, so the key prefix is """#);

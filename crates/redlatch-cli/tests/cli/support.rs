@@ -49,8 +49,8 @@ pub(crate) fn program<S: AsRef<OsStr>>(
 /// A program with pipes, and with the settings of the tests.
 pub(crate) fn bare(program: &str) -> Command {
     let mut command = heeding_signals(program);
-    for name in ["REDLATCH_NODES", "REDLATCH_CONFIG", "REDLATCH_RESOURCE", "REDLATCH_FENCE"] {
-        command.env_remove(name);
+    for name in ["NODES", "CONFIG", "RESOURCE", "FENCE", "KEY_PREFIX"] {
+        command.env_remove(format!("REDLATCH_{name}"));
     }
     // Instead of the tester's configuration file, the one beside this file.
     let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");

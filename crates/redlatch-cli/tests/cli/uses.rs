@@ -27,12 +27,14 @@ fn a_failed_job_is_named_and_a_host_that_skips_it_is_silent_and_exits_with_0() {
 #[test]
 fn a_job_that_a_signal_has_stopped_is_not_done_although_it_exits_with_0() {
     let cluster = Cluster::start(3);
-    let traps = "trap 'exit 0' TERM HUP; echo started; while :; do sleep 0.01; done";
+    let traps =
+        "ulimit -c 0; trap 'exit 0' TERM HUP QUIT; echo started; while :; do sleep 0.01; done";
     let leaves_it =
         "(while kill -0 $$ 2>/dev/null; do sleep 0.01; done; echo started; sleep 600) &";
     for (script, signals) in [
         (traps, &[Signal::TERM, Signal::CONT][..]),
         (traps, &[Signal::HUP]),
+        (traps, &[Signal::QUIT]),
         (leaves_it, &[Signal::TERM]),
     ] {
         let job = unique_resource("report");
