@@ -386,6 +386,11 @@ impl fmt::Display for Error {
                     "cannot lock {resources}: {QUARANTINE_TEXT}; try again in {remaining}{reasons}"
                 )
             }
+            Self::DeadlineExceeded { resources, votes: Some(_) } if reasons.is_empty() => write!(
+                f,
+                "cannot lock {resources}: the deadline passed during an attempt that no node had \
+                 rejected; try again, or wait longer"
+            ),
             Self::DeadlineExceeded { resources, votes: Some(votes) } => write!(
                 f,
                 "cannot lock {resources}: the deadline passed before enough nodes accepted{reasons}{}",

@@ -127,6 +127,15 @@ impl Votes {
         Self { nodes, overdue: 0, are_on_permit: false, is_denied: false, content: Content::Lock }
     }
 
+    /// Adds a cause to the vote of the node at `index`, if that node has timed out.
+    #[doc(hidden)]
+    pub fn explain_timeout(&mut self, index: usize, cause: &str) {
+        let error = self.texts().nth(index).and_then(|(_, _, error)| error);
+        if error == Some(Vote::TIMED_OUT) {
+            self.nodes[index].1 = Vote::Failed(format!("{}: {cause}", Vote::TIMED_OUT));
+        }
+    }
+
     /// The name and the vote of each node.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
         self.nodes.iter().map(|(name, vote)| (&**name, vote))

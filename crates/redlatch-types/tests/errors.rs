@@ -66,3 +66,10 @@ fn a_missing_quorum_of_nodes_that_accepted_is_blamed_on_late_answers() {
         assert_eq!(summary.contains("came after the node timeout"), is_late, "{summary}");
     }
 }
+
+#[test]
+fn a_deadline_that_no_node_has_caused_blames_none() {
+    let votes = Some(Votes::new(vec![("node".into(), Vote::Accepted)]));
+    let error = Error::DeadlineExceeded { resources: "job".into(), votes }.to_string();
+    assert!(error.contains("no node had rejected"), "{error}");
+}

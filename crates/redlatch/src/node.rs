@@ -108,6 +108,8 @@ pub(crate) struct Node {
     answered_at: AtomicU64,
     /// When the node last failed to answer in time.
     silent_at: AtomicU64,
+    /// When the last probe found that primaries of the cluster are missing, and its error.
+    missing_primaries: Mutex<Option<(Instant, String)>>,
     /// When a silent connection was last replaced.
     replaced_at: AtomicU64,
     /// From when on a connection that leads to a replica may be replaced.
@@ -227,6 +229,7 @@ impl Node {
             state: Mutex::new(state),
             answered_at: AtomicU64::new(0),
             silent_at: AtomicU64::new(0),
+            missing_primaries: Mutex::new(None),
             replaced_at: AtomicU64::new(0),
             may_leave_replica_at: AtomicU64::new(0),
             may_probe_at: AtomicU64::new(0),

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use redis::Value;
 use redlatch::{Credentials, Error, InvalidInput, Redlatch};
@@ -389,6 +390,24 @@ async fn a_dead_primary_of_a_cluster_is_named_without_advice_to_use_a_cluster() 
     let first = report.diagnostics[0].to_string();
     assert!(first.contains(&format!("no connection to its primary {address}")), "{first}");
     assert!(report.diagnostics[0].problem.hint().contains("check that the server runs"));
+}
+
+#[tokio::test]
+async fn a_timeout_names_the_primary_of_a_cluster_that_has_gone_silent() {
+    let servers = three_masters().await;
+    servers.command(&["CONFIG", "SET", "cluster-node-timeout", "600000"]);
+    let silent = servers.iter().find(|it| it.try_query::<()>(&["EXISTS", "job"]).is_ok());
+    let silent = silent.expect("an owner");
+
+    // Only timeouts reveal a silent server. Both steps are repeated, so a stall fails neither.
+    let redlatch = Redlatch::builder().node(cluster_url(&servers)).build().expect("a client");
+    let lock = async || redlatch.try_acquire("job", Duration::from_secs(5)).await;
+    eventually("it is connected", async || lock().await.is_ok()).await;
+
+    silent.pause();
+    let expected = format!("no answer in time: no connection to its primary {}", silent.addr());
+    let is_named = async || lock().await.is_err_and(|it| it.to_string().contains(&expected));
+    eventually("the error names the server", is_named).await;
 }
 
 /// `docs/permissions.md` adds this right for the servers of a Redis Cluster.

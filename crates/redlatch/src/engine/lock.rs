@@ -520,7 +520,14 @@ impl ManagedLock {
 
     fn votes(&self) -> Votes {
         let names = self.context.nodes.iter().map(|node| node.name().clone());
-        Votes::of(names, &self.session)
+        let mut votes = Votes::of(names, &self.session);
+
+        for (index, node) in self.context.nodes.iter().enumerate() {
+            if let Some(cause) = node.cause_of_silence() {
+                votes.explain_timeout(index, &cause);
+            }
+        }
+        votes
     }
 
     /// Moves the lock's clock ahead by its ttl, as if the machine had been suspended.

@@ -13,6 +13,7 @@ use futures_util::{FutureExt, StreamExt};
 use redlatch_core::Instant;
 
 use super::{Connection, Endpoint, Node, NodeError, State};
+use crate::sync::lock;
 use crate::{clock, trace};
 
 /// Load balancers and NAT do not drop a connection that is idle for less than this.
@@ -80,10 +81,25 @@ impl Node {
         // The healthy servers of a cluster go on answering, so they show nothing about the silent
         // one. But a new connection helps only once that is replaced, and stalls all until then.
         let is_better = match self.endpoint.is_cluster() {
-            true => self.within_connect_timeout(new.check_primaries()).await.is_ok(),
+            true => self.reaches_all_primaries(&new).await,
             false => self.answered_at.load(Ordering::Relaxed) < since,
         };
         self.end_probe(is_better.then_some(new));
+    }
+
+    async fn reaches_all_primaries(&self, connection: &Connection) -> bool {
+        let result = self.within_connect_timeout(connection.check_primaries()).await;
+        let missing = result.as_ref().err().map(|error| (clock::now(), error.to_string()));
+        *lock(&self.missing_primaries) = missing;
+        result.is_ok()
+    }
+
+    /// Names the silent servers of a cluster, if a recent probe has found them.
+    pub(crate) fn cause_of_silence(&self) -> Option<String> {
+        let (found_at, error) = lock(&self.missing_primaries).clone()?;
+        // While a server stays silent, the next probe ends within two connect timeouts.
+        let max_age = self.client.connect_timeout.saturating_mul(2);
+        (clock::now().saturating_duration_since(found_at) <= max_age).then_some(error)
     }
 
     fn end_probe(&self, replacement: Option<Connection>) {
