@@ -26,5 +26,5 @@ export function ioredisOptions(topology) {
 
 /** Returns the statement that reopens the client `redis`, as source code. */
 export function ioredisListener() {
-    return read("nodes.md").match(/`(redis\.on\("end"[^`]+)`/)?.[1] ?? assert.fail("nodes.md has no listener for `end`");
+    return read("node-services.md").match(/`(redis\.on\("end"[^`]+)`/)?.[1] ?? assert.fail("node-services.md has no listener for `end`");
 }
