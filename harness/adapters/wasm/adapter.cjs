@@ -1,4 +1,4 @@
-// The npm package of this project with ioredis, or with its own connections if `--connect` is given.
+// The npm package of this project with ioredis, or, given `--connect`, with its own connections.
 "use strict";
 const { Redis } = require("ioredis");
 const redlatch = require("redlatch");
