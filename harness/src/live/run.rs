@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use self::stage::{MAX_START, Stage};
+pub(super) use self::stage::MAX_START;
+use self::stage::Stage;
 use self::verdict::Context;
 use super::adapter::{
     Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, Options,

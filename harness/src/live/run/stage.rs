@@ -34,7 +34,7 @@ use crate::plan::FaultKind;
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
-pub(super) const MAX_START: Duration = Duration::from_secs(30);
+pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
 /// How long the first locks may take on nodes that are well: a ttl if there is a guard, and
 /// connections.
 const MAX_WARM: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
+use crate::live::run::MAX_START;
 use crate::live::run::RunError;
 
 const TTL: Duration = Duration::from_secs(120);
@@ -27,7 +28,7 @@ pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<
     let links = links.collect::<Result<Vec<_>, _>>()?;
     let options = Options { node_timeout: Some(NODE_TIMEOUT), ..Options::default() };
     let init = Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
-    let (mut client, hello) = Adapter::start(adapter, &init, PATIENCE).await?;
+    let (mut client, hello) = Adapter::start(adapter, &init, MAX_START).await?;
     if let Err(failure) = client.acquire("first", TTL, Duration::ZERO, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock on healthy nodes: {failure}")));
     }

@@ -18,6 +18,7 @@ use super::NODES;
 use crate::live::PATIENCE;
 use crate::live::adapter::{Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Node, Processes};
+use crate::live::run::MAX_START;
 use crate::live::run::RunError;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -40,11 +41,11 @@ pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, R
     }
     let options = Options { node_timeout: Some(PATIENCE / 2), ..Options::default() };
     let init = |client: &str| Init { nodes: nodes.clone(), client: client.to_owned(), options };
-    let (mut first, _) = Adapter::start(adapter, &init("c0"), PATIENCE).await?;
+    let (mut first, _) = Adapter::start(adapter, &init("c0"), MAX_START).await?;
     if let Err(failure) = first.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock through healthy proxies: {failure}")));
     }
-    let (mut second, _) = Adapter::start(adapter, &init("c1"), PATIENCE).await?;
+    let (mut second, _) = Adapter::start(adapter, &init("c1"), MAX_START).await?;
     is_mixing.store(true, Ordering::Relaxed);
     let outcome = second.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome;
     let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
