@@ -10,4 +10,5 @@ export declare class FakeRedlatch extends Redlatch {
     lose(resource: string): Promise<void>;
     fail(): void;
     reset(): void;
+    close(): Promise<void>;
 }
