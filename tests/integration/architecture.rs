@@ -322,7 +322,7 @@ const LIVE: &str = "host process workspace pace node proxy network observe probl
 /// Those of the native driver.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
     recorder node notify holder ending engine lease health inspect setup guard client shutdown recipes \
-    builder blocking fake deprecated";
+    builder blocking fake deprecated doctest";
 
 /// The first statement in `file` that uses a module above its own. `root` is the Rust path of the
 /// folder that has the layers, and `file` is relative to that folder.
