@@ -115,7 +115,7 @@ same happens to Redlatch and to [a naive lock](docs/site/playground/src/naive.rs
 
 <Playground />
 
-${["Highlights", "Fencing tokens", "What is guaranteed"].map(section).join("\n\n").replace(picture, "")}
+${["Highlights", "Try it", "Install", "Three ways to use it", "Fencing tokens", "What is guaranteed"].map(section).join("\n\n").replace(picture, "")}
 
 </div>
 `;
