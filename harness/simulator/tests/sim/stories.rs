@@ -19,12 +19,21 @@ fn fault(at_ms: u64, for_ms: u64, target: Target, kind: FaultKind) -> Fault {
 /// Asserts that the story passes with many seeds, and that some of them meet each situation.
 #[track_caller]
 fn shows(profile: Profile, situations: &[Situation], story: impl Fn(&mut Plan)) -> Coverage {
-    let coverage = seeds(200).fold(Coverage::default(), |coverage, seed| {
+    let missing = |coverage: &Coverage| situations.iter().find(|it| !coverage.contains(**it));
+    let mut coverage = Coverage::default();
+
+    // For some base seeds, a rare situation needs more than the usual 200 runs.
+    for (runs, seed) in seeds(20_000).enumerate() {
+        if runs >= 200 && missing(&coverage).is_none() {
+            break;
+        }
+
         let mut plan = Plan::calm(seed, profile);
         story(&mut plan);
-        coverage.union(passes(&plan).coverage)
-    });
-    assert_eq!(situations.iter().find(|it| !coverage.contains(**it)), None);
+        coverage = coverage.union(passes(&plan).coverage);
+    }
+
+    assert_eq!(missing(&coverage), None);
     coverage
 }
 
