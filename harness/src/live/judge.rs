@@ -153,7 +153,9 @@ pub(super) fn dropped(record: &Record, scale: Scale, found: &[Finding]) -> Vec<F
         return Vec::new();
     }
     let mut all = judge_at(&Record { stalls: Vec::new(), ..record.clone() }, scale).findings;
-    all.extend(liveness::find_blocked_in_stall(&Scaled::new(record, scale)));
+    let record = &Scaled::new(record, scale);
+    all.extend(liveness::find_blocked_in_stall(record));
+    all.extend(liveness::find_unextended_in_stall(record));
     all.retain(|it| found.iter().all(|other| other.headline() != it.headline()));
     all
 }

@@ -1,5 +1,6 @@
 //! Liveness: operations end, locks are granted, and losses and outages are reported.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::claims::told_until;
@@ -193,21 +194,39 @@ fn judge_progress(record: &Scaled<'_>) -> Option<Finding> {
 /// I10: as long as a majority of nodes is well, the locks that it grants can be extended.
 fn judge_extensions(record: &Scaled<'_>) -> Option<Finding> {
     let window = record.goes_on.as_ref()?;
-    let mut failed = 0;
+    let (succeeded, failed) = count_extensions(record, window);
+    (succeeded == 0 && failed >= MIN_EXTENSIONS).then(|| no_extension(window, failed))
+}
+
+/// The same where stalls may have left too few extensions, or let some pass before the fault began.
+pub(super) fn find_unextended_in_stall(record: &Scaled<'_>) -> Option<Finding> {
+    let window = record.goes_on.as_ref()?;
+    let (succeeded, failed) = count_extensions(record, window);
+    let before_fault = window.start.saturating_sub(record.ttl / 4);
+    let has_stalled = !long_stalls(record, before_fault, window.end).is_zero();
+    (has_stalled && failed > succeeded).then(|| no_extension(window, failed))
+}
+
+/// Returns how many extensions have succeeded in `window`, and how many have failed.
+fn count_extensions(record: &Scaled<'_>, window: &Range<Duration>) -> (usize, usize) {
+    let (mut succeeded, mut failed) = (0, 0);
     // An earlier grant may depend on a node that has failed since.
     for acquire in record.acquires.iter().filter(|acquire| acquire.asked >= window.start) {
         let End::Granted(hold) = &acquire.end else { continue };
         for extension in hold.extensions.iter().filter(|it| it.at < window.end) {
-            if extension.until.is_some() {
-                return None;
-            }
-
             // A client that waits for hung nodes may run out of validity.
-            failed += usize::from(extension.at + record.ttl / 4 < hold.until);
+            let had_time = extension.at + record.ttl / 4 < hold.until;
+            match extension.until {
+                Some(_) => succeeded += 1,
+                None => failed += usize::from(had_time),
+            }
         }
     }
+    (succeeded, failed)
+}
 
-    (failed >= MIN_EXTENSIONS).then(|| Finding {
+fn no_extension(window: &Range<Duration>, failed: usize) -> Finding {
+    Finding {
         invariant: Invariant::Progress,
         problem: Problem::Stuck,
         at: window.end,
@@ -218,7 +237,7 @@ fn judge_extensions(record: &Scaled<'_>) -> Option<Finding> {
             ms(window.start),
             ms(window.end)
         ),
-    })
+    }
 }
 
 /// Returns when the last hold of `resource` ended that began before `time`.
@@ -367,5 +386,31 @@ mod tests {
         assert_eq!([Scale::ONE, Scale::ONE.doubled()].map(at), [(true, 0), (false, 1)]);
         record.acquires[0].end = End::Granted(Hold { at: ms(400), ..Hold::default() });
         assert!(!verdict(&record, Scale::ONE).0);
+    }
+
+    #[test]
+    fn extensions_that_mostly_fail_around_a_stall_are_unknown() {
+        let ms = Duration::from_millis;
+        for (succeeded, failed, stall_ms, expected) in [
+            (0, 3, 5, (false, 1)),
+            (0, 2, 5, (false, 0)),
+            (0, 2, 80, (true, 0)),
+            (1, 5, 80, (true, 0)),
+            (5, 1, 80, (false, 0)),
+        ] {
+            let extension = |until| Extension { asked: ms(210), at: ms(220), until, knew: None };
+            let mut extensions = vec![extension(Some(ms(690))); succeeded];
+            extensions.extend(vec![extension(None); failed]);
+            let hold = Hold { at: ms(200), until: ms(680), extensions, ..Hold::default() };
+            let end = End::Granted(Hold { given_up: Some(ms(200)), ..hold });
+            let record = Record {
+                ttl: ms(500),
+                goes_on: Some(ms(100)..ms(700)),
+                stalls: vec![ms(10)..ms(10 + stall_ms)],
+                acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(190), end }],
+                ..Record::default()
+            };
+            assert_eq!(verdict(&record, Scale::ONE), expected, "{succeeded}, {failed}, {stall_ms}");
+        }
     }
 }
