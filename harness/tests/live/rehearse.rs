@@ -121,8 +121,10 @@ fn a_command_that_hangs_is_stopped_with_its_children() {
 #[test]
 fn a_job_that_starts_again_after_each_fault_gets_the_time_to_finish() {
     let folder = TempDir::new().expect("a folder");
-    let script =
-        "until on 1 set job mine nx px 60000 | grep OK && sleep 2 && on 1 del job | grep -x 1
+    // The first attempt lasts until a fault has met it, however slow the harness is.
+    let script = "on 1 set job mine nx px 60000
+        while on 1 pexpire job 60000 | grep -x 1; do sleep 0.1; done
+        until on 1 set job mine nx px 60000 | grep OK && sleep 2 && on 1 del job | grep -x 1
         do on 1 del job; sleep 0.1; done";
     for scenario in ["node-read-only", "clock-jump"] {
         let flags = ["--nodes=1", "--lock=job", "--timeout=5m", "--scenario", scenario];
