@@ -160,6 +160,8 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("in-extension one-vote-too-many", "two-hung", NO_EXTENSION, "as one-vote-too-many"),
     ("in-extension validity-from-reply", "slow-link", UNSAFE, "as validity-from-reply"),
     ("in-extension no-drift-margin", "clock-drift", UNSAFE, "as no-drift-margin"),
+    ("extend-expired", "partition-majority", EXPIRED, "as grant-expired"),
+    ("majority-of-answers", "partition-majority", UNSAFE, "as majority-at-start"),
     ("one-token no-cleanup", "reply-lost", ("key left behind",), "as no-cleanup"),
     ("no-timeout", RANDOM, ("hangs",), "as above"),
 ]

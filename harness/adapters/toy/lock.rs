@@ -22,6 +22,17 @@ enum Step {
     Undo,
 }
 
+impl Step {
+    /// Whether it waits for all nodes, and succeeds however long that has taken.
+    fn accepts_expired(self, traits: &Traits) -> bool {
+        match self {
+            Self::Acquire => traits.has(Bug::GrantExpired),
+            Self::Extend => traits.has(Bug::ExtendExpired),
+            Self::Release | Self::Undo => false,
+        }
+    }
+}
+
 /// A client of some nodes.
 pub(crate) struct Redlock {
     nodes: Vec<Node>,
@@ -133,7 +144,7 @@ impl Redlock {
             let is_granted = self.is_granted(Step::Acquire, &replies)
                 || stale_votes > self.nodes.len() / 2
                 || self.has(Bug::FailOpen) && self.looks_like_failover();
-            if is_granted && (!validity.is_zero() || self.has(Bug::GrantExpired)) {
+            if is_granted && (!validity.is_zero() || Step::Acquire.accepts_expired(&self.traits)) {
                 return Ok((lock, validity, self.fence()));
             }
             if !self.has(Bug::NoCleanup) {
@@ -158,7 +169,7 @@ impl Redlock {
         let is_extended = self.is_granted(Step::Extend, &replies) || self.has(Bug::BlindExtension);
         is_extended
             .then(|| self.validity(Step::Extend, begin, ttl))
-            .filter(|validity| !validity.is_zero())
+            .filter(|validity| !validity.is_zero() || Step::Extend.accepts_expired(&self.traits))
     }
 
     /// Returns whether a majority of nodes still had the lock.
@@ -251,7 +262,7 @@ impl Node {
 
     fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> RedisResult<u64> {
         let (key, token) = (&lock.resource, &lock.token);
-        self.is_patient = step == Step::Acquire && self.has(Bug::GrantExpired);
+        self.is_patient = step.accepts_expired(&self.traits);
         let ttl = if self.has(Bug::TtlInMilliseconds) {
             Duration::from_millis(ttl.as_secs().max(1))
         } else {

@@ -67,7 +67,9 @@ impl Client for Redlock {
         // It must not delete what has just been extended.
         held.timer = None;
         let valid = Self::extend(self, &held.lock, ttl).ok_or_else(lost)?;
-        if Instant::now() >= held.until && !Traits::of_arguments().has(Bug::BlindExtension) {
+        let traits = Traits::of_arguments();
+        let ignores_expiry = traits.has(Bug::BlindExtension) || traits.has(Bug::ExtendExpired);
+        if Instant::now() >= held.until && !ignores_expiry {
             return Err(Failure::new("lost", "the lock had expired before it was extended"));
         }
         held.until = Instant::now() + valid;

@@ -71,6 +71,8 @@ pub(crate) enum Bug {
     MajorityAtStart,
     /// An acquire waits for all nodes, and is granted however long that has taken.
     GrantExpired,
+    /// The same for an extension.
+    ExtendExpired,
     /// A node that refuses counts as one that has accepted.
     RefusalsAsVotes,
     /// The votes of attempts that have failed still count.

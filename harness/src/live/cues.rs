@@ -40,7 +40,7 @@ pub(super) struct Cues {
     lapsing: OnceLock<Range<Duration>>,
     /// Whether the next of those locks is extended first.
     extends_next: AtomicBool,
-    /// An outage waits for a holder, which is to extend its lock in it.
+    /// An outage waits until client 0 holds a lock, which it is to extend in the outage.
     wants_holder: watch::Sender<bool>,
 }
 
@@ -101,7 +101,7 @@ impl Cues {
         self.extends_next.fetch_not(Ordering::Relaxed)
     }
 
-    /// Waits for the next grant.
+    /// Waits for the next grant to client 0.
     pub(super) async fn next_holder(&self) {
         self.wants_holder.send_replace(true);
         let mut wanted = self.wants_holder.subscribe();
@@ -109,7 +109,7 @@ impl Cues {
         drop(timeout(self.scale.of(MAX_CUE), wanted.wait_for(|is_wanted| !is_wanted)).await);
     }
 
-    /// Signals a grant. Returns whether an outage has waited for it.
+    /// Signals a grant to client 0. Returns whether an outage has waited for it.
     pub(super) fn begin_hold(&self) -> bool {
         self.wants_holder.send_replace(false)
     }

@@ -307,7 +307,7 @@ impl Worker {
 
         let role = if self.is_first() && is_cued { work.first } else { First::Alike };
         let is_careless = role == First::Careless;
-        let meets_fault = is_careless || cues.begin_hold();
+        let meets_fault = is_careless || self.client == 0 && cues.begin_hold();
         let is_to_the_end = role != First::Slow && (meets_fault || lapses);
         let length = match role {
             First::Slow => valid * SLOW_PERCENT / 100,

@@ -23,8 +23,8 @@ use crate::alone;
 /// Faults wait for clients, but processes wait for processors: a run in which the fault met nobody
 /// is made again.
 const MAX_RUNS: u64 = 8;
-/// How many scenarios run at the same time: they mostly wait.
-const JOBS: usize = 4;
+/// How many scenarios run at the same time. More would stall two cores, and so cause repeats.
+const JOBS: usize = 2;
 pub(crate) const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 
 pub(crate) fn adapter(name: &str) -> AdapterCommand {
@@ -219,6 +219,7 @@ fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
         // Only this scenario releases an expired lock while another client is sure to hold it.
         ("calm", &["delete-any"][..], "which compares no token, hit the key of"),
         ("slow-link", &["validity-from-reply", "no-drift-margin"], "relies on the whole ttl"),
+        ("partition-majority", &["extend-expired"], "when its validity had ended"),
     ];
     for (scenario, bugs, words) in cases {
         let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy(scenario, seed, bugs).violations);

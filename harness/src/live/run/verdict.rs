@@ -226,17 +226,7 @@ fn with_circumstances(
     record: &Record,
     context: &Context,
 ) -> Finding {
-    let faults = plan.faults.iter().zip(&record.faults);
-    let begun = faults.filter(|(_, came)| came.began.is_some_and(|began| began <= finding.at));
-    let begun = begun.map(|(fault, came)| match came.ended.filter(|ended| *ended < finding.at) {
-        Some(ended) => format!("{fault} (until {} ms)", ended.as_millis()),
-        None => fault.to_string(),
-    });
-    let mut begun: Vec<_> = begun.collect();
-    if begun.len() > MAX_NAMED {
-        let more = begun.split_off(MAX_NAMED).len();
-        begun.push(format!("and {more} more"));
-    }
+    let begun = name_faults(&finding, plan, record);
     let mut parts = vec![finding.story.clone()];
     let is_recent = |at: Duration| at <= finding.at + PIPE && finding.at <= at + record.ttl * 2;
     parts.extend(context.foreign_writes.iter().rfind(|it| is_recent(it.0)).map(|it| it.1.clone()));
@@ -264,6 +254,26 @@ fn with_circumstances(
     }));
     finding.story = parts.join(". ");
     finding
+}
+
+/// Names the faults that had begun before a finding. Those on the links of other clients come last.
+fn name_faults(finding: &Finding, plan: &Plan, record: &Record) -> Vec<String> {
+    let mut faults: Vec<_> = plan.faults.iter().zip(&record.faults).collect();
+    faults.retain(|(_, came)| came.began.is_some_and(|began| began <= finding.at));
+    let is_other = |client: u8| finding.client.is_some_and(|it| it != usize::from(client));
+    faults.sort_by_key(|(fault, _)| matches!(fault.target, Target::Link(it, _) if is_other(it)));
+
+    let mut names = Vec::new();
+    for (fault, came) in faults.iter().take(MAX_NAMED) {
+        names.push(match came.ended.filter(|ended| *ended < finding.at) {
+            Some(ended) => format!("{fault} (until {} ms)", ended.as_millis()),
+            None => fault.to_string(),
+        });
+    }
+    if faults.len() > MAX_NAMED {
+        names.push(format!("and {} more", faults.len() - MAX_NAMED));
+    }
+    names
 }
 
 /// For findings that any plain Redlock client has.
@@ -354,8 +364,9 @@ fn unknown(
     outputs: &[Output],
     is_log_cut: bool,
 ) -> Option<String> {
-    let is_enough =
-        scenario.focus == Focus::Mixture && record.faults.iter().any(|it| it.evidence.is_some());
+    // A client with long timeouts may not get to each link of an outage.
+    let may_miss_some = scenario.focus == Focus::Mixture || scenario.is_outage;
+    let is_enough = may_miss_some && record.faults.iter().any(|it| it.evidence.is_some());
     for (fault, came) in plan.faults.iter().zip(&record.faults) {
         if let Some(trouble) = &came.trouble {
             return Some(format!("{fault}: {trouble}"));

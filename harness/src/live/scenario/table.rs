@@ -135,9 +135,20 @@ pub const SCENARIOS: &[Scenario] = &[
         goes_on: false,
         is_outage: true,
         draw: |stage, rng| {
-            let all = [Direction::Both, Direction::Requests, Direction::Replies];
-            let kind = FaultKind::Cut { direction: all[rng.usize(..3)] };
-            stage.majority(|node| stage.outage(Target::Node(node), kind))
+            let cut = |target, direction| stage.outage(target, FaultKind::Cut { direction });
+            let directions = [Direction::Both, Direction::Requests, Direction::Replies];
+            if stage.shape.clients == 1 {
+                let direction = directions[rng.usize(..3)];
+                return stage.majority(|node| cut(Target::Node(node), direction));
+            }
+
+            // Each direction hides some bug, so the clients differ. Client 0 gets no replies: the
+            // nodes accept its extension, and it learns that only when the keys have expired.
+            let clients = (0..stage.shape.clients).zip(directions.into_iter().rev().cycle());
+            let cut_off = |(client, direction)| {
+                stage.majority(|node| cut(Target::Link(client, node), direction))
+            };
+            clients.flat_map(cut_off).collect()
         },
         ..CALM
     },
