@@ -14,7 +14,8 @@ const dist = join(here, "dist");
 const run = (command, ...args) => execFileSync(command, args, { cwd: here, stdio: ["ignore", 2, 2] });
 const bin = (name) => join(here, "node_modules/.bin", name);
 
-if (!existsSync(join(here, "node_modules/esbuild"))) run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--silent");
+// `npm pack --dry-run` passes its flag on through the environment.
+if (!existsSync(join(here, "node_modules/esbuild"))) run("npm", "ci", "--no-dry-run", "--ignore-scripts", "--no-audit", "--no-fund", "--silent");
 // Takes a moment if nothing has changed.
 run(join(root, "scripts/wasm.sh"));
 const made = join(process.env.CARGO_TARGET_DIR ?? join(root, "target"), "wasm");
