@@ -194,8 +194,7 @@ class Surface(unittest.TestCase):
         self.assertEqual(surface.missing(["X has"], []), ["X"])
 
     def test_the_npm_package_fits_the_old_declarations(self):
-        for record in records():
-            check_types(surface.types(ROOT), record / "types")
+        check_types(surface.types(ROOT), *(record / "types" for record in records()))
 
     def test_a_changed_type_would_not_fit(self):
         changed = {
@@ -205,17 +204,20 @@ class Surface(unittest.TestCase):
         self.assertRaisesRegex(AssertionError, "bigint", check_types, changed, HERE / "types")
 
 
-def check_types(today, old):
+def check_types(today, *old_folders):
+    """Checks all in one run of tsc, which takes seconds to start."""
+    entries = ["index", "web", "redlock", "testing", "connect"]
     surface.write_types(NPM / "today", today)
-    surface.write_types(NPM / "released", surface.read_types(old))
-    (NPM / "fits.ts").write_text(
-        "".join(
-            f'import * as {it} from "./today/{it}.js";\n'
-            f'{it} satisfies typeof import("./released/{it}.js");\n'
-            for it in ("index", "web", "redlock", "testing", "connect")
+    lines = [f'import * as {it} from "./today/{it}.js";' for it in entries]
+    for number, old in enumerate(old_folders):
+        surface.write_types(NPM / f"released-{number}", surface.read_types(old))
+        lines += [
+            f'{it} satisfies typeof import("./released-{number}/{it}.js");'
+            for it in entries
             if (old / f"{it}.d.ts").exists()
-        )
-    )
+        ]
+    (NPM / "fits.ts").write_text("\n".join(lines))
+
     options = "--strict --noEmit --target es2022 --module nodenext --types node fits.ts"
     run("../node_modules/.bin/tsc", *options.split(), cwd=NPM)
 
