@@ -80,6 +80,13 @@ test-servers:
 test-oldest:
     python3 -B scripts/oldest.py
 
+# Test the example Worker in Rust in workerd, and compile those of the manual
+test-worker-rs: (test-npm "worker-rs.test.js")
+    @# With the flag of `worker-build --panic-unwind`, for which wasm-bindgen has stricter types.
+    @# The Worker's own crate aborts, because it could not be linked with this std.
+    ! has_wasm_target || RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
+        --lib --examples --target-dir target/worker-rs -- -D warnings -Cpanic=abort
+
 # Test the example for WASI in wasmtime
 test-wasi:
     rustup target add wasm32-wasip2
@@ -205,10 +212,6 @@ lint: (fmt "--check")
 check-rust:
     cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
     ! has_wasm_target || build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
-    @# With the flag of `worker-build --panic-unwind`, for which wasm-bindgen has stricter types.
-    @# The Worker's own crate aborts, because it could not be linked with this std.
-    ! has_wasm_target || RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
-        --lib --examples --target-dir target/worker-rs -- -D warnings -Cpanic=abort
     @# With an example, the dependencies have the features with which clippy has checked them.
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps --lib --example quick_start
     scripts/check-no-std.sh
@@ -221,7 +224,7 @@ check-crates:
         cargo clippy --manifest-path "$crate/Cargo.toml" --no-default-features -- -D warnings; \
     done
     cargo clippy -p redlatch --no-default-features --features tls-no-provider -- -D warnings
-    cargo install --quiet --locked --version "$machete_version" --root "$tools" cargo-machete
+    cargo install --quiet --debug --locked --version "$machete_version" --root "$tools" cargo-machete
     "$tools/bin/cargo-machete"
 
 [private]
@@ -236,10 +239,10 @@ sim ARGS: (harness "sim --max-seeds 20000" ARGS)
 [private]
 simulate: (sim "--first $(first_seed) --seeds 4000") \
     (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
-    (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared") (harness "bugs")
+    (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared")
 
-# The drivers to copy and the plug-in stand on one `Endpoint`, fred on the native driver, and ioredis
-# on the client of `connect`. So they get the faults of a transport here, and the smoke run at night.
+# The drivers to copy stand on one `Endpoint`, fred on the native driver, and ioredis on the client of
+# `connect`. So they get the faults of a transport here, and the smoke run at night, with the plug-in.
 [private]
 test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "live --smoke --seed 1 --" connect_adapter) \
@@ -248,9 +251,7 @@ test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
     (test-driver transport_faults blocking_adapter) \
     (test-driver transport_faults tokio_adapter) \
-    build-plugin (test-driver transport_faults plugin_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
-    (harness "live --random 4 --seed 1") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
     (harness "scripted mixed-answers --adapter wasm") \
     (harness "scripted different-lists --adapter wasm") \
@@ -288,7 +289,7 @@ simulate-more-npm: (simulate-npm "--seeds 100000")
 [private]
 test-more-faults: pack build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
     (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
-    (harness "live --smoke --" blocking_adapter) (harness "live --smoke --" plugin_adapter) \
+    (harness "live --smoke --" blocking_adapter) (test-driver "--smoke" plugin_adapter) \
     (harness "live --smoke --adapter wasm") \
     (harness "live --random 200 --seed $(first_seed)") \
     (harness "live --random 200 --seed $(first_seed) --" connect_adapter) \

@@ -5,7 +5,7 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 seconds=${1:-60}
-cargo install --quiet --locked --version "$fuzz_version" --root "$tools" cargo-fuzz >&2
+cargo install --quiet --debug --locked --version "$fuzz_version" --root "$tools" cargo-fuzz >&2
 
 found=$root/target/fuzz/found
 # Our crates have no unsafe code, so the fuzzer does without the sanitizers that only nightly

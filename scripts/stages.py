@@ -77,6 +77,15 @@ COMMANDS = {"package": "redlatch-glue", "simulator": "redlatch-harness", "edge":
 # The packages of all these programs.
 PACKAGES = "redlatch redlatch-cli redlatch-core redlatch-glue redlatch-harness redlatch-tests"
 
+# The nightly stage `test-harness` runs these, each of which takes a minute or more.
+NIGHTLY_TESTS = {
+    "live_runs": [
+        "random_plans_find_a_bug_that_needs_two_faults_and_shrink_to_them",
+        "a_long_run_lists_what_failed_and_how_to_repeat_it",
+    ],
+    "processes": ["the_client_survives_faults"],
+}
+
 # These have runs in real time, so only background stages run beside them.
 REAL_TIME = "other-rust live test-faults"
 # Each is the recipe of its name, unless `commands` knows it. The stages in real time come first, so
@@ -89,16 +98,16 @@ REST = {
     "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
     "test-faults": Stage("the harness with all other drivers", "prepare build-tests", REAL_TIME),
     "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
-    "build-worker-rs": making("the example Worker in Rust", "prepare", is_background=True),
     "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
     # It holds the lock of the build folder, for which other calls of cargo would wait.
     "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "test-faults"),
     "build-site": making("the website", "prepare", is_background=True),
-    "simulate": checking("the simulator, the models and the planted bugs", "prepare"),
     "other-seeds": Stage("the npm package in virtual time", "prepare", is_background=True),
     "lint": checking("formats, and all languages but Rust", "prepare"),
     "prove": checking("the proof", "prepare"),
-    "other-npm": Stage("the npm package in every runtime", "build-worker-rs", REAL_TIME),
+    # It is the last of the background stages, because it can use all processors.
+    "simulate": checking("the simulator and the models", "prepare"),
+    "other-npm": Stage("the npm package in every runtime", "prepare", REAL_TIME),
     "test-conformance": Stage(
         "one table of behaviour with all clients", "prepare", f"{REAL_TIME} build-tests check-rust"
     ),
@@ -111,9 +120,10 @@ REST = {
     "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
 }
 
-# These take long, and rarely break. Each is the recipe of its name, and has the machine to itself.
-RECIPES = {
+# These take long, and rarely break. Each has the machine to itself.
+SLOW_STAGES = {
     "test-edge": "edge Rust in Node and Chromium",
+    "test-worker-rs": "edge Rust as a Worker in workerd",
     "test-wasi": "edge Rust as a WASI component in wasmtime",
     "test-oldest": "the published crates with the oldest versions of their dependencies",
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
@@ -124,13 +134,14 @@ RECIPES = {
     "simulate-more-npm": "the npm package with 100,000 seeds, and the faults of an earlier one",
     "test-more-faults": "all drivers in all scenarios, and in random plans",
     "test-containers": "the harness with servers in containers",
+    "test-harness": "all planted bugs of the simulator, and the harness's longest tests",
     "accuracy": "whether the harness finds planted bugs, and spares correct clients",
     "check-crates": "each crate with only its own features and dependencies",
     "fuzz": "random bytes for each parser",
     "test-release": "the crates, the image and the action as a release has them",
 }
-ALONE = Stage("", "prepare", not_beside=" ".join(RECIPES), has_tests=False)
-NIGHTLY = {name: replace(ALONE, about=about) for name, about in RECIPES.items()}
+ALONE = Stage("", "prepare", not_beside=" ".join(SLOW_STAGES), has_tests=False)
+NIGHTLY = {name: replace(ALONE, about=about) for name, about in SLOW_STAGES.items()}
 
 STAGES = TEST | REST | NIGHTLY
 
@@ -201,15 +212,22 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
     elif stage == "build-tests":
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
     elif stage == "other-rust":
-        yield [*CARGO_TEST, *other_tests()]
+        skipped = [f"--skip={name}" for names in NIGHTLY_TESTS.values() for name in names]
+        yield [*CARGO_TEST, *other_tests(), "--", *skipped]
         yield [*CARGO_TEST, "--doc"]
+    elif stage == "test-harness":
+        yield [HARNESS, "bugs"]
+        for program, names in NIGHTLY_TESTS.items():
+            yield [*CARGO_TEST, f"--test={program}", "--", *names]
     elif stage == "other-seeds":
         yield ["scripts/sim-npm.sh"]
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
             yield ["node", reporter, str(file)]
     elif stage == "other-npm":
         # With those of the stage `edge`, which had a module that was not optimized.
-        files = (it.name for it in REPORTER.parents[1].glob("*.test.js"))
+        files = {it.name for it in REPORTER.parents[1].glob("*.test.js")}
+        # The nightly stage `test-worker-rs` runs it.
+        files.remove("worker-rs.test.js")
         yield ["node", NPM, "--prepared", reporter, *sorted(files)]
     elif stage == "failovers":
         rows = "restart of the sentinels|cluster: a silent primary|without a link"

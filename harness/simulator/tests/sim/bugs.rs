@@ -6,7 +6,7 @@ use redlatch_simulator::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::model::Budget;
 
-/// `just simulate` runs the whole registry, and these tests the bugs that are quick to judge.
+/// `just harness bugs` runs the whole registry, and these tests the bugs that are quick to judge.
 fn is_found(id: &str) {
     let row = run_one(id, Budget::default()).expect("there is such a bug");
     assert!(row.is_as_expected(), "{row}");
