@@ -328,28 +328,37 @@ impl<'a> Injection<'a> {
     }
 
     async fn crash(&self, keep: Keep) -> Struck {
-        let database = self.field.database;
         let mut struck = Vec::new();
-        for node in &self.nodes {
-            let began = Instant::now();
-            self.on_node(*node, |node| node.kill()).await?;
-            self.last().await;
-            let key = self.field.first_key();
-            let start = move |node: &(dyn Node + 'static)| {
-                node.start(keep)?;
-                node.query_in(database, &["EXISTS", &key])
+        for &node in &self.nodes {
+            let had = match keep {
+                // Another fault may have stopped the node already.
+                Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
+                Keep::All | Keep::Nothing => None,
             };
-            let keys: u64 = self.on_node(*node, start).await?;
+
+            let began = Instant::now();
+            self.on_node(node, |node| node.kill()).await?;
+            self.last().await;
+            self.on_node(node, move |node| node.start(keep)).await?;
+
+            // The next client may have set its own key by now.
+            let has = self.dump_first_key(node).await?;
             let down = format!("n{node} was down for {} ms", began.elapsed().as_millis());
             match keep {
                 Keep::All => struck.push(down),
-                Keep::Synced | Keep::Nothing if keys == 0 => {
+                Keep::Synced if has.is_some() && has == had => {}
+                Keep::Synced | Keep::Nothing => {
                     struck.push(format!("{down} and came back without the key"));
                 }
-                Keep::Synced | Keep::Nothing => {}
             }
         }
         Ok(struck)
+    }
+
+    /// Returns the value of the first resource's key, which need not be a string.
+    async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
+        let (database, key) = (self.field.database, self.field.first_key());
+        self.on_node(node, move |node| node.query_in(database, &["DUMP", &key])).await
     }
 
     async fn pause(&self) -> Struck {
@@ -430,7 +439,7 @@ impl<'a> Injection<'a> {
     /// Fails over to the last node, which replicates the first from the start. Replication stops
     /// when client 0 is about to acquire, and the replica takes over the address after the grant.
     async fn fail_over(&self) -> Struck {
-        let (replica, database) = (self.field.nodes.len() - 1, self.field.database);
+        let replica = self.field.nodes.len() - 1;
         self.on_node(replica, |replica| replica.command(&["REPLICAOF", "NO", "ONE"])).await?;
         if !self.field.orders.is_empty() {
             // A replica that has missed the last release, too, would keep other clients out.
@@ -443,21 +452,13 @@ impl<'a> Injection<'a> {
         }
         let mut struck = Vec::new();
         for node in &self.nodes {
-            let key = self.field.first_key();
-            let held = key.clone();
-            let kill = move |node: &(dyn Node + 'static)| {
-                // A lock need not be a string.
-                let had = node.query_in(database, &["DUMP", &held])?;
-                node.kill()?;
-                Ok(had)
-            };
-            let had: Option<Vec<u8>> = self.on_node(*node, kill).await?;
+            let had = self.dump_first_key(*node).await?;
+            self.on_node(*node, |node| node.kill()).await?;
             for client in 0..self.field.clients {
                 let address = self.field.nodes[replica].addr();
                 self.field.network.link(client, *node).lead_to(address);
             }
-            let has: Option<Vec<u8>> =
-                self.on_node(replica, move |node| node.query_in(database, &["DUMP", &key])).await?;
+            let has = self.dump_first_key(replica).await?;
             if had.is_some() && had != has {
                 struck.push(format!("the replica of n{node} had not the key that n{node} had"));
             }
