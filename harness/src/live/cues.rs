@@ -42,6 +42,8 @@ pub(super) struct Cues {
     extends_next: AtomicBool,
     /// An outage waits until client 0 holds a lock, which it is to extend in the outage.
     wants_holder: watch::Sender<bool>,
+    /// Client 0 has the first resource to itself for that lock.
+    bars_rivals: AtomicBool,
 }
 
 impl Cues {
@@ -79,6 +81,7 @@ impl Cues {
             lapsing: OnceLock::new(),
             extends_next: AtomicBool::new(false),
             wants_holder: watch::Sender::new(false),
+            bars_rivals: AtomicBool::new(false),
         }
     }
 
@@ -107,6 +110,11 @@ impl Cues {
         let mut wanted = self.wants_holder.subscribe();
         // Another check reports clients that get no lock.
         drop(timeout(self.scale.of(MAX_CUE), wanted.wait_for(|is_wanted| !is_wanted)).await);
+        self.wants_holder.send_replace(false);
+    }
+
+    pub(super) fn wants_holder(&self) -> bool {
+        *self.wants_holder.borrow()
     }
 
     /// Signals a grant to client 0. Returns whether an outage has waited for it.
@@ -159,9 +167,7 @@ impl Cues {
         if !self.is_reserved() {
             return false;
         }
-        let mut others = self.others.subscribe();
-        // Another check reports a client that hangs.
-        drop(timeout(self.scale.of(MAX_CUE), others.wait_for(|others| *others == 0)).await);
+        self.wait_for_rivals().await;
         self.asking.send_replace(true);
         let mut begun = self.begun.subscribe();
         // If a fault does not begin, its record shows that.
@@ -185,6 +191,25 @@ impl Cues {
 
     pub(super) fn end_reservation(&self) {
         self.is_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs work of client 0 while no other client uses the first resource.
+    pub(super) async fn without_rivals<T>(&self, work: impl Future<Output = T>) -> T {
+        self.bars_rivals.store(true, Ordering::Relaxed);
+        self.wait_for_rivals().await;
+        let result = work.await;
+        self.bars_rivals.store(false, Ordering::Relaxed);
+        result
+    }
+
+    pub(super) fn bars_rivals(&self) -> bool {
+        self.bars_rivals.load(Ordering::Relaxed)
+    }
+
+    async fn wait_for_rivals(&self) {
+        let mut others = self.others.subscribe();
+        // Another check reports a client that hangs.
+        drop(timeout(self.scale.of(MAX_CUE), others.wait_for(|others| *others == 0)).await);
     }
 
     /// Runs the work of another client on the first resource. Client 0 waits for its end.

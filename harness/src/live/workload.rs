@@ -55,6 +55,8 @@ pub(super) struct Worker {
     acquires: u32,
     is_killed: bool,
     is_warm: bool,
+    /// Whether an outage waits for the lock of this turn.
+    is_awaited: bool,
     output: Output,
 }
 
@@ -113,6 +115,7 @@ impl Worker {
             acquires: 0,
             is_killed: false,
             is_warm: false,
+            is_awaited: false,
             output: Output::default(),
         }
     }
@@ -193,7 +196,15 @@ impl Worker {
 
     async fn turn(&mut self) -> Result<(), Over> {
         let (cues, count) = (Arc::clone(&self.shared.cues), self.shared.resources.len());
-        let is_reserved = cues.is_reserved() && self.shared.plan.work.first != First::Alike;
+        self.is_awaited = self.client == 0 && cues.wants_holder();
+        if self.is_awaited {
+            // A rival could take some nodes, and then even a faulty extension would fail. On a
+            // slow machine, its retries would also hide from the observer when the keys are gone.
+            return cues.without_rivals(self.work_on(0)).await;
+        }
+
+        let has_first = self.shared.plan.work.first != First::Alike;
+        let is_reserved = has_first && cues.is_reserved() || cues.bars_rivals();
         let resource = match self.is_first() {
             true => 0,
             false if is_reserved => {
@@ -307,7 +318,7 @@ impl Worker {
 
         let role = if self.is_first() && is_cued { work.first } else { First::Alike };
         let is_careless = role == First::Careless;
-        let meets_fault = is_careless || self.client == 0 && cues.begin_hold();
+        let meets_fault = is_careless || self.is_awaited && cues.begin_hold();
         let is_to_the_end = role != First::Slow && (meets_fault || lapses);
         let length = match role {
             First::Slow => valid * SLOW_PERCENT / 100,
