@@ -1,5 +1,11 @@
 //! Clients whose results do not depend on the speed of the machine.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::LazyLock;
+use std::thread;
+use std::time::Duration;
+
 use redis::aio::MultiplexedConnection;
 use redlatch::{Builder, Redlatch};
 use tokio::runtime::Handle;
@@ -38,4 +44,30 @@ pub async fn connect(url: String) -> redis::RedisResult<MultiplexedConnection> {
         .set_connection_timeout(Some(PATIENCE))
         .set_response_timeout(Some(PATIENCE));
     redis::Client::open(url)?.get_multiplexed_async_connection_with_config(&config).await
+}
+
+/// Awaits a call of a library whose timeouts cannot be set, such as rslock. Its timers belong to a
+/// runtime whose clock stands still.
+///
+/// # Panics
+///
+/// If the call takes longer than [`PATIENCE`].
+pub async fn without_timeouts<T>(call: impl Future<Output = T>) -> T {
+    static TIMELESS: LazyLock<Handle> = LazyLock::new(start_timeless_runtime);
+    let mut call = pin!(call);
+    let call = poll_fn(|context| {
+        let _entered = TIMELESS.enter();
+        call.as_mut().poll(context)
+    });
+    tokio::time::timeout(PATIENCE, call).await.expect("the call ends")
+}
+
+fn start_timeless_runtime() -> Handle {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().start_paused(true).build().expect("a runtime");
+    let handle = runtime.handle().clone();
+    // A paused clock jumps to the next timer, unless a blocking task runs.
+    let endless = runtime.spawn_blocking(|| thread::sleep(Duration::MAX));
+    thread::spawn(move || runtime.block_on(endless));
+    handle
 }

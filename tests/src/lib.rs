@@ -30,7 +30,7 @@ mod virtual_time;
 mod wait;
 
 pub use builder::RedisServerBuilder;
-pub use client::{client_builder, connect, new_client};
+pub use client::{client_builder, connect, new_client, without_timeouts};
 pub use cluster::Cluster;
 pub use proxy::{FaultProxy, Rule};
 pub use redis_cluster::redis_cluster;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redlatch::{Error, LockState, Loss, Redlatch};
-use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource};
+use redlatch_tests::{Cluster, PATIENCE, eventually, unique_resource, without_timeouts};
 
 use crate::support::{FOREVER, assert_granted, block_on, builder, eager, options};
 
@@ -44,7 +44,7 @@ impl Peer {
         match self {
             Self::Rslock(manager) => {
                 manager.set_retry(1, Duration::from_millis(1));
-                let lock = manager.lock(resource, ttl).await;
+                let lock = without_timeouts(manager.lock(resource, ttl)).await;
                 lock.ok().map(|lock| PeerLock::Rslock(Box::new(lock)))
             }
             Self::RedlockPy(python) => {
@@ -55,7 +55,7 @@ impl Peer {
         }
     }
 
-    /// Tries for as long as a loaded machine may need: neither peer waits for a slow node.
+    /// Tries until the lock is free.
     async fn lock(&mut self, resource: &str) -> PeerLock {
         let deadline = Instant::now() + 6 * PATIENCE;
         loop {
@@ -67,24 +67,17 @@ impl Peer {
         }
     }
 
-    /// Releases, again and again if it must: both peers give up on a node that is slow.
     async fn unlock(&mut self, cluster: &Cluster, lock: &PeerLock) {
-        let (resource, token) = (lock.resource(), lock.token());
-        let gone = async || {
-            self.unlock_once(lock).await;
-            cluster.holds(&resource, &token) == 0
-        };
-        eventually("the peer releases", gone).await;
-    }
-
-    async fn unlock_once(&mut self, lock: &PeerLock) {
         match (self, lock) {
-            (Self::Rslock(manager), PeerLock::Rslock(lock)) => manager.unlock(lock).await,
+            (Self::Rslock(manager), PeerLock::Rslock(lock)) => {
+                without_timeouts(manager.unlock(lock)).await;
+            }
             (Self::RedlockPy(python), PeerLock::RedlockPy { resource, token }) => {
                 assert_eq!(python.ask(&format!("unlock {resource} {token}")), "RELEASED");
             }
             (Self::Rslock(_) | Self::RedlockPy(_), _) => panic!("another peer's lock"),
         }
+        assert_eq!(cluster.holds(&lock.resource(), &lock.token()), 0, "the peer has released");
     }
 }
 
@@ -236,7 +229,7 @@ async fn their_late_release_leaves_our_lock_alone() {
             cluster.command(&["DEL", &resource]);
             let guard = cluster.granted(redlatch.acquire(&resource, options())).await;
             let before = cluster.owner_of(&resource);
-            peer.unlock_once(&lock).await;
+            peer.unlock(&cluster, &lock).await;
             assert_eq!(cluster.owner_of(&resource), before);
             assert!(guard.is_valid());
             guard.extend().await.expect("an extension");

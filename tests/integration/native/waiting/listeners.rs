@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use redlatch::{Credentials, Guard, Options, Redlatch};
 use redlatch_tests::{
-    ClientAuth, Cluster, Fault, FaultProxy, Match, PATIENCE, RedisServer, Then, client_builder,
-    connect, eventually, in_virtual_time, new_client,
+    ClientAuth, Cluster, Fault, FaultProxy, Match, RedisServer, Then, client_builder, connect,
+    eventually, in_virtual_time, new_client, without_timeouts,
 };
 
 use crate::support::{
@@ -432,21 +432,20 @@ async fn others_get_the_lock_from_us_and_we_from_them() {
     let redlatch = listener(&cluster).await;
     let mut theirs = rslock::LockManager::new(cluster.urls());
     theirs.set_retry(10_000, Duration::from_millis(5));
-    let lock = theirs.lock("job", FOREVER).await.expect("a free lock");
+    let lock = without_timeouts(theirs.lock("job", FOREVER)).await.expect("a free lock");
     // rslock sends no notifications, so our waiter polls.
     let waiting = wait(&redlatch, "job", often());
     queued_by_majority(&cluster, "job").await;
-    theirs.unlock(&lock).await;
+    without_timeouts(theirs.unlock(&lock)).await;
     let guard = turn_of(waiting).await;
     let them = tokio::spawn(async move {
-        let lock = theirs.lock("job", FOREVER).await;
-        theirs.unlock(&lock.expect("the lock")).await;
+        let lock = without_timeouts(theirs.lock("job", FOREVER)).await;
+        without_timeouts(theirs.unlock(&lock.expect("the lock"))).await;
     });
     let another = wait(&redlatch, "job", often());
     queued_by_majority(&cluster, "job").await;
     pass_on(guard, another).await.release().await.expect("a release");
-    let ended = tokio::time::timeout(PATIENCE, them).await;
-    ended.expect("it ends").expect("theirs got it as well");
+    them.await.expect("theirs got it as well");
 }
 
 // Cleanup.
