@@ -13,9 +13,11 @@ debian() {
 }
 
 kvrocks() {
-    local place=$servers/kvrocks
+    local place=$servers/kvrocks conda
     if [ -x "$place/kvrocks-server" ]; then return; fi
-    micromamba create -qy -p "$place/files" -c conda-forge kvrocks || return
+    # GitHub's runners have only conda.
+    conda=$(command -v micromamba || command -v conda) || return
+    "$conda" create -qy -p "$place/files" --override-channels -c conda-forge kvrocks || return
     # The tests start servers with the options of Redis, of which it knows few.
     cat >"$place/kvrocks-server" <<'EOF'
 #!/usr/bin/env bash
@@ -33,5 +35,5 @@ scripts/oldest-server.sh || say "compat: without Redis 6.2, whose package cannot
 debian backports 7.0 8.0 "bookworm bookworm-backports" || say "compat: without the servers of bookworm"
 debian trixie 8.0 8.1 trixie || say "compat: without the servers of trixie"
 scripts/newer-servers.sh redis valkey || say "compat: without the newest servers"
-kvrocks || say "compat: without Kvrocks, which needs micromamba"
+kvrocks || say "compat: without Kvrocks, which needs micromamba or conda"
 cargo test --locked --quiet --workspace --all-features --test compat -- --nocapture

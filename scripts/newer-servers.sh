@@ -18,6 +18,7 @@ redis_min=${SERVERS_REDIS:-8.4}   # the first with DELEX and SET … IFEQ
 valkey_min=${SERVERS_VALKEY:-9.0} # the first with DELIFEQ; SET … IFEQ came with 8.1
 webdis_min=0.1.20                 # the first that drops the answer to a request whose client has gone
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+image=debian:12
 
 program() { # program NAME: its path
     case $1 in
@@ -139,12 +140,9 @@ EOF
     say "newer-servers: $name $(version_of "$name")"
 }
 
-[ $# -gt 0 ] || set -- redis valkey webdis webdis-old
-want=$(missing "$@")
-if [ -z "$want" ]; then exit 0; fi
-if has apt-get && has dpkg-deb && [ -e "$keyring" ]; then
-    # shellcheck disable=SC2086 # a list of words
-    say "newer-servers: some 30 MB of packages, once:" $want
+unpack_here() { # unpack_here NAME…
+    local from name
+    say "newer-servers: some 30 MB of packages, once: $*"
     apt=$(mktemp -d)
     trap 'rm -rf "$apt"' EXIT
     from=$(mirror)
@@ -152,11 +150,31 @@ if has apt-get && has dpkg-deb && [ -e "$keyring" ]; then
         if [ "$(id -u)" = 0 ]; then apt-get -qq update; else sudo -n apt-get -qq update || true; fi
         from=$(mirror)
     fi
-    if [ -n "$from" ]; then
-        write_apt_config "$from"
-        apt-get -c "$apt/apt.conf" -qq update
-        for name in $want; do unpack "$name"; done
-    fi
+    [ -n "$from" ] || return 0
+    write_apt_config "$from"
+    apt-get -c "$apt/apt.conf" -qq update
+    for name in "$@"; do unpack "$name"; done
+}
+
+# Other systems know neither Debian's mirrors nor its keys. The servers bring their own libraries,
+# so they run on any Linux. They arrive through a pipe, so that they do not belong to root.
+unpack_in_container() { # unpack_in_container NAME…
+    say "newer-servers: this is no Debian, so a container of $image downloads the packages"
+    mkdir -p "$servers"
+    tar -c scripts/env.sh scripts/newer-servers.sh |
+        docker run --rm --interactive --workdir /tmp --env SERVERS_SUITES --env SERVERS_REDIS --env SERVERS_VALKEY \
+            "$image" sh -c 'tar -x && scripts/newer-servers.sh "$@" >&2 && tar -cC target/servers "$@"' sh "$@" |
+        tar -xC "$servers"
+}
+
+[ $# -gt 0 ] || set -- redis valkey webdis webdis-old
+want=$(missing "$@")
+if [ -z "$want" ]; then exit 0; fi
+# shellcheck disable=SC2086 # a list of words
+if grep -qsx ID=debian /etc/os-release; then
+    unpack_here $want
+elif [ "$(uname)" = Linux ] && has docker; then
+    unpack_in_container $want || say "newer-servers: the container has failed"
 fi
 want=$(missing "$@")
 for name in $want; do

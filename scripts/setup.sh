@@ -260,7 +260,6 @@ setup_packages
 if wants_all && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
-if wants_all; then setup_newer_servers; fi
 if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
 if has_python; then
     setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"
@@ -282,6 +281,7 @@ if wants_all; then
         setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
     fi
     . scripts/setup-docker.sh
+    setup_newer_servers # may need Docker
 fi
 if wants_all && has cargo && has cc; then
     if has_python; then setup_adapters; fi
