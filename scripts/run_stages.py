@@ -2,7 +2,7 @@
 
     run_stages.py JUST test | rest | nightly   the stages of `just test`, `test-rest`, `test-nightly`
     run_stages.py JUST job:NAME                the stages of one job of the workflows
-    run_stages.py JUST STAGE [TEST]            one stage, or one of its tests
+    run_stages.py JUST STAGE [TEST]            one stage, or its tests whose names contain TEST
 
 JUST is the command `just`.
 """
@@ -13,6 +13,7 @@ import json
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
 import threading
@@ -33,13 +34,14 @@ from stages import (
     STAGES,
     TEST,
     TEST_PROGRAMS,
+    can_select,
     commands,
     environment,
     with_needs,
 )
 
 LOGS = ROOT / "target/test-logs"
-# Their failures have names that select a test, and none of them is a planted bug.
+# None of their failures is a planted bug.
 EXACT = {*TEST, "live"}
 
 # How cargo, Node, Python and the harness report a test that has passed, and one that has failed.
@@ -108,15 +110,18 @@ class Runner:
         for command, folder in self.commands(stage):
             result.has_failed |= not self.execute(command, folder, result)
         result.seconds = time.monotonic() - begun
-        # A run of nothing shows nothing.
-        result.has_failed |= STAGES[stage].has_tests and not result.passed()
         result.has_failed |= bool(result.failures())
+        # A run of nothing shows nothing.
+        if STAGES[stage].has_tests and not (result.has_failed or result.passed()):
+            chosen = f" whose name contains {self.test!r}" if self.test else ""
+            result.lines = [f"the stage {stage} has no test{chosen}"]
+            result.has_failed = True
         say(stage, "FAILED" if result.has_failed else f"done after {result.seconds:.0f} s")
         return result
 
     def commands(self, stage: str) -> Iterable[tuple[list[str], Path]]:
         if stage in TEST_PROGRAMS:
-            chosen = ["--exact", self.test] if self.test else ["--skip", SLOW_TEST]
+            chosen = [self.test] if self.test else ["--skip", SLOW_TEST]
             for program, folder in map(self.programs.__getitem__, TEST_PROGRAMS[stage]):
                 yield [program, *chosen], folder
         else:
@@ -164,6 +169,9 @@ def main() -> None:
         sys.exit(f"there is no such job; choose from {', '.join(GATE_JOBS | NIGHTLY_JOBS)}")
     if choice not in {*groups, *STAGES}:
         sys.exit(f"there is no stage {choice!r}; choose from {', '.join(STAGES)}")
+    if test and not can_select(choice, test):
+        remedy = "give the number of a seed" if choice == "npm" else "run the whole stage"
+        sys.exit(f"the stage {choice} cannot run {test!r} alone; {remedy}")
     needed = with_needs(groups.get(choice, choice))
     wanted = [stage for stage in STAGES if stage in needed]
 
@@ -174,8 +182,11 @@ def main() -> None:
     threads = (3 if "prepare" in wanted else 4) * (os.cpu_count() or 1)
     os.environ.setdefault("RUST_TEST_THREADS", str(threads))
 
+    # Ctrl-C reaches the running commands by itself, and no thread may start another.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+
     results = run_all(Runner(just, wanted, test or None).run, wanted)
-    report(results, os.path.relpath(just) if Path(just).is_relative_to(ROOT) else "just")
+    report(results, os.path.relpath(just) if Path(just).is_relative_to(ROOT) else "just", choice)
     sys.exit(any(result.has_failed for result in results))
 
 
@@ -203,14 +214,15 @@ def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
 
 
 def may_overlap(one: str, other: str) -> bool:
-    # Background stages take turns, so that those that others need end first.
-    if STAGES[one].is_background and STAGES[other].is_background:
+    # Others wait for some background stages, so those do not share the idle time.
+    both = STAGES[one], STAGES[other]
+    if all(it.is_background for it in both) and any(it.is_needed or it.not_beside for it in both):
         return False
     is_excluded = other in STAGES[one].not_beside.split() or one in STAGES[other].not_beside.split()
     return not is_excluded
 
 
-def report(results: list[Result], just: str) -> None:
+def report(results: list[Result], just: str, choice: str) -> None:
     failed = [result for result in results if result.has_failed]
     for result in failed:
         print(f"\n----- {result.stage} -----")
@@ -231,9 +243,11 @@ def report(results: list[Result], just: str) -> None:
             print(f"\nFAILED {result.stage}: {test or STAGES[result.stage].about} (see {log})")
             for line in result.reason(test):
                 print("   ", line)
-            chosen = [test] if test and result.stage in EXACT else []
+            # What `build` compiles depends on the stages that were chosen.
+            stage = choice if result.stage == "build" else result.stage
+            chosen = [test] if test and can_select(stage, test) else []
             seed = [f"REDLATCH_BASE_SEED={BASE_SEED}"] if BASE_SEED else []
-            print("   ", shlex.join([*seed, just, "test-stage", result.stage, *chosen]))
+            print("   ", shlex.join([*seed, just, "test-stage", stage, *chosen]))
 
 
 def say(stage: str, text: str) -> None:

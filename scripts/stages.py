@@ -64,7 +64,17 @@ TEST = {
 }
 # The test programs that these stages run.
 TEST_PROGRAMS = {
-    "core": ["rules", "wire", "verdict", "transcripts", "properties", "embed"],
+    "core": [
+        "rules",
+        "distlock",
+        "wire",
+        "verdict",
+        "transcripts",
+        "allocations",
+        "citations",
+        "properties",
+        "embed",
+    ],
     "native": ["native", "fake"],
     "command": ["cli"],
 }
@@ -105,7 +115,6 @@ REST = {
     "other-seeds": Stage("the npm package in virtual time", "prepare", is_background=True),
     "lint": checking("formats, and all languages but Rust", "prepare"),
     "prove": checking("the proof", "prepare"),
-    # It is the last of the background stages, because it can use all processors.
     "simulate": checking("the simulator and the models", "prepare"),
     "other-npm": Stage("the npm package in every runtime", "prepare", REAL_TIME),
     "test-conformance": Stage(
@@ -185,6 +194,16 @@ def environment(stage: str) -> dict[str, str]:
     return glue | {"PROPTEST_RNG_SEED": str(BASE_SEED)}
 
 
+def can_select(stage: str, test: str) -> bool:
+    """Returns whether the stage can run this test alone."""
+    if stage == "npm":
+        return test.isdigit()
+    if stage == "edge":
+        # A failure outside of all tests has the name of the file.
+        return not test.endswith(".js")
+    return stage in (*TEST_PROGRAMS, "live")
+
+
 def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> Iterable[Command]:
     """Yields the commands of a stage, or of one of its tests. `wanted` are all stages that run."""
     reporter = f"--test-reporter={REPORTER}"
@@ -197,13 +216,10 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
     elif stage == "package":
         yield ["node", NPM, "--prepare"]
     elif stage == "edge":
-        # A failure outside of all tests has the name of the file.
-        is_test = test and not test.endswith(".js")
-        chosen = [f"--test-name-pattern={re.escape(test or '')}"] if is_test else []
+        chosen = [f"--test-name-pattern={re.escape(test)}"] if test else []
         yield ["node", NPM, "--prepared", reporter, *chosen, "edge.test.js"]
     elif stage == "npm":
-        is_seed = test and test.isdigit()
-        yield ["scripts/sim-npm.sh", f"--seed={test}" if is_seed else "--seeds=500"]
+        yield ["scripts/sim-npm.sh", f"--seed={test}" if test else "--seeds=500"]
     elif stage == "simulator":
         seeds = [f"--first={BASE_SEED * 1_000_000}", "--seeds=100", "--max-seeds=20000"]
         yield [HARNESS, "sim", "--profile=synchronous", *seeds]
@@ -263,15 +279,22 @@ def other_tests() -> Iterable[str]:
     elsewhere = {name for names in TEST_PROGRAMS.values() for name in names} - SHORTENED
     # The nightly stage `test-containers` runs it.
     elsewhere.add("containers")
+    packages = json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]
+    targets = [it for package in packages for it in package["targets"]]
+
     yield "--lib"
-    for package in json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]:
-        for it in package["targets"]:
-            sources = (file.read_text() for file in Path(it["src_path"]).parent.rglob("*.rs"))
-            # Building the programs that have no tests, and their dependencies, would take minutes.
-            if it["kind"] == ["bin"] and any("#[cfg(test)]" in text for text in sources):
-                yield f"--bin={it['name']}"
-            elif it["kind"] == ["test"] and it["name"] not in elsewhere:
-                yield f"--test={it['name']}"
+    for it in targets:
+        sources = (file.read_text() for file in Path(it["src_path"]).parent.rglob("*.rs"))
+        # Building the programs that have no tests, and their dependencies, would take minutes.
+        if it["kind"] == ["bin"] and any("#[cfg(test)]" in text for text in sources):
+            yield f"--bin={it['name']}"
+
+    tests = [it["name"] for it in targets if it["kind"] == ["test"]]
+    for name in tests:
+        if name not in elsewhere:
+            yield f"--test={name}"
+        elif tests.count(name) > 1:
+            sys.exit(f"two test programs are named {name!r}, and only one would run; rename one")
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ fn violation(system: Planted, reductions: Reductions) -> Story {
     explore(&system, &bounds, &Budget::default()).expect("a model").violation.expect("a violation")
 }
 
-/// The larger ones are run by `just simulate`, in release builds.
+/// `just simulate` runs the larger ones.
 #[test]
 fn the_smaller_models_hold() {
     for bounds in [
