@@ -127,7 +127,10 @@ impl Python {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let python = root.join("target/tools/python/bin/python");
         let mut command = Command::new(&python);
-        command.arg("-c").arg(PROGRAM).args(cluster.urls());
+        let seconds = PATIENCE.as_secs();
+        let timeouts = format!("socket_timeout={seconds}&socket_connect_timeout={seconds}");
+        let urls = cluster.iter().map(|node| format!("{}?{timeouts}", node.url()));
+        command.arg("-c").arg(PROGRAM).args(urls);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap_or_else(|error| {
             panic!("cannot run {} ({error}); run `just setup`", python.display())
