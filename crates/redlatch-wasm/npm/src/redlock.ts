@@ -1,3 +1,6 @@
+// The entry point `redlatch/redlock`: the API and the messages of node-redlock 5, on top of our
+// client. Each of its locks is backed by a `Hold`, the package's own state of a granted lock.
+
 // biome-ignore lint/style/useNodejsImportProtocol: bundlers for browsers replace only this name
 import { EventEmitter } from "events";
 import { loadModule } from "#module";
@@ -130,6 +133,9 @@ const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
 /** The most retries. At one a millisecond they take weeks. */
 const RETRIES_ENDLESS = 2 ** 31;
 
+/** By how much the duration of `using` must exceed its threshold, as in node-redlock. */
+const THRESHOLD_MARGIN_MS = 100;
+
 /** Takes the place of node-redlock 5. */
 export default class Redlock extends EventEmitter {
     declare readonly clients: Set<RedisClient>;
@@ -182,14 +188,12 @@ export default class Redlock extends EventEmitter {
 
     /** Releases a lock. It is not held any more, whatever the clients say. */
     async release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
-        const state =
-            this.#states.get(lock) ??
-            this.#stateOf(
-                await this.#client.ready(),
-                lock,
-                lock.expiration - Date.now(),
-                this.settings,
-            );
+        let state = this.#states.get(lock);
+        if (!state) {
+            // The lock was created elsewhere, so its lease has to be adopted first.
+            const context = await this.#client.ready();
+            state = this.#stateOf(context, lock, lock.expiration - Date.now(), this.settings);
+        }
         const { hold, statistics } = state;
 
         lock.expiration = 0;
@@ -248,7 +252,7 @@ export default class Redlock extends EventEmitter {
         }
 
         existing.expiration = 0;
-        return this.#lock(existing.resources, state, "extend");
+        return this.#newLock(existing.resources, state, "extend");
     }
 
     /**
@@ -279,8 +283,9 @@ export default class Redlock extends EventEmitter {
         const given = typeof settingsOrRoutine === "function" ? undefined : settingsOrRoutine;
         const routine = optionalRoutine ?? settingsOrRoutine;
         const settings = merge(this.settings, given);
+
         if (typeof routine !== "function") throw new Error("INVARIANT: routine is not a function.");
-        if (settings.automaticExtensionThreshold > duration - 100) {
+        if (settings.automaticExtensionThreshold > duration - THRESHOLD_MARGIN_MS) {
             throw new Error(
                 "A lock `duration` must be at least 100ms greater than the `automaticExtensionThreshold` setting.",
             );
@@ -291,14 +296,14 @@ export default class Redlock extends EventEmitter {
 
         const controller = new AbortController();
         const signal = controller.signal as RedlockAbortSignal;
-        const lost = (error: LostError): void => {
+        const abortWithLoss = (error: LostError): void => {
             if (controller.signal.aborted) return;
             signal.error = new ExecutionError("The lock was lost.", statistics.attempts("extend"), {
                 cause: error,
             });
             controller.abort(signal.error);
         };
-        void new Promise<LostError>((resolve) => hold.onLost(resolve)).then(lost);
+        void new Promise<LostError>((resolve) => hold.onLost(resolve)).then(abortWithLoss);
 
         let output: T;
         try {
@@ -310,7 +315,7 @@ export default class Redlock extends EventEmitter {
         }
 
         // The routine may have kept timers from firing, or the release may have found the loss.
-        if (hold.loss) lost(hold.loss);
+        if (hold.loss) abortWithLoss(hold.loss);
         if (signal.error) throw signal.error;
         return output;
     }
@@ -333,7 +338,7 @@ export default class Redlock extends EventEmitter {
                 keysOf(resources),
                 Math.min(duration, MAX_TTL),
                 options,
-                extras(resources, statistics),
+                extrasOf(resources, statistics),
             );
         } catch (error) {
             if (error instanceof InvalidRequestError) throw error;
@@ -342,10 +347,14 @@ export default class Redlock extends EventEmitter {
             });
         }
 
-        return this.#lock(resources, { hold, statistics, duration, isReleased: false }, "acquire");
+        return this.#newLock(
+            resources,
+            { hold, statistics, duration, isReleased: false },
+            "acquire",
+        );
     }
 
-    #lock(resources: string[], state: LockState, kind: Kind): Lock {
+    #newLock(resources: string[], state: LockState, kind: Kind): Lock {
         const { hold, statistics } = state;
         const expiration = Math.floor(Date.now() + hold.remaining());
         const lock = new Lock(this, resources, hold.token, statistics.attempts(kind), expiration);
@@ -375,7 +384,7 @@ export default class Redlock extends EventEmitter {
             ttl,
             options,
             lease,
-            extras(lock.resources, statistics),
+            extrasOf(lock.resources, statistics),
         );
         known?.hold.detach();
 
@@ -388,7 +397,7 @@ export default class Redlock extends EventEmitter {
 }
 
 /** As in node-redlock, a failed acquire rejects only after it has released its keys. */
-function extras(resources: readonly string[], observer: VoteObserver): Extras {
+function extrasOf(resources: readonly string[], observer: VoteObserver): Extras {
     return { label: resources, cleansUpFirst: true, observer };
 }
 

@@ -1,3 +1,4 @@
+// Listens to abort signals, with one listener for each signal.
 import type { Signal } from "./node.js";
 
 /** The callbacks that wait for a signal. @internal */
@@ -15,26 +16,32 @@ const waiting = new WeakMap<Signal, Waiting>();
  */
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
     if (signal === undefined) return ignore;
-    let all = waiting.get(signal);
-    if (!all) {
-        const callbacks = new Set<() => void>();
-        const abort = (): void => {
-            for (const each of [...callbacks]) each();
-        };
-        signal.addEventListener("abort", abort, { once: true });
-        all = { callbacks, stop: () => signal.removeEventListener("abort", abort) };
-        waiting.set(signal, all);
-    }
-    const { callbacks, stop } = all;
+
+    const { callbacks, stop } = waiting.get(signal) ?? listenTo(signal);
     // Wrap the callback, because the same one may be registered twice.
-    const each = (): void => callback();
-    callbacks.add(each);
+    const wrapped = (): void => callback();
+    callbacks.add(wrapped);
+
     return () => {
-        if (callbacks.delete(each) && callbacks.size === 0) {
+        const wasLast = callbacks.delete(wrapped) && callbacks.size === 0;
+        if (wasLast) {
             stop();
             waiting.delete(signal);
         }
     };
+}
+
+/** Adds the signal's only listener, which runs all of its callbacks. */
+function listenTo(signal: Signal): Waiting {
+    const callbacks = new Set<() => void>();
+    const listener = (): void => {
+        for (const callback of [...callbacks]) callback();
+    };
+    signal.addEventListener("abort", listener, { once: true });
+
+    const entry = { callbacks, stop: () => signal.removeEventListener("abort", listener) };
+    waiting.set(signal, entry);
+    return entry;
 }
 
 export function ignore(): void {}

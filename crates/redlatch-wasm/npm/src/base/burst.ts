@@ -1,21 +1,26 @@
+// Detects commands that are sent together, so that they can share a write or a batch.
+//
 // A burst lasts from its first call until the microtasks that were pending then have run.
 
 /** Grows at each start and end of a burst, so it is odd during one. */
-let current = 0;
+let epoch = 0;
 
 /** Counts calls in each burst. One microtask serves all counters. */
 export class Burst {
-    #seen = 0;
+    /** The burst that `#calls` belongs to. */
+    #countedEpoch = 0;
     #calls = 0;
 
     /** Counts a call, and returns how many came before it. */
     count(): number {
-        if (current % 2 === 0) {
-            current += 1;
-            soon(() => (current += 1));
+        const isBetweenBursts = epoch % 2 === 0;
+        if (isBetweenBursts) {
+            epoch += 1;
+            soon(() => (epoch += 1));
         }
-        if (this.#seen !== current) this.#calls = 0;
-        this.#seen = current;
+
+        if (this.#countedEpoch !== epoch) this.#calls = 0;
+        this.#countedEpoch = epoch;
         return this.#calls++;
     }
 }

@@ -1,3 +1,4 @@
+// Clocks and timers that work the same in all runtimes.
 import { recalling } from "./invocation.js";
 
 /** Where a client reads the time. Both in ms. */

@@ -1,3 +1,4 @@
+// The errors that the application sees. Those of a lock carry each node's response, its vote.
 import { QUARANTINE_TEXT } from "./constants.js";
 
 /** One node's response. */
@@ -26,10 +27,9 @@ export class RedlatchError extends Error {
     constructor(message: string, votes: readonly Vote[] = []) {
         const cause = votes.find((vote) => vote.error)?.error;
         const reasons = votes.filter(({ vote }) => vote !== "accepted").map(voteText);
-        super(
-            reasons.length === 0 ? message : `${message}: ${reasons.join(", ")}`,
-            cause && { cause },
-        );
+
+        const text = reasons.length === 0 ? message : `${message}: ${reasons.join(", ")}`;
+        super(text, cause && { cause });
         this.votes = votes;
     }
 }
@@ -196,12 +196,15 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
         return await work;
     } catch (error) {
         if (error instanceof RedlatchError) {
-            (
-                Error as { captureStackTrace?(error: Error, above: unknown): void }
-            ).captureStackTrace?.(error, traced);
+            (Error as V8ErrorConstructor).captureStackTrace?.(error, traced);
         }
         throw error;
     }
+}
+
+/** Not all engines have this method. @internal */
+interface V8ErrorConstructor {
+    captureStackTrace?(error: Error, above: unknown): void;
 }
 
 /** The names of resources, for a message. @internal */
@@ -209,15 +212,18 @@ export function quoted(names: readonly string[]): string {
     return `\`${names.join("`, `")}\``;
 }
 
+/** Formats a vote for a message, such as `redis-2 rejected (for 1.5 s)`. */
 function voteText({ node, vote, remaining, error }: Vote): string {
-    const more =
+    const detail =
         error === undefined
             ? remaining !== undefined && `for ${duration(remaining)}`
             : error.message;
-    return `${node} ${vote === "silent" ? "has not answered yet" : vote}${more ? ` (${more})` : ""}`;
+
+    const verb = vote === "silent" ? "has not answered yet" : vote;
+    return `${node} ${verb}${detail ? ` (${detail})` : ""}`;
 }
 
-/** @internal */
+/** Formats a time for a message. @internal */
 export function duration(ms: number): string {
     return ms < 1000 ? `${Math.ceil(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }

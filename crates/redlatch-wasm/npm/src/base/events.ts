@@ -1,7 +1,11 @@
+// Reports to the application outside of results and errors: warnings, and events for monitoring.
+
 interface Channel {
     readonly hasSubscribers: boolean;
     publish(message: object): void;
 }
+
+/** The globals of Node.js that this file uses. Other runtimes may lack any of them. */
 interface Runtime {
     process?: {
         getBuiltinModule?(name: string): { channel(name: string): Channel } | undefined;
@@ -47,6 +51,7 @@ export function publish(event: EventName, message: () => object): void {
     } catch {
         // Next.js throws when its edge runtime is asked.
     }
+
     const channel = channels[event];
     if (channel?.hasSubscribers) channel.publish(message());
 }

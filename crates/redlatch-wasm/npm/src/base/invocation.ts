@@ -1,8 +1,10 @@
-// Finds the connections of a Worker's invocation among those of any number of others.
+// Keeps track of which invocation of a Worker is running. An invocation is the handling of one
+// request or event, and may use only the connections that it has opened.
 //
 // workerd can only be asked about one invocation at a time, and each "no" costs an exception. So
-// only the recent ones are tried. Wherever a call goes on after a pause, it recalls its own: after
-// a reply, a timer, or the application's work. A wrong hint costs a connection at most.
+// only the recent ones are tried. When a call resumes after a reply, a timer, or the application's
+// work, it *recalls* its invocation: it moves that to the front of the list. The order is only a
+// hint, and a wrong one costs a connection at most.
 import { WORKER_INVOCATIONS } from "./constants.js";
 
 /** @internal */
@@ -12,19 +14,20 @@ export interface Invocation {
 }
 
 /** The latest comes first. It stays empty outside of Workers. @internal */
-export let recent: readonly Invocation[] = [];
+export let recentInvocations: readonly Invocation[] = [];
 
 /** Returns the invocation that is most likely the current one. @internal */
 export function latestInvocation(): Invocation | undefined {
-    return recent[0];
+    return recentInvocations[0];
 }
 
-/** @internal */
+/** Makes an invocation the most recent one. @internal */
 export function recall(invocation: Invocation | undefined): void {
     if (!invocation) return;
 
     invocation.recalledAt = Date.now();
-    recent = [invocation, ...recent.filter((it) => it !== invocation)].slice(0, WORKER_INVOCATIONS);
+    const others = recentInvocations.filter((other) => other !== invocation);
+    recentInvocations = [invocation, ...others].slice(0, WORKER_INVOCATIONS);
 }
 
 /** Returns a callback that first recalls the invocation which is running now. @internal */

@@ -1,11 +1,13 @@
 // Makes errors of nodes that are safe to show.
 import { NodeError } from "./error.js";
 
-export function overdue(hint?: string): NodeError {
+/** Creates the error of a node that has timed out. */
+export function timeoutError(hint?: string): NodeError {
     return new NodeError(`no answer in time${hint ? `; ${hint}` : ""}`, "ETIMEDOUT");
 }
 
-export function unexpected(): NodeError {
+/** Creates the error of a node whose reply does not fit the command. */
+export function unexpectedReplyError(): NodeError {
     return new NodeError("unexpected answer");
 }
 
@@ -21,24 +23,31 @@ export function sendError(error: unknown, mayHaveRun: boolean): SendError {
 /** The maximum length of an error text. Proxies may return whole web pages. */
 const MAX_TEXT = 200;
 
+/** The properties that a thrown value may have. */
+interface Thrown {
+    message?: unknown;
+    code?: unknown;
+    cause?: unknown;
+}
+
 /** Converts any value that a transport threw into an error that is safe to show. */
 export function nodeError(error: unknown, secrets: readonly string[] = []): NodeError {
     if (error instanceof NodeError) return error;
-    const { message, code, cause } = (error ?? {}) as {
-        message?: unknown;
-        code?: unknown;
-        cause?: unknown;
-    };
-    const inner = (cause ?? {}) as { message?: unknown; code?: unknown };
+
+    const { message, code, cause } = (error ?? {}) as Thrown;
+    const inner = (cause ?? {}) as Thrown;
+
     let text = typeof message === "string" && message ? message : String(error);
     if (typeof inner.message === "string" && inner.message) text += ` (${inner.message})`;
-    // Errors of other libraries can have any code.
-    const known = [code, inner.code].find(
-        (code) =>
+
+    // Errors of other libraries can have any code, even one with a secret in it.
+    const safeCode = [code, inner.code].find(
+        (code): code is string =>
             typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
-    ) as string | undefined;
-    const shown = redact(text, secrets);
-    return new NodeError(shown, known ?? codeOf(shown));
+    );
+
+    const safeText = redact(text, secrets);
+    return new NodeError(safeText, safeCode ?? codeOf(safeText));
 }
 
 /**
@@ -63,10 +72,10 @@ function redact(text: string, secrets: readonly string[]): string {
     for (const secret of secrets) {
         if (secret) text = text.replaceAll(secret, "…");
     }
-    text = text.split(/, with args beginning with|command was:/)[0] ?? "";
-    text = text
-        .replace(/[0-9a-f]{32,}/gi, "…")
-        .replace(/[\s\p{Cc}]+/gu, " ")
-        .trim();
-    return text.length > MAX_TEXT ? `${text.slice(0, MAX_TEXT)}…` : text;
+
+    const withoutCommand = text.split(/, with args beginning with|command was:/)[0] ?? "";
+    const withoutTokens = withoutCommand.replace(/[0-9a-f]{32,}/gi, "…");
+    const line = withoutTokens.replace(/[\s\p{Cc}]+/gu, " ").trim();
+
+    return line.length > MAX_TEXT ? `${line.slice(0, MAX_TEXT)}…` : line;
 }

@@ -1,3 +1,6 @@
+// The interface between a client and its Redis servers. The adapters in nodes/ implement `Node`,
+// and so can the application.
+
 /** The part of `AbortSignal` that this package uses, for projects without its type. */
 export interface AbortSignalLike {
     readonly aborted: boolean;

@@ -1,3 +1,4 @@
+// The options that the application gives to a client, a lock or a job.
 import { checkOptions } from "./arguments.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
@@ -133,7 +134,10 @@ const CLIENT_OPTIONS: readonly (keyof ClientOptions)[] = [
 
 /** Checks the names of a client's options, and returns its defaults for locks. @internal */
 export function defaultsOf(options: ClientOptions): [name: string, value: unknown][] {
-    const ofLocks: string[] = LOCK_OPTIONS.filter((name) => name !== "shared" && name !== "signal");
-    checkOptions(options, [...CLIENT_OPTIONS, ...ofLocks]);
-    return Object.entries(options).filter(([name]) => ofLocks.includes(name));
+    const lockOptions: string[] = LOCK_OPTIONS.filter(
+        (name) => name !== "shared" && name !== "signal",
+    );
+    checkOptions(options, [...CLIENT_OPTIONS, ...lockOptions]);
+
+    return Object.entries(options).filter(([name]) => lockOptions.includes(name));
 }

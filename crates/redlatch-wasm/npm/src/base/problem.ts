@@ -1,8 +1,8 @@
-// The messages for requests that the module refuses.
+// The messages for requests that the wasm module refuses. The module returns only a code.
 import { Problem } from "./constants.js";
 import { InvalidRequestError } from "./error.js";
 
-/** The message for each problem. `check` uses its `reason` for problems that are not listed. */
+/** The message for each problem. For those that are not listed, the caller passes a `reason`. */
 const problems: { readonly [problem: number]: string } = {
     [Problem.Ttl]: "the ttl must be 1 ms to 100 years, in whole ms",
     [Problem.Drift]: "`drift` must be at most 0.5",
@@ -25,8 +25,10 @@ const problems: { readonly [problem: number]: string } = {
 };
 
 /** Throws an error for the problem that the module found, if there is one. */
-export function check(found: number, reason = "this cannot be locked"): void {
+export function throwIfProblem(found: number, reason = "this cannot be locked"): void {
     if (found === Problem.None) return;
+
+    // The code packs the problem with the number of the resource that has it, or with 0 for none.
     const index = Math.floor(found / Problem.Count);
     const text = problems[found % Problem.Count] ?? reason;
     throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);

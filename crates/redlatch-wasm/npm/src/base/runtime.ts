@@ -1,4 +1,5 @@
-// Runtimes in which the requests to a worker share memory, but nothing else.
+// Support for runtimes such as Cloudflare Workers, whose invocations share memory, but no timers,
+// promises or connections. An invocation is the handling of one request or event.
 import { type Timer, sleep, wakeAfter } from "./clock.js";
 import { MAX_INVOCATIONS } from "./constants.js";
 
@@ -56,7 +57,7 @@ interface Invocation<T> {
  */
 export class PerInvocation<T extends Queue> {
     readonly #create: () => T;
-    #only: T | undefined;
+    #sharedQueue: T | undefined;
     /** The one that was used last comes first. */
     #entries: Invocation<T>[] = [];
 
@@ -64,13 +65,20 @@ export class PerInvocation<T extends Queue> {
         this.#create = create;
     }
 
+    /** The queue of the running invocation, which is created on demand. */
     get current(): T {
-        if (this.#only || !hasIsolatedRequests()) return (this.#only ??= this.#create());
+        if (this.#sharedQueue || !hasIsolatedRequests()) {
+            this.#sharedQueue ??= this.#create();
+            return this.#sharedQueue;
+        }
+
         const busy = this.#entries.filter(({ queue }) => !queue.isIdle);
         const entry: Invocation<T> = busy.find(({ isCurrent }) => isCurrent()) ?? {
             queue: this.#create(),
             isCurrent: markInvocation(),
         };
+
+        // Moves the entry to the front, and drops the idle ones.
         this.#entries = [...new Set([entry, ...busy])].slice(0, MAX_INVOCATIONS);
         return entry.queue;
     }
@@ -92,6 +100,7 @@ export function markInvocation(): () => boolean {
         }
     };
     if (isCurrent()) return isCurrent;
+
     // In any runtime, one turn of the event loop belongs to one invocation.
     let isThisTurn = true;
     void endOfTurn().then(() => (isThisTurn = false));

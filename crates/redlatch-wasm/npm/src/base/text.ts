@@ -13,12 +13,15 @@ export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): 
     const bytes: number[] = [];
     for (const text of texts) {
         const whole = prefix + (text ?? "");
+
         // The encoder takes longer to allocate its result than this takes for a short name.
-        if (/^[ -~]*$/.test(whole)) {
+        const isPrintableAscii = /^[ -~]*$/.test(whole);
+        if (isPrintableAscii) {
             for (let at = 0; at < whole.length; at += 1) bytes.push(whole.charCodeAt(at));
         } else {
             for (const byte of encode(whole)) bytes.push(byte);
         }
+
         bytes.push(END_OF_TEXT);
     }
     return bytes;

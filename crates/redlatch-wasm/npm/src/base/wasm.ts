@@ -1,3 +1,5 @@
+// The entry to the Rust core, compiled to WebAssembly. Comments in this package call it "the
+// module". It makes the decisions of the lock protocol, and the TypeScript does the I/O.
 import { type Core, load } from "./glue.js";
 import { decode } from "./text.js";
 
@@ -18,7 +20,8 @@ export interface Output {
 /** Calls the module with an output. Returns its result, followed by the lists that it wrote. */
 export function withOutput<T>(call: (output: Output) => T): [T, ...string[][]] {
     const lists: string[][] = [];
-    return [call({ receive: (json) => lists.push(JSON.parse(decode(json))) }), ...lists];
+    const result = call({ receive: (json) => lists.push(JSON.parse(decode(json))) });
+    return [result, ...lists];
 }
 
 /** All clients share one instance. */

@@ -1,5 +1,10 @@
-// Lets a call ask the nodes when it has a slot in its client's window, and is the first of the
-// client's calls for its lock.
+// Decides when a call for a lock may start to ask the nodes. It passes two gates in its client:
+//
+// - The *window* limits the attempts that are under way. Each attempt takes one of its *slots*.
+// - The *line* orders the client's calls for the same lock. Only the first asks the nodes.
+//
+// Time spent waiting for a slot counts against the call's `wait` only while too few nodes answer.
+// `outage` is that time, in ms.
 import { ignore } from "../base/abort.js";
 import { OVERLOADED, Setting, WAIT } from "../base/constants.js";
 import { OverloadedError, type Vote, quoted } from "../base/error.js";
@@ -14,6 +19,9 @@ import { checkServers, needsServerCheck } from "../quorum/lists.js";
 import { noQuorum } from "../quorum/votes.js";
 import type { Admission } from "../quorum/window.js";
 
+/** One in this many handovers within a client gives other clients a chance. */
+const FAIRNESS_INTERVAL = 8;
+
 /** Acquires a lock as soon as the call may begin. */
 export async function admit(call: Call): Promise<Hold> {
     const ticket = new Ticket(call);
@@ -24,13 +32,16 @@ export async function admit(call: Call): Promise<Hold> {
     if (!ticket.tryPassLine(admission)) {
         // A call in the line sends nothing, so it must not keep a slot from calls for other locks.
         admission.window?.leave();
-        ticket.endWaitInLine(await ticket.waitInLine(admission.outage));
+
+        const isFirst = await ticket.waitInLine(admission.outage);
+        ticket.endWaitInLine(isFirst);
         admission = await ticket.retakeSlot();
     }
 
     const attempts = ticket.beginAttempts(admission);
     try {
         if (!attempts) throw notAdmitted(call, admission.votes);
+
         const acquisition = await acquire(call, attempts, admission.outage, ticket.since);
         ticket.leaveLineAfterGrant(acquisition);
         return acquisition.hold;
@@ -47,9 +58,9 @@ class Ticket {
     readonly since: number | undefined;
     readonly #call: Call;
     readonly #signal: Signal | undefined;
-    readonly #line: string;
+    readonly #lineKey: string;
     readonly #timeOfAttempts: number;
-    #wait: number;
+    #remainingWait: number;
     /** When the wait in the line began. An outage before it counts as part of it. */
     #enteredAt = 0;
     /** Whether the call is the first of its line, and so has to let the next one proceed. */
@@ -59,11 +70,11 @@ class Ticket {
         const { context, names, options, extras, settings } = call;
         this.#call = call;
         this.#signal = options.signal;
-        this.#line = names.join("\0");
-        this.#wait = settings[Setting.Wait] ?? WAIT;
+        this.#lineKey = names.join("\0");
+        this.#remainingWait = settings[Setting.Wait] ?? WAIT;
 
         const arrival = extras.since ?? context.clock.performance();
-        const canWait = this.#wait > 0 && !hasIsolatedRequests();
+        const canWait = this.#remainingWait > 0 && !hasIsolatedRequests();
         this.since = canWait ? arrival : undefined;
         this.#timeOfAttempts = timeOfAttempts(call);
     }
@@ -80,7 +91,7 @@ class Ticket {
         const usesLine = this.since !== undefined && !skipsLine(this.#call);
         if (!usesLine || !window) return true;
 
-        this.#isFirst = this.#call.context.lines.tryEnter(this.#line);
+        this.#isFirst = this.#call.context.lines.tryEnter(this.#lineKey);
         return this.#isFirst;
     }
 
@@ -90,28 +101,32 @@ class Ticket {
         validate(this.#call);
 
         this.#enteredAt = clock.performance() - outage;
-        return lines.enter(this.#line, this.#wait - outage, this.#signal);
+        return lines.enter(this.#lineKey, this.#remainingWait - outage, this.#signal);
     }
 
     endWaitInLine(isFirst: boolean): void {
         this.#isFirst = isFirst;
-        this.#wait -= this.#call.context.clock.performance() - this.#enteredAt;
+        this.#remainingWait -= this.#call.context.clock.performance() - this.#enteredAt;
     }
 
     /** Takes a slot after the wait in the line, without waiting behind new calls. */
     retakeSlot(): Admission | Promise<Admission> {
-        return this.#call.context.retryWindow.current.enter(this.#wait, undefined, this.#signal);
+        return this.#call.context.retryWindow.current.enter(
+            this.#remainingWait,
+            undefined,
+            this.#signal,
+        );
     }
 
     /** Leaves the rest of the wait to the module. Returns `undefined` if the call got no slot. */
     beginAttempts({ window, outage }: Admission): Attempts | undefined {
         const { context, settings } = this.#call;
-        settings[Setting.Wait] = Math.max(this.#wait - outage, 0);
+        settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
         return window && new Attempts(context, window, this.#maxOutage() - outage);
     }
 
     leaveLine(): void {
-        if (this.#isFirst) this.#call.context.lines.leave(this.#line);
+        if (this.#isFirst) this.#call.context.lines.leave(this.#lineKey);
     }
 
     /**
@@ -123,16 +138,16 @@ class Ticket {
         if (!this.#isFirst) return;
 
         const { lines } = context;
-        const line = this.#line;
+        const line = this.#lineKey;
         if (queueNonce || !lines.hasMore(line)) return lines.leave(line);
 
         context.handOvers += 1;
-        if (context.handOvers % 8 === 0) lines.leave(line);
+        if (context.handOvers % FAIRNESS_INTERVAL === 0) lines.leave(line);
         else lifetime.afterHold(() => lines.leave(line));
     }
 
     #maxOutage(): number {
-        return Math.min(this.#wait, this.#timeOfAttempts);
+        return Math.min(this.#remainingWait, this.#timeOfAttempts);
     }
 }
 
@@ -177,6 +192,8 @@ function timeOfAttempts(call: Call): number {
     const { maxAttempts, retryDelay, nodeTimeout } = call.options;
     if (maxAttempts === 1) return 0;
     if (!maxAttempts || !retryDelay) return Infinity;
+
+    // Each attempt times out, and the longest delay follows. `validate` gives the default timeout.
     return maxAttempts * ((nodeTimeout ?? validate(call)) + retryDelay[1]);
 }
 

@@ -1,3 +1,5 @@
+// The client's public methods. Each checks its arguments, and passes the call to admission.ts.
+// A granted lock is a `Hold` inside the package, and the application gets a `Lock` around it.
 import { namesOf } from "../base/arguments.js";
 import { ContendedError, traced } from "../base/error.js";
 import type { Node } from "../base/node.js";
@@ -81,6 +83,7 @@ export class Client {
     ): Promise<T> {
         const [given, work] = workOf<T>("using", rest);
         const options = this.withDefaults(given);
+
         const lock = await traced(this.acquireLock(resources, ttl, options, USING));
         return workAndRelease(lock, options, work);
     }
@@ -95,13 +98,13 @@ export class Client {
     ): Options {
         if (this.#defaults.length === 0) return options;
 
-        const all = { ...options } as Record<string, unknown>;
+        const merged = { ...options } as Record<string, unknown>;
         // A default number of attempts would cut short the wait that a call asks for.
         const skipped = options.wait === undefined ? undefined : "maxAttempts";
         for (const [name, value] of this.#defaults) {
-            if (name !== skipped) all[name] ??= value;
+            if (name !== skipped) merged[name] ??= value;
         }
-        return all as Options;
+        return merged as Options;
     }
 
     /**

@@ -37,6 +37,7 @@ export interface NodeSighting {
     readonly error?: NodeError;
 }
 
+/** The flag that an inspection sets for each special content of a key. */
 const FLAGS: { readonly [content: number]: keyof Inspection } = {
     [Content.Readers]: "shared",
     [Content.Done]: "done",
@@ -45,9 +46,11 @@ const FLAGS: { readonly [content: number]: keyof Inspection } = {
 
 /** @internal */
 export async function inspect(context: Context, names: readonly string[]): Promise<Inspection> {
-    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, true);
-    const nodes = context.nodes.map(({ name }, index) => sighted(name, answers[index]));
+    const wantsFence = true;
+    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
+    const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, answers[index]));
 
+    // The index of a node that agrees with the majority, or a negative code if no key has one.
     const node = agreement(context, answers);
     const agreed = answers[node];
     if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };
@@ -57,12 +60,12 @@ export async function inspect(context: Context, names: readonly string[]): Promi
     return { state: "held", ...(flag && { [flag]: true }), remaining, nodes };
 }
 
-function sighted(node: string, answer: Sighting | undefined): NodeSighting {
+function nodeSightingOf(node: string, answer: Sighting | undefined): NodeSighting {
     const { holder, remaining = Infinity, fence, error } = answer ?? {};
     if (holder === undefined) return { node, state: "unknown", ...(error && { error }) };
 
-    const known = fence === undefined ? {} : { fence };
+    const fenceIfKnown = fence === undefined ? {} : { fence };
     return holder === null
-        ? { node, state: "free", ...known }
-        : { node, state: "taken", remaining, ...known };
+        ? { node, state: "free", ...fenceIfKnown }
+        : { node, state: "taken", remaining, ...fenceIfKnown };
 }

@@ -22,7 +22,7 @@ export function workOf<T>(what: string, rest: readonly unknown[]): [JobOptions, 
     return [options ?? {}, work as Work<T>];
 }
 
-/** @internal */
+/** Runs `work`, and releases the lock however it ends. Rejects if the lock was lost. @internal */
 export async function workAndRelease<T>(
     lock: Lock,
     options: LockOptions,
@@ -34,7 +34,7 @@ export async function workAndRelease<T>(
     } finally {
         if (!options.releaseInBackground) expectRelease(lock.hold.token);
         // An unconfirmed release does not change the result of the work.
-        await finish(lock.hold.release(), options);
+        await awaitLastStep(lock.hold.release(), options);
     }
 
     // The release may be what finds the loss.
@@ -48,11 +48,12 @@ export async function runWork<T>(
     signal: Signal | undefined,
     work: Work<T>,
 ): Promise<T> {
-    // The stop may have crossed with the grant.
+    // The signal may have aborted just as the lock was granted.
     if (signal?.aborted) throw signal.reason;
 
     const controller = lock.hold.context.platform.newController();
-    const own = controller.signal;
+    const workSignal = controller.signal;
+
     // The signal's own getter is out of reach once it is replaced: old Workers have it on the
     // instance, not on its prototype.
     let isAborted = false;
@@ -64,17 +65,20 @@ export async function runWork<T>(
 
     const forgetSignal = onAbort(signal, () => abort(signal?.reason));
     lock.hold.onLost(abort);
-    Object.defineProperty(own, "aborted", {
+
+    // Reading `aborted` checks the clock, which aborts the signal if the lease has ended.
+    Object.defineProperty(workSignal, "aborted", {
         get() {
             // A process that was paused beyond the lease may get here before any timer fires.
             lock.remaining();
             // Listeners run before the flag is set, but after the reason is.
-            return isAborted || own.reason !== undefined;
+            return isAborted || workSignal.reason !== undefined;
         },
     });
 
     try {
-        const output = await work(own as Signal, lock);
+        const output = await work(workSignal as Signal, lock);
+
         // The work may have blocked the thread, so that no timer could fire.
         const { loss } = lock.hold;
         if (loss) throw loss;
@@ -89,7 +93,7 @@ export async function runWork<T>(
  * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
  * it has one. @internal
  */
-export function finish(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
+export function awaitLastStep(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);
     const isInBackground =
         options.releaseInBackground && keepAlive(options.waitUntil, done.then(ignore));

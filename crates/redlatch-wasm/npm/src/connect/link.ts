@@ -7,7 +7,7 @@ import { ignore } from "../base/abort.js";
 import { type Timer, keepProcess } from "../base/clock.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
-import { overdue, sendError } from "../base/node-error.js";
+import { timeoutError, sendError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { endOfTurn } from "../base/runtime.js";
 import { refuse } from "../nodes/resp-codec.js";
@@ -71,7 +71,7 @@ export class Link {
     send(args: readonly string[], options: SendOptions = {}): Promise<Reply> {
         const { timeout = ASK_TIMEOUT, isRelease = false } = options;
         if (this.#isSilent && this.#commands.size >= MAX_COMMANDS) {
-            return Promise.reject(overdue("too many commands wait for it"));
+            return Promise.reject(timeoutError("too many commands wait for it"));
         }
         const refusal = !this.#connection && this.dialer.refusal(isRelease);
         if (refusal) return Promise.reject(refusal);
@@ -139,10 +139,10 @@ export class Link {
 
     /** Moves the commands to a new connection. */
     #use(connection: Connection): void {
-        this.#detach()?.reset(overdue());
+        this.#detach()?.reset(timeoutError());
         this.#connection = connection;
         this.#silentMs = 0;
-        this.#resend(overdue());
+        this.#resend(timeoutError());
 
         connection.onReply = (reply) => this.#handleReply(connection, reply);
         connection.onEnd((error) => {
@@ -234,7 +234,7 @@ export class Link {
         if (this.#commands.some((it) => it.writes > 1 && Date.now() <= it.deadline)) return;
 
         const isBlocking = this.#isSilent && this.#connection?.isClogged();
-        if (isBlocking || this.#silentMs >= MAX_SILENCE_MS) this.#connection?.reset(overdue());
+        if (isBlocking || this.#silentMs >= MAX_SILENCE_MS) this.#connection?.reset(timeoutError());
         void this.dialer.dial();
     }
 }

@@ -1,7 +1,7 @@
 // Asks one sentinel about the primary, and keeps its latest answer.
 import { ignore } from "../base/abort.js";
 import { NodeError } from "../base/error.js";
-import { nodeError, unexpected } from "../base/node-error.js";
+import { nodeError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { placeOf } from "../nodes/address.js";
 import { LoginError, explained, withAdvice } from "./advice.js";
@@ -79,7 +79,7 @@ export class Sentinel {
             send("GET-MASTER-ADDR-BY-NAME"),
         ]);
         if (address === null) throw new NodeError(`knows no primary ${this.#primary}`);
-        if (!Array.isArray(address) || address.length !== 2) throw unexpected();
+        if (!Array.isArray(address) || address.length !== 2) throw unexpectedReplyError();
 
         if (mayAskState && !state) this.#mayAskStateAt = performance.now() + REFUSAL_PAUSE_MS;
 

@@ -1,7 +1,7 @@
 // The connections to one address, which all clients with the same settings share.
 import { InvalidRequestError } from "../base/error.js";
 import { warnOnce } from "../base/events.js";
-import { nodeError, overdue } from "../base/node-error.js";
+import { nodeError, timeoutError } from "../base/node-error.js";
 import type { Health } from "../base/node.js";
 import { withAdvice } from "./advice.js";
 import { tls as loadTls } from "./builtins.js";
@@ -94,7 +94,7 @@ class Server implements Health {
         const { step } = this.link.dialer;
         if (!step || this.link.isConnected) return undefined;
 
-        return withAdvice(overdue(), step, this.#settings);
+        return withAdvice(timeoutError(), step, this.#settings);
     }
 
     close(): void {

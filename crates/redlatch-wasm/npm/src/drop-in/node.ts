@@ -13,9 +13,10 @@ import { firstKey } from "../nodes/shared.js";
 const SLOT = "{redlock}\0";
 
 /** Removes the `SLOT` prefix from a resource name or from its queue key. */
-function bare(arg: string): string {
+function withoutSlot(arg: string): string {
     if (arg.startsWith(SLOT)) return arg.slice(SLOT.length);
     if (!arg.startsWith(QUEUE + SLOT)) return arg;
+
     const name = arg.slice(QUEUE.length + SLOT.length);
     return QUEUE + (hashTag(name) === undefined ? `{${name}}` : name);
 }
@@ -26,15 +27,21 @@ function hashTag(name: string): string | undefined {
 }
 
 /** Whether `arg` is a queue key that would collide with another resource's without `SLOT`. */
-function isShared(arg: string): boolean {
+function isCollidingQueue(arg: string): boolean {
     if (!arg.startsWith(QUEUE + SLOT)) return false;
+
     const name = arg.slice(QUEUE.length + SLOT.length);
     const tag = hashTag(name);
-    return tag === undefined ? name.includes("}") : tag.length + 2 === name.length;
+    if (tag === undefined) return name.includes("}");
+
+    // `{a}` would have the same queue as `a`.
+    return name === `{${tag}}`;
 }
 
+/** Returns the names that the core locks for these resources. */
 export function keysOf(resources: readonly string[]): string[] {
     if (resources.length === 1) return [...resources];
+
     const distinct = [...new Set(resources)];
     return distinct.length > 1 ? distinct.map((name) => SLOT + name) : distinct;
 }
@@ -44,21 +51,23 @@ export function keysOf(resources: readonly string[]): string[] {
  * would rename them and move them to another slot than the locks. Waiters in those queues are not
  * notified, and poll.
  */
-function unqueued(args: readonly string[]): string[] {
+function withoutQueues(args: readonly string[]): string[] {
     const kept = args.filter((arg) => !arg.startsWith(QUEUE));
-    const left = args.length - kept.length;
-    if (left > 0) kept[COUNT] = String(Number(kept[COUNT]) - left);
+    const removed = args.length - kept.length;
+    if (removed > 0) kept[KEY_COUNT_INDEX] = String(Number(kept[KEY_COUNT_INDEX]) - removed);
     return kept;
 }
 
 /** The index of the key count in a script call. */
-const COUNT = 2;
+const KEY_COUNT_INDEX = 2;
 
 export function nodeOf(client: IoredisLike): Node {
     if (!client.call && !isMock(client)) refuseLibrary("Redlock", client);
+
     const { send, subscribe, address, timeoutHint, isOrdered } = commands(client);
     // The integers of a mock's Lua have 32 bits, which is too few for the times in a queue.
     const hasNoQueues = hasKeyPrefix(client) || isMock(client);
+
     return {
         address,
         timeoutHint,
@@ -67,10 +76,10 @@ export function nodeOf(client: IoredisLike): Node {
         ...(subscribe && !hasNoQueues && { subscribe }),
         send(args, options) {
             if (!hasNoQueues && !firstKey(args)?.startsWith(SLOT)) return send(args, options);
-            return send(
-                (hasNoQueues || args.some(isShared) ? unqueued(args) : args).map(bare),
-                options,
-            );
+
+            const dropsQueues = hasNoQueues || args.some(isCollidingQueue);
+            const kept = dropsQueues ? withoutQueues(args) : args;
+            return send(kept.map(withoutSlot), options);
         },
     };
 }

@@ -51,20 +51,21 @@ export class Statistics implements VoteObserver {
         return this.#attempts[kind];
     }
 
-    #rejected(): Error {
+    #lockedError(): Error {
         return new ResourceLockedError(
             `The operation was applied to: 0 of the ${this.#resources} requested resources.`,
         );
     }
 
     /** Emits an error in a microtask, so that a listener that throws cannot interrupt the lock. */
-    #tell(error: Error): void {
+    #emitError(error: Error): void {
         queueMicrotask(() => this.#redlock.emit("error", error));
     }
 
     onSent(op: Op): VoteRecorder | undefined {
         const kind = kindOf(op);
         if (!kind) return undefined;
+
         const clients = [...this.#redlock.clients];
         const stats: ExecutionStats = {
             membershipSize: clients.length,
@@ -72,29 +73,36 @@ export class Statistics implements VoteObserver {
             votesFor: new Set(),
             votesAgainst: new Map(),
         };
+
         /** The nodes that owe a vote, as bits. */
         let silent = 0;
         let resolve: (stats: ExecutionStats) => void;
         this.#attempts[kind].push(new Promise((done) => (resolve = done)));
-        const against = (node: number, reason: Error): void => {
+
+        const voteAgainst = (node: number, reason: Error): void => {
             stats.votesAgainst.set(clients[node] as RedisClient, reason);
-            this.#tell(reason);
+            this.#emitError(reason);
         };
+
         return {
             asked: (node) => (silent |= 1 << node),
             vote: (node, vote, error) => {
-                if (!((silent >> node) & 1)) return;
+                const owesVote = (silent >> node) & 1;
+                if (!owesVote) return;
+
                 silent ^= 1 << node;
                 if (vote === Answer.Accepted) stats.votesFor.add(clients[node] as RedisClient);
-                else against(node, error ?? this.#rejected());
+                else voteAgainst(node, error ?? this.#lockedError());
+
                 if (silent === 0) resolve(stats);
             },
             end: () => {
                 for (const node of clients.keys()) {
                     if ((silent >> node) & 1) {
-                        against(node, new Error("The client did not answer in time."));
+                        voteAgainst(node, new Error("The client did not answer in time."));
                     }
                 }
+
                 silent = 0;
                 resolve(stats);
             },

@@ -21,14 +21,20 @@ export function unwatchTimer(lock: Hold): void {
     timers.delete(lock);
 }
 
+/** Checks a few timers, and frees the locks of those that are long overdue. */
 export function forgetAbandoned(): void {
-    let checks = MAX_CHECKS;
+    let checksLeft = MAX_CHECKS;
     for (const [lock, due] of timers) {
-        if (checks-- === 0) break;
+        if (checksLeft === 0) break;
+        checksLeft -= 1;
+
+        // A lock that stays is inserted again at the end, so that the next call checks others.
         timers.delete(lock);
-        const overdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;
+
+        const maxOverdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;
         // A later request may still extend or release a lock that is held.
-        if (Date.now() - due < overdue + (lock.isHeld ? lock.longestTtl : 0)) timers.set(lock, due);
+        const mayBeInUse = Date.now() - due < maxOverdue + (lock.isHeld ? lock.longestTtl : 0);
+        if (mayBeInUse) timers.set(lock, due);
         else lock.forget();
     }
 }

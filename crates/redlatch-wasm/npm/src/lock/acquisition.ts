@@ -1,4 +1,8 @@
-// An acquire, from its first attempt to its grant or its error.
+// An acquire, from its first attempt to its grant or its error. The wasm module runs the attempts,
+// and this turns its events into the result of the caller's promise.
+//
+// The *nonce* is the part of the lock's token that all attempts share. It also identifies the call
+// in the queues that the nodes keep for a contended lock.
 import { ignore, onAbort } from "../base/abort.js";
 import { EventKind, FOREIGN_HOLDER, Input, RECORD_HOLDER } from "../base/constants.js";
 import {
@@ -9,13 +13,13 @@ import {
     type Vote,
     quoted,
 } from "../base/error.js";
-import { check } from "../base/problem.js";
+import { throwIfProblem } from "../base/problem.js";
 import { hex } from "../base/text.js";
 import type { Waiter } from "../quorum/notify.js";
 import { deadlineExceeded, isOutage, mayHaveKey, noQuorum } from "../quorum/votes.js";
 import type { Attempts } from "./attempts.js";
 import type { Call } from "./call.js";
-import type { Hold, Promised } from "./hold.js";
+import type { Hold, Resolvers } from "./hold.js";
 
 export class Acquisition implements Waiter {
     readonly hold: Hold;
@@ -23,13 +27,13 @@ export class Acquisition implements Waiter {
     /** Set if the lock may wait in the queues of the nodes. */
     queueNonce: Uint8Array | undefined;
     readonly #call: Call;
-    #promised: Promised | undefined;
+    #resolvers: Resolvers | undefined;
     #forgetSignal = ignore;
     #isContended = false;
     /** The deadline of the attempt that is under way over HTTP. */
     #attemptEndsAt = Infinity;
     /** The digits of the nonce, once the lock waits. */
-    #waiter = "";
+    #waiterId = "";
     /** Rejects the acquire, if that waits for the releases. */
     #afterCleanup: (() => void) | undefined;
 
@@ -49,23 +53,24 @@ export class Acquisition implements Waiter {
         const { signal, fence } = this.#call.options;
 
         return new Promise((resolve, reject) => {
-            this.#promised = { resolve, reject };
+            this.#resolvers = { resolve, reject };
             try {
                 // A signal that has aborted already never calls its listeners.
                 if (signal?.aborted) throw signal.reason;
 
-                const nonce = context.platform.random(16);
+                const nonceBytes = 16;
+                const nonce = context.platform.random(nonceBytes);
                 nonce.set(context.id);
                 this.#forgetSignal = onAbort(signal, () => sender.input(Input.Release));
 
                 const hasFence = fence !== false && !context.options.plain;
-                check(core.acquire(sender.lock as number, nonce, hasFence));
+                throwIfProblem(core.acquire(sender.lock as number, nonce, hasFence));
                 sender.noteCold();
                 lifetime.outliveCaller(isRenewed, signal);
 
                 if (since !== undefined) this.#allowQueueing(nonce, since);
             } catch (error) {
-                this.#end().reject(error);
+                this.#stopListening().reject(error);
                 this.hold.detach();
             }
         });
@@ -75,17 +80,20 @@ export class Acquisition implements Waiter {
     noteSent(timeout: number): void {
         const { clock, isHttp } = this.hold.context;
         this.attempts.noteSent(timeout);
+
         // Less a millisecond, because the module also reads the wall clock, which is rounded.
         if (isHttp) {
             this.#attemptEndsAt = Math.min(this.#attemptEndsAt, clock.performance() + timeout - 1);
         }
     }
 
+    /** Tells the module which nodes can notify this waiter. */
     listen(): void {
         const { sender, context } = this.hold;
         sender.input(Input.Listen, context.notifications.subscribed);
     }
 
+    /** Tells the module that a node has reserved the lock for this waiter. */
     notify(node: number): void {
         this.hold.sender.input(Input.Notify, node);
     }
@@ -97,20 +105,21 @@ export class Acquisition implements Waiter {
             case EventKind.Granted:
                 attempts.noteVerdict();
                 attempts.end();
-                return this.#end().resolve();
+                return this.#stopListening().resolve();
             case EventKind.Retrying:
                 this.#attemptEndsAt = Infinity;
                 return this.#noteVerdict(votes);
             case EventKind.Contended:
                 this.#attemptEndsAt = Infinity;
                 attempts.noteVerdict();
-                if (this.queueNonce && !this.#isContended) this.#wait(this.queueNonce);
+                if (this.queueNonce && !this.#isContended) this.#registerWaiter(this.queueNonce);
                 this.hold.registerList();
                 return this.#noteContention();
             case EventKind.Cancelled:
                 attempts.end();
                 // Rejects only after the releases: the caller may exit, or ask for the lock again.
-                this.#afterCleanup = () => this.#end().reject(this.#call.options.signal?.reason);
+                this.#afterCleanup = () =>
+                    this.#stopListening().reject(this.#call.options.signal?.reason);
                 return;
         }
 
@@ -128,6 +137,7 @@ export class Acquisition implements Waiter {
         reject();
     }
 
+    /** Lets the call join the nodes' queues, at the position that its arrival time gives it. */
     #allowQueueing(nonce: Uint8Array, since: number): void {
         const { sender, context } = this.hold;
         // The module may have closed the lock already.
@@ -139,12 +149,13 @@ export class Acquisition implements Waiter {
     }
 
     /** Stops listening, and returns the promise to settle. */
-    #end(): Promised {
+    #stopListening(): Resolvers {
         this.#forgetSignal();
-        this.hold.context.notifications.remove(this.#waiter);
-        return this.#promised as Promised;
+        this.hold.context.notifications.remove(this.#waiterId);
+        return this.#resolvers as Resolvers;
     }
 
+    /** Returns the error for an event that fails the acquire. `time` is negative if unknown. */
     #errorOf(kind: EventKind, votes: readonly Vote[], time: number): AcquireError | undefined {
         const { context, label } = this.hold;
         const names = quoted(label);
@@ -175,18 +186,20 @@ export class Acquisition implements Waiter {
         }
     }
 
+    /** Rejects the acquire: at once, or after its releases if the caller needs that. */
     #fail(error: AcquireError): void {
         const { context, lifetime } = this.hold;
         this.#noteVerdict(error.votes);
         this.attempts.end();
-        this.#afterCleanup = () => this.#end().reject(error);
+        this.#afterCleanup = () => this.#stopListening().reject(error);
 
         // If the wait has ended during an attempt, the votes are those of an earlier one.
         const isCutShort = context.clock.performance() >= this.#attemptEndsAt;
         // A serverless function may be frozen once it responds, before its releases are sent.
         const mayLeaveKeys = context.isHttp && (isCutShort || error.votes.some(mayHaveKey));
-        const waits = this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());
-        if (!waits) this.endCleanup();
+        const waitsForReleases =
+            this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());
+        if (!waitsForReleases) this.endCleanup();
     }
 
     #noteVerdict(votes: readonly Vote[]): void {
@@ -198,9 +211,10 @@ export class Acquisition implements Waiter {
         this.#isContended = true;
     }
 
-    #wait(nonce: Uint8Array): void {
-        this.#waiter = hex(nonce);
-        this.hold.context.notifications.add(this.#waiter, this);
+    #registerWaiter(nonce: Uint8Array): void {
+        this.#waiterId = hex(nonce);
+        this.hold.context.notifications.add(this.#waiterId, this);
+
         // The subscriptions may have changed during the attempt, when this lock was no waiter yet.
         // In a microtask, because the module is still reporting its event.
         queueMicrotask(() => this.listen());

@@ -1,4 +1,8 @@
 // Limits the attempts of one acquire to the slots in its client's windows.
+//
+// A *window* bounds the attempts that a client has under way. An attempt takes one of its *slots*,
+// and gives it back with its result. The wasm module knows nothing of that: it starts a retry when
+// its timer fires, so this class delays the timer until a slot is free.
 import type { Vote } from "../base/error.js";
 import type { Context } from "../quorum/context.js";
 import type { Admission, Window } from "../quorum/window.js";
@@ -12,7 +16,7 @@ export class Attempts {
     #begunAt: number | undefined;
     #nodeTimeout = 0;
     /** The callback of a timer that waits for a slot. */
-    #heldBack: (() => void) | undefined;
+    #delayedWake: (() => void) | undefined;
     #isOver = false;
 
     /** Takes over the slot for the first attempt. */
@@ -22,7 +26,10 @@ export class Attempts {
         this.#giveUpAt = context.clock.performance() + wait;
     }
 
-    /** An attempt that takes a reservation has no slot, because the reservation is short. */
+    /**
+     * Notes that an attempt has sent a command. If a node's notification has started the attempt,
+     * it has no slot: the node reserves the lock too briefly to wait for one.
+     */
     noteSent(nodeTimeout: number): void {
         this.#begunAt ??= this.#context.clock.performance();
         this.#nodeTimeout = nodeTimeout;
@@ -34,15 +41,16 @@ export class Attempts {
         if (this.#begunAt !== undefined) {
             this.#window?.noteVerdict(this.#begunAt, this.#nodeTimeout, outageVotes);
         }
+
         this.#begunAt = undefined;
-        this.#leave();
+        this.#freeSlot();
     }
 
     /** Ends the acquire. */
     end(): void {
         this.#isOver = true;
         this.#wakeWithoutSlot();
-        this.#leave();
+        this.#freeSlot();
     }
 
     /**
@@ -50,15 +58,23 @@ export class Attempts {
      * To the state machine, the timer is merely late.
      */
     pace(wake: () => void): void {
-        if (this.#isOver || this.#begunAt !== undefined) return wake();
+        const needsNoSlot = this.#isOver || this.#begunAt !== undefined;
+        if (needsNoSlot) return wake();
+
         const proceed = ({ window }: Admission): void => {
-            if (this.#heldBack !== wake) return window?.leave();
-            this.#heldBack = undefined;
+            // The timer may have been delivered or replaced during the wait.
+            const isStale = this.#delayedWake !== wake;
+            if (isStale) return window?.leave();
+
+            this.#delayedWake = undefined;
             this.#window = window;
             wake();
-            if (this.#isOver || this.#begunAt === undefined) this.#leave();
+
+            const isSlotUnused = this.#isOver || this.#begunAt === undefined;
+            if (isSlotUnused) this.#freeSlot();
         };
-        this.#heldBack = wake;
+
+        this.#delayedWake = wake;
         const admission = this.#context.retryWindow.current.enter(Infinity, this.#giveUpAt);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
@@ -66,11 +82,11 @@ export class Attempts {
 
     /** Delivers a delayed timer now. The module sets no new timer until it receives this one. */
     #wakeWithoutSlot(): void {
-        if (this.#heldBack) queueMicrotask(this.#heldBack);
-        this.#heldBack = undefined;
+        if (this.#delayedWake) queueMicrotask(this.#delayedWake);
+        this.#delayedWake = undefined;
     }
 
-    #leave(): void {
+    #freeSlot(): void {
         this.#window?.leave();
         this.#window = undefined;
     }

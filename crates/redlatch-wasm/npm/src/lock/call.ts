@@ -1,15 +1,15 @@
-// A request for a lock, and its options in the form that the module takes.
-import { checkOptions, number } from "../base/arguments.js";
+// A request for a lock, and its options in the form that the wasm module takes.
+import { checkOptions, checkNumber } from "../base/arguments.js";
 import { MAX_HOLD, Setting } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
 import { LOCK_OPTIONS, type LockOptions } from "../base/options.js";
-import { check } from "../base/problem.js";
+import { throwIfProblem } from "../base/problem.js";
 import { encode, encodeAll } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
 import type { Context } from "../quorum/context.js";
 import type { VoteObserver } from "./round.js";
 
-/** @internal */
+/** One request for a lock, with checked options. @internal */
 export interface Call {
     readonly context: Context;
     readonly names: readonly string[];
@@ -26,7 +26,7 @@ export interface Extras extends LockExtras, AttemptExtras, AdmissionExtras, Repo
 interface LockExtras {
     /**
      * - `renewed`: the lock of `using`, which is renewed even without `renewUpTo`.
-     * - `claim`: a claim to a run.
+     * - `claim`: the short lock with which a replica competes for a run of `once`.
      * - `winner`: the lock of a run whose ttl is its `keep`.
      */
     readonly kind?: "renewed" | "claim" | "winner" | undefined;
@@ -102,28 +102,36 @@ export function validate({ context: { core, keyPrefix }, names, settings }: Call
     const [timeout, reason] = withOutput((output) =>
         core.validate(output, encodeAll(names, keyPrefix), settings),
     );
-    if (timeout < 0) check(-timeout, reason?.[0]);
+
+    // A negative result is the code of a problem.
+    if (timeout < 0) throwIfProblem(-timeout, reason?.[0]);
     return timeout;
 }
 
 function settingsOf(ttl: number, options: LockOptions): number[] {
     const settings: number[] = [];
-    settings[Setting.Ttl] = number("the ttl", ttl, 1);
+    settings[Setting.Ttl] = checkNumber("the ttl", ttl, 1);
+
     for (const key of Object.keys(numbers) as (keyof typeof numbers)[]) {
         const value = options[key];
         if (value === undefined) continue;
+
         const [setting, min, max] = numbers[key];
-        settings[setting] = number(key, value, min, max);
+        settings[setting] = checkNumber(key, value, min, max);
     }
 
     const { retryDelay, drift } = options;
     if (retryDelay !== undefined) {
-        settings[Setting.MinDelay] = number("retryDelay[0]", retryDelay[0]);
-        settings[Setting.MaxDelay] = number("retryDelay[1]", retryDelay[1]);
+        settings[Setting.MinDelay] = checkNumber("retryDelay[0]", retryDelay[0]);
+        settings[Setting.MaxDelay] = checkNumber("retryDelay[1]", retryDelay[1]);
     }
+
     if (drift !== undefined) {
-        settings[Setting.DriftPpm] = Math.ceil(number("drift", drift, 0, 0.5) * 1e6);
+        const maxDrift = 0.5;
+        const million = 1e6;
+        settings[Setting.DriftPpm] = Math.ceil(checkNumber("drift", drift, 0, maxDrift) * million);
     }
+
     if (options.shared === true) settings[Setting.IsShared] = 1;
     return settings;
 }
@@ -131,12 +139,13 @@ function settingsOf(ttl: number, options: LockOptions): number[] {
 function applyClientOptions(settings: number[], context: Context, extras: Extras): void {
     const { plain, restartGuard, fenceRetention } = context.options;
     if (plain) settings[Setting.IsPlain] = 1;
+
     // The guard concerns only acquires.
     if (restartGuard !== undefined && !extras.isAdopted) {
-        settings[Setting.RestartGuard] = number("restartGuard", restartGuard);
+        settings[Setting.RestartGuard] = checkNumber("restartGuard", restartGuard);
     }
     if (fenceRetention !== undefined) {
-        settings[Setting.FenceRetention] = number("fenceRetention", fenceRetention);
+        settings[Setting.FenceRetention] = checkNumber("fenceRetention", fenceRetention);
     }
 
     if (context.keyPrefix) settings[Setting.KeyPrefix] = encode(context.keyPrefix).length;

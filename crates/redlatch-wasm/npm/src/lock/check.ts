@@ -2,7 +2,10 @@
 import { READER_DIGIT } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
 import type { Context } from "../quorum/context.js";
-import { READERS, type Sighting, inspectNodes, understood } from "../quorum/inspect.js";
+import { READERS, type Sighting, inspectNodes, validSightings } from "../quorum/inspect.js";
+
+/** The key on each node, or `undefined` if the node has not answered yet. */
+type Answers = readonly (Sighting | undefined)[];
 
 /** Resolves to the votes if they prove that no majority has the token any more. */
 export async function proofOfLoss(
@@ -11,28 +14,33 @@ export async function proofOfLoss(
     ownToken: string,
     nodeTimeout: number,
 ): Promise<Vote[] | undefined> {
+    const nonceDigits = 32;
     const { nodes } = context;
     const majority = Math.floor(nodes.length / 2) + 1;
-    const isReader = ownToken[32] === READER_DIGIT;
+
+    // The key of a shared lock has one value for all of its readers.
+    const isReader = ownToken[nonceDigits] === READER_DIGIT;
     const token = isReader ? READERS : ownToken;
 
     // A node without an answer may still have the key, so it proves nothing.
-    const isGone = (answers: readonly Sighting[]): boolean =>
-        answers.filter(({ holder }) => holder !== token).length > nodes.length - majority;
+    const isGone = (answers: Answers): boolean => {
+        const withoutToken = validSightings(answers).filter(({ holder }) => holder !== token);
+        return withoutToken.length > nodes.length - majority;
+    };
+    const isDecided = (answers: Answers): boolean => {
+        const withToken = validSightings(answers).filter(({ holder }) => holder === token);
+        return withToken.length >= majority || isGone(answers);
+    };
 
-    const answers = await inspectNodes(context, names, nodeTimeout, (all) => {
-        const answers = understood(all);
-        const ours = answers.filter(({ holder }) => holder === token).length;
-        return ours >= majority || isGone(answers);
-    });
+    const answers = await inspectNodes(context, names, nodeTimeout, isDecided);
+    if (!isGone(answers)) return undefined;
 
-    return isGone(understood(answers))
-        ? nodes.map(({ name }, index) => holderVote(name, answers[index], token))
-        : undefined;
+    return nodes.map(({ name }, index) => holderVote(name, answers[index], token));
 }
 
 function holderVote(node: string, answer: Sighting | undefined, token: string): Vote {
     if (!answer) return { node, vote: "silent" };
+
     const { holder, error } = answer;
     if (error) return { node, vote: "failed", error };
     return { node, vote: holder === token ? "accepted" : "rejected" };

@@ -1,5 +1,9 @@
 // A lock from its grant to its release or loss, with the promises that the application waits for.
-import { number } from "../base/arguments.js";
+//
+// The wasm module has the lock's state machine. A `Hold` gives it the application's requests as
+// inputs, and settles their promises when `handleEvent` gets the results. `Lock` is its public
+// handle. A *lease* is a token together with the time for which the nodes have granted it.
+import { checkNumber } from "../base/arguments.js";
 import { keepProcess } from "../base/clock.js";
 import { ABOVE_GUARD, EventKind, Input, Setting, type Op } from "../base/constants.js";
 import {
@@ -12,7 +16,7 @@ import {
 } from "../base/error.js";
 import { type EventName, publish } from "../base/events.js";
 import type { Signal } from "../base/node.js";
-import { check } from "../base/problem.js";
+import { throwIfProblem } from "../base/problem.js";
 import { recall } from "../base/invocation.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
 import { encode } from "../base/text.js";
@@ -37,7 +41,7 @@ export interface Adopted {
 }
 
 /** The two ends of a promise. */
-export interface Promised {
+export interface Resolvers {
     resolve(): void;
     reject(error: unknown): void;
 }
@@ -57,13 +61,17 @@ export class Hold {
     readonly context: Context;
     readonly sender: Sender;
     readonly lifetime: Lifetime;
+
+    /** Set if the application does not see this lock, which then publishes no events. */
     #isInternal: boolean | undefined;
     #isAtRisk = false;
     #loss: LostError | undefined;
-    #onLost: ((loss: LostError) => void)[] = [];
-    readonly #extensions: Promised[] = [];
+    #lossListeners: ((loss: LostError) => void)[] = [];
+    readonly #pendingExtensions: Resolvers[] = [];
+
+    /** The result of `release`, and the functions that settle it. */
     #release: Promise<void> | undefined;
-    #releasing: Promised | undefined;
+    #releaseResolvers: Resolvers | undefined;
     /** The first commands of the application's release. */
     #releaseRound: Round | undefined;
     /** The end of the released lease, where the clock may have stood still during the work. */
@@ -92,7 +100,7 @@ export class Hold {
     /** Whether the application waits for an event, other than the end of the lease. */
     get isAwaited(): boolean {
         const isBusy = this.isHeld
-            ? this.isRenewed || this.#extensions.length > 0 || this.#onLost.length > 0
+            ? this.isRenewed || this.#pendingExtensions.length > 0 || this.#lossListeners.length > 0
             : !this.lifetime.isBackground;
         return isBusy || this.lifetime.isAwaited;
     }
@@ -120,19 +128,19 @@ export class Hold {
         sender.after = [...(lease.after ?? [])];
 
         // Before the module adopts it, which reports the loss at once if the lease has ended.
-        this.#begin();
+        this.#markHeld();
         if (!lease.isContinued) this.publishEvent("acquired");
 
         const token = encode(this.token);
         const problem = context.core.adopt(sender.lock as number, token, lease.remaining);
         if (problem !== 0) this.handOver();
-        check(problem);
+        throwIfProblem(problem);
 
         this.lifetime.outliveCaller(this.isRenewed, signal);
         return this;
     }
 
-    /** Makes a permit the application's. Over HTTP, it may send so many commands in all. */
+    /** Gives a semaphore's permit to the application. Over HTTP, limits its commands in all. */
     keepPermit(maxCommands: number): void {
         if (this.context.isHttp) this.sender.input(Input.Budget, maxCommands);
         if (!this.#isInternal) return;
@@ -147,38 +155,38 @@ export class Hold {
         const { loss } = this;
         if (loss) return listener(loss);
 
-        this.#onLost.push(listener);
+        this.#lossListeners.push(listener);
         keepProcess(this.lifetime.timer, this.isAwaited);
     }
 
-    /** Extends the lock. While a cold node may still be connecting, a timeout is not the end. */
+    /** Extends the lock. Retries after a timeout for as long as a node may still be connecting. */
     extend(ms = this.ttl): Promise<void> {
         const { clock } = this.context;
         const overtime = this.sender.noteCold();
         let giveUpAt: number | undefined;
 
-        const again = (error: unknown): Promise<void> => {
+        const retryAfterTimeout = (error: unknown): Promise<void> => {
             giveUpAt ??= clock.performance() + overtime;
             const hasTimedOut = error instanceof AtRiskError && error.votes.some(isOverdue);
             if (!hasTimedOut || clock.performance() >= giveUpAt) throw error;
-            return this.#extendOnce(ms).catch(again);
+            return this.#extendOnce(ms).catch(retryAfterTimeout);
         };
-        return overtime > 0 ? this.#extendOnce(ms).catch(again) : this.#extendOnce(ms);
+
+        return overtime > 0 ? this.#extendOnce(ms).catch(retryAfterTimeout) : this.#extendOnce(ms);
     }
 
     #extendOnce(ms: number): Promise<void> {
         return new Promise((resolve, reject) => {
             const { core, restartGuard } = this.context;
-            const ttl = Math.ceil(number("the duration", ms, 1));
-            if (restartGuard > 0 && ttl > Math.max(restartGuard, this.ttl)) {
-                throw new InvalidRequestError(ABOVE_GUARD);
-            }
+            const ttl = Math.ceil(checkNumber("the duration", ms, 1));
+            const exceedsGuard = restartGuard > 0 && ttl > Math.max(restartGuard, this.ttl);
+            if (exceedsGuard) throw new InvalidRequestError(ABOVE_GUARD);
 
             // A lease that has ended must not come back, even if its timer has not fired yet.
             if (this.remaining() === 0) return reject(this.notHeld());
 
-            this.#extensions.push({ resolve, reject });
-            check(core.extend(this.sender.lock as number, ttl));
+            this.#pendingExtensions.push({ resolve, reject });
+            throwIfProblem(core.extend(this.sender.lock as number, ttl));
             this.longestTtl = Math.max(this.longestTtl, ttl);
         });
     }
@@ -189,14 +197,16 @@ export class Hold {
             const remaining = this.remaining();
             if (this.#loss) return this.#rejectAfterCleanup(reject);
             if (remaining === 0) return reject(this.notHeld());
+
             if (hasIsolatedRequests()) {
                 this.#validUntil = this.context.clock.performance() + remaining;
             }
 
             // Before the first release is sent: from then on, another client can get the lock.
-            this.#end();
-            this.#releasing = { resolve, reject };
+            this.#markNotHeld();
+            this.#releaseResolvers = { resolve, reject };
             this.#rejectExtensions();
+
             this.sender.input(Input.Release);
             this.sender.noteCold();
         });
@@ -212,15 +222,15 @@ export class Hold {
 
     /** Stops, and leaves the keys to the hold that takes the lease over. */
     detach(): void {
-        this.#end();
+        this.#markNotHeld();
         this.lifetime.isBackground = true;
         this.#rejectExtensions();
         this.sender.input(Input.Detach);
     }
 
     /**
-     * Asks the nodes whether they have the lock, and so reads a clock that stands still between
-     * I/O.
+     * Asks the nodes whether they have the lock, and resolves to its remaining time. That also
+     * advances a Worker's clock, which stands still between I/O.
      */
     async check(names: readonly string[], nodeTimeout: number): Promise<number> {
         if (this.remaining() === 0) throw this.notHeld();
@@ -244,17 +254,18 @@ export class Hold {
      * because this runs in another request.
      */
     forget(): void {
-        const isReleasing = this.#releasing && !this.lifetime.isBackground;
+        const isReleasing = this.#releaseResolvers && !this.lifetime.isBackground;
         if (this.isHeld || isReleasing) this.publishEvent("lost", { loss: "expired" });
         if (this.isHeld) this.#loss = new LostError(quoted(this.label), [], "expired");
 
         this.sender.input(Input.Forget);
-        this.#end();
+        this.#markNotHeld();
         this.dropState();
     }
 
     publishEvent(event: EventName, more?: object): void {
         if (this.#isInternal) return;
+
         const { label: resources, fence } = this;
         publish(event, () => ({ resources, ...(fence > 0 && { fence }), ...more }));
     }
@@ -277,30 +288,29 @@ export class Hold {
         // After the clock has stood still, any input makes the module repeat a release. That must
         // not overtake the first, whose answers show whether the keys were still there.
         const isRepetition = this.#releaseRound && this.#releaseRound !== sender.round;
-        if (isRepetition && this.#validUntil && !this.lifetime.isBackground) {
-            sender.after[node] = sender.latest[node];
-        }
+        const mustFollowFirst = isRepetition && this.#validUntil && !this.lifetime.isBackground;
+        if (mustFollowFirst) sender.after[node] = sender.latest[node];
 
         sender.send(id, node, op, timeout);
-        if (this.#releasing) this.#releaseRound ??= sender.round;
+        if (this.#releaseResolvers) this.#releaseRound ??= sender.round;
     }
 
     /** Takes an event of the module. Those of an acquire are left to `Acquisition`. */
     handleEvent(kind: EventKind, votes: readonly Vote[], time: number): void {
         switch (kind) {
             case EventKind.Granted:
-                this.#begin();
+                this.#markHeld();
                 this.publishEvent("acquired");
                 return this.registerList();
             case EventKind.Extended:
                 this.registerList();
                 this.#isAtRisk = false;
-                for (const { resolve } of this.#extensions.splice(0)) resolve();
+                for (const { resolve } of this.#pendingExtensions.splice(0)) resolve();
                 return;
             case EventKind.AtRisk:
                 this.#isAtRisk = true;
                 this.publishEvent("at-risk", { remaining: time });
-                if (this.#extensions.length > 0) {
+                if (this.#pendingExtensions.length > 0) {
                     this.#rejectExtensions(new AtRiskError(quoted(this.label), votes, time));
                 }
                 return;
@@ -321,15 +331,15 @@ export class Hold {
         this.sender.close();
         // The promises of a call that has waited keep this object until the next full collection.
         this.#releaseRound = undefined;
-        this.#onLost = [];
+        this.#lossListeners = [];
     }
 
-    #begin(): void {
+    #markHeld(): void {
         this.isHeld = true;
         for (const name of this.label) this.context.held.set(name, this.sender.lock);
     }
 
-    #end(): void {
+    #markNotHeld(): void {
         this.isHeld = false;
 
         const { held } = this.context;
@@ -341,27 +351,30 @@ export class Hold {
 
     /** Creates no error unless an extension is pending: its stack trace takes long. */
     #rejectExtensions(error?: Error): void {
-        for (const { reject } of this.#extensions.splice(0)) {
+        for (const { reject } of this.#pendingExtensions.splice(0)) {
             error ??= this.notHeld();
             reject(error);
         }
     }
 
+    /** Settles the application's release, once the module has reported its result. */
     #endRelease(isConfirmed: boolean, votes: readonly Vote[], expiresIn: number): void {
         this.lifetime.enterBackground();
+
         const isOverdue = this.#validUntil && this.context.clock.performance() >= this.#validUntil;
         if (isOverdue) return this.#judgeOverdueRelease();
 
         this.publishEvent("released");
-        if (isConfirmed) this.#releasing?.resolve();
-        else if (this.#releasing) this.#confirmLate(this.#releasing, votes, expiresIn);
+        if (isConfirmed) this.#releaseResolvers?.resolve();
+        else if (this.#releaseResolvers)
+            this.#confirmLate(this.#releaseResolvers, votes, expiresIn);
     }
 
     /**
      * The module gives up on a release by the clock, even if the process was too busy to read the
      * answers. A majority that has deleted the key still confirms it, and rules out a loss.
      */
-    #confirmLate({ resolve, reject }: Promised, votes: readonly Vote[], expiresIn: number): void {
+    #confirmLate({ resolve, reject }: Resolvers, votes: readonly Vote[], expiresIn: number): void {
         this.#onVerdict((isDeleted) => {
             if (isDeleted) resolve();
             else reject(new UnconfirmedError(quoted(this.label), votes, expiresIn));
@@ -376,7 +389,7 @@ export class Hold {
         this.#onVerdict((isDeleted) => {
             if (!isDeleted) return this.#lose("expired", []);
             this.publishEvent("released");
-            this.#releasing?.resolve();
+            this.#releaseResolvers?.resolve();
         });
     }
 
@@ -389,7 +402,7 @@ export class Hold {
     }
 
     /** Reports the loss to a caller that may exit next. */
-    #rejectAfterCleanup(reject: Promised["reject"]): void {
+    #rejectAfterCleanup(reject: Resolvers["reject"]): void {
         // A release that has found the loss already has the answers of a majority.
         if (this.#releaseRound && this.#loss?.loss === "gone") reject(this.#loss);
         else this.lifetime.afterCleanup(() => reject(this.#loss));
@@ -397,7 +410,7 @@ export class Hold {
 
     #lose(why: LostError["loss"], votes: readonly Vote[]): void {
         // First, so that no listener below sees the lock as held.
-        this.#end();
+        this.#markNotHeld();
         this.lifetime.enterBackground();
 
         // Only an extension that too few nodes accepted explains a loss.
@@ -405,7 +418,7 @@ export class Hold {
         this.publishEvent("lost", { loss: why });
 
         this.#rejectExtensions();
-        if (this.#releasing) this.#rejectAfterCleanup(this.#releasing.reject);
-        for (const listener of this.#onLost.splice(0)) listener(this.#loss);
+        if (this.#releaseResolvers) this.#rejectAfterCleanup(this.#releaseResolvers.reject);
+        for (const listener of this.#lossListeners.splice(0)) listener(this.#loss);
     }
 }

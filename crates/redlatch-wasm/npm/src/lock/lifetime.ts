@@ -1,5 +1,9 @@
 // Keeps the process or the request alive while a lock has work to do. When a request ends, an
 // edge runtime cancels what `waitUntil` does not have, and the keys would stay until they expire.
+//
+// A lock ends in three stages. It is in the *background* once the application has its result,
+// *cleaned up* once each node has answered its release or timed out, and *settled* once the wasm
+// module has no release left to repeat. `sender.lock` is then `undefined`.
 import { onAbort } from "../base/abort.js";
 import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { Input, MAX_RETRY_DELAY } from "../base/constants.js";
@@ -40,7 +44,7 @@ export class Lifetime {
     #isCleanedUp = false;
     #afterCleanup: (() => void) | undefined;
     #isKeptAlive: boolean | undefined;
-    #stopWatching: (() => void) | undefined;
+    #forgetSignal: (() => void) | undefined;
     #afterHold: (() => void) | undefined;
 
     constructor(sender: Sender, waitUntil: LockOptions["waitUntil"]) {
@@ -56,6 +60,7 @@ export class Lifetime {
     /** Calls back when the process may exit without leaving the keys of a lost lock behind. */
     afterCleanup(callback: () => void): void {
         if (this.#isCleanedUp || this.#sender.lock === undefined) return callback();
+
         this.#afterCleanup = callback;
         // Sets the timer anew, because it may belong to a request that has ended. In a microtask,
         // because the module may still be reporting the loss.
@@ -72,6 +77,7 @@ export class Lifetime {
     whenSettled(): Promise<void> {
         return new Promise((resolve) => {
             if (this.#sender.lock === undefined) return resolve();
+
             this.#onSettled.push(resolve);
             keepProcess(this.timer, true);
         });
@@ -79,9 +85,10 @@ export class Lifetime {
 
     /** Gives the work to `waitUntil`, unless that was done before. Returns whether that took it. */
     keepRequest(): boolean {
-        this.#stopWatching?.();
-        return (this.#isKeptAlive ??=
-            !!this.#waitUntil && keepAlive(this.#waitUntil, this.whenSettled()));
+        this.#forgetSignal?.();
+
+        this.#isKeptAlive ??= !!this.#waitUntil && keepAlive(this.#waitUntil, this.whenSettled());
+        return this.#isKeptAlive;
     }
 
     /**
@@ -90,8 +97,9 @@ export class Lifetime {
      */
     outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
         if (!this.#waitUntil || this.#sender.lock === undefined) return;
+
         if (isRenewed) this.keepRequest();
-        else this.#stopWatching = onAbort(signal, () => this.keepRequest());
+        else this.#forgetSignal = onAbort(signal, () => this.keepRequest());
     }
 
     /** Calls back once, when the lock is released, or has been held for one retry delay. */
@@ -106,6 +114,7 @@ export class Lifetime {
 
     enterBackground(): void {
         if (this.isBackground) return;
+
         this.isBackground = true;
         this.#afterHold?.();
         this.keepRequest();
@@ -114,7 +123,8 @@ export class Lifetime {
     settle(): void {
         clearTimeout(this.timer);
         this.timer = undefined;
-        this.#stopWatching?.();
+
+        this.#forgetSignal?.();
         for (const listener of this.#onSettled.splice(0)) listener();
     }
 }

@@ -1,3 +1,5 @@
+// The handle of a lock that the application gets. Its state is in a `Hold`.
+import { ignore } from "../base/abort.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
 import { InvalidRequestError, type LostError, traced } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
@@ -120,7 +122,8 @@ export class Lock {
     /** `await using`: releases. Rejects with `LostError` if the lock was lost before. */
     async [Symbol.asyncDispose](): Promise<void> {
         // An unconfirmed release does not change the result of the work.
-        await this.release().catch(() => {});
+        await this.release().catch(ignore);
+
         const { loss } = this.#hold;
         if (loss) throw loss;
     }

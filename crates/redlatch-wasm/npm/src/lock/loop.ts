@@ -1,9 +1,10 @@
-// The object that the driver in the module calls for one lock: `Loop` in src/npm/imports.rs. The
-// module decides, and this passes each decision to the part that carries it out.
+// The callbacks of the wasm module for one lock: `Loop` in src/npm/imports.rs. The module decides,
+// and this passes each decision to the part that carries it out: the `Acquisition` until the lock
+// is granted, and the `Hold` from then on.
 import { keepProcess } from "../base/clock.js";
 import { type Answer, EventKind, Input, Op } from "../base/constants.js";
 import type { NodeError, Vote } from "../base/error.js";
-import { check } from "../base/problem.js";
+import { throwIfProblem } from "../base/problem.js";
 import { decode, encodeAll } from "../base/text.js";
 import type { Output } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
@@ -28,10 +29,12 @@ export class LockLoop implements Output {
 
         forgetAbandoned();
         const lock = context.core.open(this, encodeAll(names, context.keyPrefix), settings);
-        if (lock < 0) check(-lock, sender.args[0]);
+        // A negative result is the code of a problem. Its text, if any, has come through `receive`.
+        if (lock < 0) throwIfProblem(-lock, sender.args[0]);
         sender.lock = lock;
     }
 
+    /** Takes the arguments of the commands that `send` sends next. */
     receive(json: Uint8Array): void {
         this.hold.sender.args = JSON.parse(decode(json));
     }
@@ -41,11 +44,13 @@ export class LockLoop implements Output {
         this.hold.send(id, node, op, timeout);
     }
 
+    /** Takes one node's vote for the next event. The module reports the nodes in order. */
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
         const peer = this.hold.context.nodes[this.#votes.length] as Peer;
         this.#votes.push(voteOf(peer, answer, remaining, error));
     }
 
+    /** Takes the fence and the token of a granted lock. */
     lease(fence: number, token: Uint8Array): void {
         this.hold.fence = fence;
         this.hold.token = decode(token);
@@ -60,10 +65,12 @@ export class LockLoop implements Output {
         this.hold.handleEvent(kind, votes, time);
     }
 
+    /** Warns of a holder that has another list of nodes. */
     otherList(count: number, common: number): void {
         warnOfOtherList(this.hold.context, count, common);
     }
 
+    /** Replaces the lock's timer. A busy client may delay the timer of an acquire. */
     wakeAfter(ms: number): void {
         const { context, lifetime } = this.hold;
         clearTimeout(lifetime.timer);
@@ -79,6 +86,7 @@ export class LockLoop implements Output {
     afterInput(isQuiet: boolean, isOver: boolean): void {
         const { hold } = this;
         hold.sender.round = undefined;
+
         if (isQuiet || isOver) {
             this.acquisition?.endCleanup();
             hold.lifetime.endCleanup();

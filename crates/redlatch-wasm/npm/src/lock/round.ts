@@ -1,8 +1,10 @@
-// The deadline and the votes of commands that a lock sends together.
+// A *round* is one command of a lock, sent to several nodes together. This file has its timeout,
+// which aborts the requests, and counts its answers for statistics and for confirming a release.
+// The votes that decide on the lock itself are counted by the wasm module.
 import { type Timer, keepProcess } from "../base/clock.js";
 import { type Answer, Op } from "../base/constants.js";
 import type { NodeError } from "../base/error.js";
-import { overdue } from "../base/node-error.js";
+import { timeoutError } from "../base/node-error.js";
 import type { Signal } from "../base/node.js";
 import type { Platform } from "../base/runtime.js";
 import type { Backlog } from "../peers/backlog.js";
@@ -70,7 +72,7 @@ export class Round {
     #pending = 0;
     /** The backlogs of the nodes that owe an answer to a release, and answer in order. */
     readonly #backlogs: (Backlog | undefined)[] = [];
-    #isOver = false;
+    #hasTimedOut = false;
     /** Set while the application waits for the verdict. */
     #onChange: (() => void) | undefined;
 
@@ -80,18 +82,22 @@ export class Round {
         this.isRelease = op === Op.Release;
         this.timeout = timeout;
         this.recorder = recorder;
-        if (recorder || this.isRelease) this.#start();
+
+        if (recorder || this.isRelease) this.#startTimer();
     }
 
     /** The options of `Node.send`. Only nodes that may spread them pay for an own getter. */
     optionsFor(peer: Peer): { readonly signal: Signal } {
-        return peer.needsSignal() ? (this.#options ??= new SendOptions(this)) : this;
+        if (!peer.needsSignal()) return this;
+
+        this.#options ??= new SendOptions(this);
+        return this.#options;
     }
 
     /** Starts the timer. That of a release, or of a round with a recorder, runs already. */
     get signal(): Signal {
         this.#controller ??= this.#platform.newController();
-        this.#start();
+        this.#startTimer();
         return this.#controller.signal as Signal;
     }
 
@@ -105,6 +111,7 @@ export class Round {
         this.#pending -= 1;
         this.#backlogs[node] &&= undefined;
         if (this.#pending === 0) clearTimeout(this.#timer);
+
         this.recorder?.vote(node, vote, error);
         this.#onChange?.();
     }
@@ -112,9 +119,12 @@ export class Round {
     /** Calls back as soon as it is clear whether `needed` nodes delete the key in time. */
     onVerdict(needed: number, callback: (isDeleted: boolean) => void): void {
         keepProcess(this.#timer, true);
+
         this.#onChange = () => {
             const missing = needed - this.hadKey;
-            if (missing > 0 && missing <= this.#pending && !this.#isOver) return;
+            const isUndecided = missing > 0 && missing <= this.#pending && !this.#hasTimedOut;
+            if (isUndecided) return;
+
             this.#onChange = undefined;
             keepProcess(this.#timer, false);
             callback(missing <= 0);
@@ -122,28 +132,38 @@ export class Round {
         this.#onChange();
     }
 
-    #start(): void {
+    #startTimer(): void {
         if (this.#timer) return;
-        if (this.isRelease) this.#wait(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
-        // Node rounds down the delay and its start. An early abort would end a wait as an outage.
-        else this.#wait(1, this.timeout + 2);
+
+        if (this.isRelease) {
+            this.#timeOutAfter(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
+        } else {
+            // Node.js rounds down the delay and its start. An early abort would end a wait as an
+            // outage.
+            const roundingMs = 2;
+            this.#timeOutAfter(1, this.timeout + roundingMs);
+        }
     }
 
-    #wait(steps: number, ms: number): void {
-        const before = this.#backlogs.map((backlog) => backlog?.answers);
+    /** Times the round out after `steps` consecutive timers of `ms` each. */
+    #timeOutAfter(steps: number, ms: number): void {
+        const answersBefore = this.#backlogs.map((backlog) => backlog?.answers);
+
         this.#timer = this.#platform.wakeAfter(ms, () => {
             // A node that answers the commands before this one is not late: the client has sent
-            // more than it can read in time.
-            const isMoving = this.#backlogs.some(
-                (it, node) => it && it.answers > (before[node] ?? Infinity),
+            // more than it can read in time. The timeout starts again, in two halves.
+            const isCatchingUp = this.#backlogs.some(
+                (backlog, node) => backlog && backlog.answers > (answersBefore[node] ?? Infinity),
             );
-            if (isMoving) return this.#wait(2, this.timeout / 2);
-            if (steps > 1) return this.#wait(steps - 1, ms);
-            this.#isOver = true;
-            this.#controller?.abort(overdue());
+            if (isCatchingUp) return this.#timeOutAfter(2, this.timeout / 2);
+            if (steps > 1) return this.#timeOutAfter(steps - 1, ms);
+
+            this.#hasTimedOut = true;
+            this.#controller?.abort(timeoutError());
             this.recorder?.end();
             this.#onChange?.();
         });
+
         keepProcess(this.#timer, !!this.#onChange);
     }
 }

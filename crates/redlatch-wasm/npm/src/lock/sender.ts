@@ -1,7 +1,15 @@
-// Sends the commands of one lock to the nodes, and passes their answers to the module.
+// Sends the commands of one lock to the nodes, and passes their answers to the wasm module.
+//
+// `node` is always an index into the client's nodes, and `id` is the module's number for a command.
+// A `Round` groups the commands that are sent together.
 import { Answer, type Input, Op, Shape } from "../base/constants.js";
 import { type Invocation, latestInvocation, recall } from "../base/invocation.js";
-import { type SendError, nodeError, overdue, unexpected } from "../base/node-error.js";
+import {
+    type SendError,
+    nodeError,
+    timeoutError,
+    unexpectedReplyError,
+} from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { textOf } from "../base/text.js";
 import type { Peer } from "../peers/peer.js";
@@ -57,28 +65,30 @@ export class Sender {
         if (this.round?.op !== op) {
             this.round = new Round(this.#context.platform, op, timeout, this.#observer?.onSent(op));
         }
+
         const { round } = this;
         const peer = this.#context.nodes[node] as Peer;
         round.asked(node, peer);
 
         // The module gets even an immediate answer in a microtask, when it has finished this input.
-        if (this.#skips(node, peer, op)) {
+        if (this.#shouldSkip(node, peer, op)) {
             return queueMicrotask(() => {
                 if (op !== Op.Acquire) return this.#answered(id, node, round, NO_KEY);
-                peer.overdue ??= overdue(peer.timeoutHint);
+
+                peer.overdue ??= timeoutError(peer.timeoutHint);
                 this.#failed(id, node, round, peer.overdue);
             });
         }
 
         const { backlog } = peer;
-        const number = op === Op.Acquire ? backlog.noteAcquire() : 0;
+        const sequence = op === Op.Acquire ? backlog.noteAcquire() : 0;
         this.#request(node, peer, round).then(
             (reply) => {
-                backlog.noteEnd(number);
+                backlog.noteEnd(sequence);
                 this.#answered(id, node, round, reply);
             },
             (error: unknown) => {
-                backlog.noteEnd(number);
+                backlog.noteEnd(sequence);
                 this.#failed(id, node, round, nodeError(error));
             },
         );
@@ -115,19 +125,21 @@ export class Sender {
      * Whether to skip a node that is far behind. A node that has received one command of a lock
      * receives all the others, so it never misses a release.
      */
-    #skips(node: number, { backlog }: Peer, op: Op): boolean {
+    #shouldSkip(node: number, { backlog }: Peer, op: Op): boolean {
         if (this.latest[node] !== undefined) return false;
         if (op !== Op.Acquire) return ((this.#skipped >> node) & 1) === 1;
         if (!backlog.isBehind) return false;
 
         const { nodes, clock } = this.#context;
-        const isMinority = 2 * nodes.filter((it) => it.backlog.isBehind).length < nodes.length;
+        const nodesBehind = nodes.filter((peer) => peer.backlog.isBehind).length;
+        const isMinority = 2 * nodesBehind < nodes.length;
         if (!isMinority || backlog.takeProbe(clock.performance())) return false;
 
         this.#skipped |= 1 << node;
         return true;
     }
 
+    /** Sends the current command to one node, and remembers it as that node's latest. */
     #request(node: number, target: Peer, round: Round): Promise<Reply> {
         const { args } = this;
         const { retries } = target.scripts;
@@ -152,17 +164,20 @@ export class Sender {
 
     #answered(id: number, node: number, round: Round, reply: Reply): void {
         const numbers = numbersOf(reply);
-        if (!numbers) return this.#failed(id, node, round, unexpected());
+        if (!numbers) return this.#failed(id, node, round, unexpectedReplyError());
 
         const { lock } = this;
         const vote =
             lock === undefined ? Answer.Pending : this.#context.core.reply(lock, id, numbers);
 
         // Check the reply as well as the vote: a node without the key also accepts a release.
-        if (vote === Answer.Accepted && numbers[1] === 1) round.hadKey += 1;
-        round.answered(node, vote, vote === Answer.Failed ? unexpected() : undefined);
+        const hasDeletedKey = vote === Answer.Accepted && numbers[1] === 1;
+        if (hasDeletedKey) round.hadKey += 1;
+
+        round.answered(node, vote, vote === Answer.Failed ? unexpectedReplyError() : undefined);
     }
 
+    /** Reports an error to the module: as a denial, a temporary absence, or a plain failure. */
     #failed(id: number, node: number, round: Round, error: SendError): void {
         const { core, nodes, isHttp, notifications } = this.#context;
         // The release may not have reached the node, so the next one must be sent.
@@ -173,6 +188,7 @@ export class Sender {
         if (this.lock === undefined) return;
         if (isDenied(core, error)) return core.fail(this.lock, id, error, true);
 
+        // A release can outlast a node that is reconnecting, or refuses commands for a moment.
         const health = round.isRelease && !isHttp ? nodes[node]?.health : undefined;
         const isRefused = health && diagnose(core, error).isPassing;
         if (isRefused || health?.isDown(error)) {
@@ -184,7 +200,8 @@ export class Sender {
 }
 
 /**
- * The reply of a node as the module reads it; `undefined` if no command of ours has such a reply.
+ * Encodes a node's reply for the module: its `Shape`, followed by its integers. Returns `undefined`
+ * if no command of ours has such a reply.
  */
 function numbersOf(reply: unknown): number[] | undefined {
     if (reply === null) return [Shape.Nil];

@@ -27,14 +27,18 @@ async function lockInMemory(module: WebAssembly.Module): Promise<void> {
         random: (length) => new Uint8Array(length),
         newController: () => ({ signal: {} }) as AbortController,
     };
+
+    // A node that accepts everything. Its reply to an acquire has a fence, which is a time in µs.
     const fetch: FetchLike = async (_, { body }) => {
         const result = body.includes(ACQUIRE) ? [1, 1000 * NOW, 0, 0] : [1];
         return { status: 200, text: async () => JSON.stringify({ result }) };
     };
     const node = upstash({ url: "https://node.invalid", token: "none", batch: false, fetch });
+
     const clock = { date: () => NOW, performance: () => 0 };
     const client = new Client([node], { clock }, () => module);
     client.platform = inert;
+
     const extras: Extras = { kind: "renewed", isInternal: true };
     const lock = await client.acquireLock("warm-up", MAX_HOLD, { waitUntil: ignore }, extras);
     await workAndRelease(lock, {}, ignore);

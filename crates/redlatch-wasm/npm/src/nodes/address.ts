@@ -27,8 +27,12 @@ export function placeOf(server: Server): string {
         const place = server.replace(/^.*(@|\/\/)/, "").replace(/[/?].*/, "");
         return /:\d+$/.test(place) ? place : `${place}:6379`;
     }
+
     const { host = "localhost", port = 6379, path } = server;
-    return path || `${/^[^[]*:/.test(host) ? `[${host}]` : host}:${port}`;
+    if (path) return path;
+
+    const isBareIpv6 = /^[^[]*:/.test(host);
+    return `${isBareIpv6 ? `[${host}]` : host}:${port}`;
 }
 
 /** Takes the `hostname` of a `URL`, which has normalized forms such as `127.1` and `LOCALHOST`. */

@@ -1,3 +1,4 @@
+// The adapter for Bun's built-in Redis client.
 import type { Node, Reply } from "../base/node.js";
 import { addressOfUrl } from "./address.js";
 import { refuseLibrary } from "./library.js";
@@ -24,6 +25,7 @@ export function bunRedis(
     name?: string | { readonly name?: string; readonly url?: string | undefined },
 ): Node {
     if (!client.send) refuseLibrary("bunRedis", client);
+
     const options = typeof name === "object" ? name : { name, url: undefined };
     return {
         ...nameIfAny(options.name),
@@ -42,11 +44,13 @@ export function bunRedis(
 
 function bunSubscriber(client: any): Subscribe {
     return async (channel, listener, subscription) => {
-        const own = await client.duplicate();
-        own.onclose = () => subscription.abort();
-        const connected = own.connect();
-        onEnd(subscription, () => own.close());
+        const subscriber = await client.duplicate();
+        subscriber.onclose = () => subscription.abort();
+
+        const connected = subscriber.connect();
+        onEnd(subscription, () => subscriber.close());
+
         await connected;
-        await own.subscribe(channel, (message: unknown) => listener(`${message}`));
+        await subscriber.subscribe(channel, (message: unknown) => listener(`${message}`));
     };
 }

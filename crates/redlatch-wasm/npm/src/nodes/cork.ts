@@ -1,5 +1,8 @@
 // Joins the writes of commands that are ready at the same moment. A system call for each command
 // takes longer than everything else about a lock.
+//
+// A *corked* socket of Node.js buffers its writes until it is uncorked. A *burst* is the commands
+// that are sent before the pending microtasks have run.
 import { Burst, soon } from "../base/burst.js";
 
 /**
@@ -9,9 +12,9 @@ import { Burst, soon } from "../base/burst.js";
 const UNCORKED = 8;
 /**
  * After a burst with more arguments than `UNCORKED` acquires have, all writes are buffered for
- * `BUSY_MS`.
+ * `BUSY_MS` ms.
  */
-const BUSY_WORDS = 112;
+const BUSY_ARGS = 112;
 const BUSY_MS = 50;
 /**
  * Flush after this many commands, so that the node works while the client prepares the rest. If all
@@ -29,7 +32,7 @@ interface Runtime {
     process?: { on?(event: "exit", listener: () => void): void };
 }
 
-let all: Set<Corked> | undefined;
+let allCorked: Set<Corked> | undefined;
 let isExiting = false;
 
 /**
@@ -38,9 +41,9 @@ let isExiting = false;
  */
 export function corkOf(client: object): (args: readonly string[]) => void {
     const burst = new Burst();
-    let words = 0;
+    let argsInBurst = 0;
     let corked = 0;
-    let uncorked = UNCORKED;
+    let directWrites = UNCORKED;
     let busyUntil = 0;
 
     return (args) => {
@@ -53,13 +56,13 @@ export function corkOf(client: object): (args: readonly string[]) => void {
         const writes = burst.count();
         if (writes === 0) {
             if (busyUntil && performance.now() >= busyUntil) busyUntil = 0;
-            uncorked = busyUntil ? 0 : UNCORKED;
-            words = 0;
+            directWrites = busyUntil ? 0 : UNCORKED;
+            argsInBurst = 0;
         }
 
-        if (words <= BUSY_WORDS) {
-            words += args.length;
-            if (words > BUSY_WORDS) busyUntil = performance.now() + BUSY_MS;
+        if (argsInBurst <= BUSY_ARGS) {
+            argsInBurst += args.length;
+            if (argsInBurst > BUSY_ARGS) busyUntil = performance.now() + BUSY_MS;
         }
 
         if (held.has(stream)) {
@@ -68,7 +71,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
             if (corked % maxCorked > 0) return;
             stream.uncork();
         } else {
-            if (writes < uncorked) return;
+            if (writes < directWrites) return;
+
             corked = 0;
             held.add(stream);
             // No later: after one `await`, the application may block, or send itself a signal.
@@ -76,18 +80,19 @@ export function corkOf(client: object): (args: readonly string[]) => void {
                 if (held.delete(stream)) stream.uncork();
             });
         }
+
         stream.cork();
     };
 }
 
 /** The sockets and batches that hold commands back. One listener for `exit` serves all clients. */
 export function uncorkedAtExit(): Set<Corked> {
-    if (all) return all;
+    if (allCorked) return allCorked;
 
     (globalThis as Runtime).process?.on?.("exit", () => {
         isExiting = true;
         for (const corked of uncorkedAtExit()) corked.uncork();
     });
-    all = new Set();
-    return all;
+    allCorked = new Set();
+    return allCorked;
 }

@@ -1,3 +1,4 @@
+// The adapter for Valkey GLIDE.
 import { sleep } from "../base/clock.js";
 import { nodeError } from "../base/node-error.js";
 import type { Node, Reply } from "../base/node.js";
@@ -55,22 +56,24 @@ function glideSubscriber(client: any, configuration: object): Subscribe {
             channelsAndPatterns: subscribesLater ? {} : { [exact]: channels },
             callback: ({ message }: { message: unknown }) => listener(`${message}`),
         };
-        const own = await client.constructor.createClient({
+        const subscriber = await client.constructor.createClient({
             ...configuration,
             lazyConnect: false,
             clientSideCache: undefined,
             pubsubSubscriptions,
         });
-        if (!subscribesLater) return onEnd(subscription, () => own.close());
+        if (!subscribesLater) return onEnd(subscription, () => subscriber.close());
 
         // These versions log an error if they are closed with a subscription.
-        onEnd(subscription, () => own.unsubscribe(null, UNSUBSCRIBE_MS).finally(() => own.close()));
+        onEnd(subscription, () =>
+            subscriber.unsubscribe(null, UNSUBSCRIBE_MS).finally(() => subscriber.close()),
+        );
 
         // `subscribe`, which waits for the confirmation, repeats the command in the same way.
-        await own.subscribeLazy(channels);
+        await subscriber.subscribeLazy(channels);
         for (let pause = 1; !subscription.signal.aborted; pause *= 2) {
             await sleep(pause);
-            const { actualSubscriptions } = await own.getSubscriptions();
+            const { actualSubscriptions } = await subscriber.getSubscriptions();
             if (actualSubscriptions[exact]?.size > 0) return;
         }
     };

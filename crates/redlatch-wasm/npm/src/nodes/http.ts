@@ -1,3 +1,4 @@
+// The HTTP transport that the adapters for Upstash and Webdis share.
 import { MAX_BODY_KIB, MAX_PIPELINE_KIB } from "../base/constants.js";
 import { InvalidRequestError, NodeError } from "../base/error.js";
 import { codeOf, nodeError } from "../base/node-error.js";

@@ -1,3 +1,4 @@
+// The adapter for ioredis.
 import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
 import type { Node, OwnSend, Reply } from "../base/node.js";
@@ -70,6 +71,7 @@ export function commands(client: IoredisLike, name?: string): Node {
 
     const send: OwnSend = (args, options) => {
         if (refusal()) return Promise.reject(refusal());
+
         cork(args);
         const reply = sendOn(client, args, options?.isRelease);
         return hasStringNumbers ? reply.then(withNumbers) : reply;
@@ -118,16 +120,23 @@ function senderOf(client: any): Send {
         // A half-closed socket takes no command: it leaves only once, on the next connection.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
+
         return call(client, command).then(
-            // After any reconnect, ioredis repeats the pending commands.
-            (reply) =>
-                stream && stream !== client.stream
-                    ? afterRepetition((args) => call(client, args), command, isRelease, reply)
-                    : reply,
+            (reply) => {
+                const hasReconnected = stream && stream !== client.stream;
+                if (!hasReconnected) return reply;
+
+                // After any reconnect, ioredis repeats the pending commands.
+                return afterRepetition((args) => call(client, args), command, isRelease, reply);
+            },
             (error) => {
                 if (isOfReplica(error)) reconnect.leaveReplica();
-                if (stream && stream !== client.stream) throw sendError(error, true);
-                throw /enableOfflineQueue/.test(error?.message) ? sendError(error, false) : error;
+
+                const hasReconnected = stream && stream !== client.stream;
+                if (hasReconnected) throw sendError(error, true);
+
+                const wasNeverSent = /enableOfflineQueue/.test(error?.message);
+                throw wasNeverSent ? sendError(error, false) : error;
             },
         );
     };
@@ -204,7 +213,7 @@ function ioredisSubscriber(client: any): Subscribe {
 
         // The connection ends at its first failure.
         const never = (): null => null;
-        const own = client.duplicate({
+        const subscriber = client.duplicate({
             lazyConnect: true,
             retryStrategy: never,
             sentinelRetryStrategy: never,
@@ -212,17 +221,18 @@ function ioredisSubscriber(client: any): Subscribe {
         });
 
         const end = (): void => subscription.abort();
-        own.on("error", end)
+        subscriber
+            .on("error", end)
             .on("close", end)
             .on("message", (_: string, message: string) => listener(message));
         // After a failover, the client has another server.
         client.on("close", end);
         onEnd(subscription, () => {
             client.off("close", end);
-            own.disconnect();
+            subscriber.disconnect();
         });
 
-        await own.connect();
-        await own.subscribe(channel);
+        await subscriber.connect();
+        await subscriber.subscribe(channel);
     };
 }

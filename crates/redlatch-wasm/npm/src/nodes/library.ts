@@ -11,6 +11,7 @@ export function refuseLibrary(caller: string, client: object): void {
     );
 }
 
+/** Returns the property that identifies a client's library, its name, and how to wrap it. */
 export function libraryOf(
     client: unknown,
 ): [property: string, name: string, wrapped: string] | undefined {

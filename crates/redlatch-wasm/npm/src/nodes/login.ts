@@ -5,30 +5,48 @@ import { codeOf } from "../base/node-error.js";
 // biome-ignore lint/suspicious/noExplicitAny: a client of either library, in any version
 type Emitter = any;
 
-let refusals: WeakMap<object, Error | undefined> | undefined;
+/** For each watched client, the error with which the server has refused its latest login. */
+type Refusals = WeakMap<object, Error | undefined>;
+
+let refusals: Refusals | undefined;
 
 /** Returns a function that gives the server's error, as long as the client's login fails. */
 export function watchLogin(client: Emitter): () => Error | undefined {
     refusals ??= new WeakMap();
+
     const events = (globalThis as Emitter).process?.getBuiltinModule?.("events");
     // Unlike a listener for "error", this one leaves unhandled errors unhandled.
     const monitor = (events ?? client.constructor)?.errorMonitor;
-    if (monitor && client.on && !refusals.has(client)) {
-        refusals.set(client, undefined);
-        // ioredis ignores the answers to its first commands, even the last words of a server.
-        let words: string | undefined;
-        client.on("connect", () => {
-            let chunks = 0;
-            client.stream?.on("data", (bytes: string) => {
-                words =
-                    chunks++ || client.status === "ready" ? undefined : /^-(.*)/.exec(bytes)?.[1];
-            });
-        });
-        client.on("close", () => words && refusals?.set(client, new Error(words)));
-        client.on("ready", () => refusals?.set(client, (words = undefined)));
-        client.on(monitor, (error: Error) =>
-            refusals?.set(client, codeOf(error?.message) ? error : undefined),
-        );
-    }
+    const needsListeners = monitor && client.on && !refusals.has(client);
+    if (needsListeners) recordRefusals(client, monitor, refusals);
+
     return () => (client.isReady || client.status === "ready" ? undefined : refusals?.get(client));
+}
+
+/** Keeps the client's entry in `refusals` up to date. */
+function recordRefusals(client: Emitter, errorMonitor: symbol, refusals: Refusals): void {
+    refusals.set(client, undefined);
+
+    // ioredis ignores the answers to its first commands, even an error after which the server
+    // closes the connection. So this reads the socket.
+    let errorReply: string | undefined;
+    client.on("connect", () => {
+        let chunks = 0;
+        client.stream?.on("data", (bytes: string) => {
+            chunks += 1;
+            const isFirstReply = chunks === 1 && client.status !== "ready";
+            errorReply = isFirstReply ? /^-(.*)/.exec(bytes)?.[1] : undefined;
+        });
+    });
+
+    client.on("close", () => {
+        if (errorReply) refusals.set(client, new Error(errorReply));
+    });
+    client.on("ready", () => {
+        errorReply = undefined;
+        refusals.set(client, undefined);
+    });
+    client.on(errorMonitor, (error: Error) => {
+        refusals.set(client, codeOf(error?.message) ? error : undefined);
+    });
 }

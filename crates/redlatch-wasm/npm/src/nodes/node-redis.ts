@@ -1,3 +1,4 @@
+// The adapter for node-redis, the `redis` package.
 import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
@@ -127,18 +128,20 @@ function nodeRedisSubscriber(client: any): Subscribe {
 
         const socket = { ...client.options?.socket, reconnectStrategy: false };
         // Closing a connection empties its cache, which may be the application's.
-        const own = client.duplicate({ socket, clientSideCache: undefined });
+        const subscriber = client.duplicate({ socket, clientSideCache: undefined });
 
         const end = (): void => subscription.abort();
-        own.on("error", end).unref();
+        subscriber.on("error", end).unref();
         client.on("end", end);
         onEnd(subscription, () => client.off("end", end));
         // A client that is destroyed before it has its socket goes on to connect, and stays open.
-        own.once("connect", () =>
-            onEnd(subscription, () => (own.destroy ?? own.disconnect).call(own)),
+        subscriber.once("connect", () =>
+            onEnd(subscription, () =>
+                (subscriber.destroy ?? subscriber.disconnect).call(subscriber),
+            ),
         );
 
-        await own.connect();
-        await own.subscribe(channel, (message: unknown) => listener(`${message}`));
+        await subscriber.connect();
+        await subscriber.subscribe(channel, (message: unknown) => listener(`${message}`));
     };
 }

@@ -1,6 +1,6 @@
 // RESP2, as far as servers and sentinels answer it to our commands.
 import { NodeError } from "../base/error.js";
-import { answeredError, unexpected } from "../base/node-error.js";
+import { answeredError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { decode, encode } from "../base/text.js";
 
@@ -31,7 +31,7 @@ export function encodeCommand(args: readonly string[]): string {
 
 /** Throws for a reply to no command. A server that is full says so before it closes. */
 export function refuse(reply: Reply | NodeError): never {
-    throw reply instanceof NodeError ? reply : unexpected();
+    throw reply instanceof NodeError ? reply : unexpectedReplyError();
 }
 
 /** Splits the bytes of one connection into replies. */

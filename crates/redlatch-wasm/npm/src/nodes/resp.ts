@@ -1,3 +1,4 @@
+// The adapter for sockets that the application opens.
 import { InvalidRequestError, NodeError } from "../base/error.js";
 import { warnOnce } from "../base/events.js";
 import { nodeError } from "../base/node-error.js";

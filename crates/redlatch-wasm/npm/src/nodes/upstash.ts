@@ -1,3 +1,4 @@
+// The adapter for the REST API of Upstash.
 import {
     ASK_TIMEOUT,
     ASSUMED_TRIP,

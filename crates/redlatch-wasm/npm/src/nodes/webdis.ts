@@ -1,3 +1,4 @@
+// The adapter for Webdis, an HTTP proxy for Redis.
 import { InvalidRequestError, NodeError } from "../base/error.js";
 import { answeredError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";

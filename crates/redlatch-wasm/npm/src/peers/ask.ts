@@ -1,6 +1,7 @@
+// Sends single commands with a timeout, for recipes and checks.
 import { wakeAfter } from "../base/clock.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
-import { overdue } from "../base/node-error.js";
+import { timeoutError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { textOf } from "../base/text.js";
 
@@ -23,8 +24,8 @@ export function ask(
     const controller = new AbortController();
     return new Promise((resolve, reject) => {
         const timer = wakeAfter(timeout, () => {
-            controller.abort(overdue());
-            reject(overdue());
+            controller.abort(timeoutError());
+            reject(timeoutError());
         });
 
         // Only the package's own nodes read the timeout, so a transport that spreads gets none.

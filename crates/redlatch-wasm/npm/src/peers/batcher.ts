@@ -45,14 +45,14 @@ interface Member {
 }
 
 /** The token whose release may join a batch. */
-let expected: string | undefined;
+let batchableToken: string | undefined;
 
 /**
  * Lets the release of this lock join a batch, because the package makes it and waits for it. The
  * application may follow any other release with `QUIT` at once, which would overtake a batch.
  */
 export function expectRelease(token: string): void {
-    expected = token;
+    batchableToken = token;
 }
 
 /** Adds batches to `sendAlone`, if the node may get them. */
@@ -165,7 +165,7 @@ function kindOf(args: readonly string[]): Kind | undefined {
     const sha1 = args[1];
     const at = HEAD + Number(args[HEAD - 1]);
     const token = args[at];
-    if (sha1 === RELEASE && token !== expected) return undefined;
+    if (sha1 === RELEASE && token !== batchableToken) return undefined;
     // A later attempt may find its reservation, which a batch does not take.
     if (sha1 === ACQUIRE && !token?.endsWith(FIRST_ATTEMPT)) return undefined;
 

@@ -1,3 +1,4 @@
+// A peer is one of the application's nodes, together with the state that a client keeps for it.
 import { withBatches } from "#batch";
 import type { NodeError } from "../base/error.js";
 import type { Health, Node, OwnSend } from "../base/node.js";

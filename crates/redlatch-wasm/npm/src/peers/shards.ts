@@ -32,7 +32,7 @@ export class ShardCheck {
     /** Whether the node may get a batch now. Starts a check with keys like `key` if one is due. */
     allowsBatch(key: string): boolean {
         if (performance.now() >= this.#dueAt) {
-            this.#note(false, Infinity);
+            this.#setResult(false, Infinity);
             void this.#check(key);
         }
         return this.hasPassed;
@@ -50,29 +50,30 @@ export class ShardCheck {
     async #check(key: string): Promise<void> {
         const samples = this.#isIdentified ? SHARD_SAMPLES : 1;
         this.#isIdentified = false;
+
         try {
-            const servers = await serversOf(
-                this.#node,
-                key,
-                samples,
-                this.#pause > MIN_CHECK_PAUSE,
-            );
+            // The failure may have been due to a missing script.
+            const hasFailedBefore = this.#pause > MIN_CHECK_PAUSE;
+            const servers = await serversOf(this.#node, key, samples, hasFailedBefore);
+
             this.#isIdentified = servers.size === 1 && !servers.has("");
-            if (!this.#isIdentified) this.#note(false, REFUSAL_MS);
-            else if (samples === 1) this.#note(false, 0);
-            else this.#note(true, MAX_CHECK_PAUSE);
+            if (!this.#isIdentified) this.#setResult(false, REFUSAL_MS);
+            else if (samples === 1) this.#setResult(false, 0);
+            else this.#setResult(true, MAX_CHECK_PAUSE);
         } catch (error) {
-            if (/run_id|INFO/.test(`${error}`)) this.#note(false, REFUSAL_MS);
+            const hidesItsId = /run_id|INFO/.test(`${error}`);
+            if (hidesItsId) this.#setResult(false, REFUSAL_MS);
             else this.#backOff();
         }
     }
 
     #backOff(): void {
-        this.#note(false, this.#pause);
+        this.#setResult(false, this.#pause);
         this.#pause = Math.min(2 * this.#pause, MAX_CHECK_PAUSE);
     }
 
-    #note(hasPassed: boolean, ms: number): void {
+    /** Records whether batches are allowed, and makes the next check due in `ms`. */
+    #setResult(hasPassed: boolean, ms: number): void {
         this.hasPassed = hasPassed;
         this.#dueAt = performance.now() + ms;
     }
@@ -90,9 +91,11 @@ async function serversOf(
     sendsScript: boolean,
 ): Promise<Set<string>> {
     const serverOf = (head: string[], sample: number): Promise<string> =>
-        ask(node, [...head, "1", variant(key, sample), ""]).then(textOf);
+        ask(node, [...head, "1", sampleKey(key, sample), ""]).then(textOf);
+
     // A user who may not send scripts needs only the calls by hash.
     if (sendsScript) serverOf(["EVAL", BATCH_TEXT], 0).catch(() => {});
+
     const servers = await Promise.all(
         Array.from({ length: samples }, (_, sample) => serverOf(["EVALSHA", BATCH], sample)),
     );
@@ -100,10 +103,11 @@ async function serversOf(
 }
 
 /** A key that begins and ends like `key`, so that the user has the right to it. */
-function variant(key: string, sample: number): string {
+function sampleKey(key: string, sample: number): string {
     // Proxies hash only the tag in braces, if there is one.
     const close = key.includes("{") ? key.indexOf("}", key.indexOf("{")) : -1;
     const at = close < 0 ? key.length : close;
+
     // With weak hashes such as FNV, keys that differ in one digit land side by side.
     const digits = BigInt.asUintN(64, BigInt(sample + 1) * 0x9e37_79b9_7f4a_7c15n);
     return key.slice(0, at) + digits.toString(16).padStart(16, "0") + key.slice(at);

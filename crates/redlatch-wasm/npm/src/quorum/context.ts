@@ -1,3 +1,4 @@
+// Builds the shared state of a client, at its first call.
 import { type TimeSource, systemTime } from "../base/clock.js";
 import { Link } from "../base/constants.js";
 import type { Node } from "../base/node.js";

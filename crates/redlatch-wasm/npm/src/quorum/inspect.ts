@@ -2,9 +2,9 @@
 import { keepProcess, wakeAfter } from "../base/clock.js";
 import { type Content, READERS_MARK, TOKEN_DIGITS } from "../base/constants.js";
 import type { NodeError } from "../base/error.js";
-import { nodeError, overdue, unexpected } from "../base/node-error.js";
+import { nodeError, timeoutError, unexpectedReplyError } from "../base/node-error.js";
 import type { Signal } from "../base/node.js";
-import { check } from "../base/problem.js";
+import { throwIfProblem } from "../base/problem.js";
 import { encode, encodeAll, textOf } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
 import type { Context } from "./context.js";
@@ -31,7 +31,7 @@ export function inspectCommand(
     const [problem, args = []] = withOutput((output) =>
         core.inspect_command(output, encodeAll(names, keyPrefix), wantsFence && !options.plain),
     );
-    check(problem);
+    throwIfProblem(problem);
     return args;
 }
 
@@ -63,7 +63,7 @@ export function inspectNodes(
         };
 
         const timer = wakeAfter(nodeTimeout, () => {
-            controller.abort(overdue());
+            controller.abort(timeoutError());
             // Give transports one tick to report the abort. Do not wait for those that ignore it.
             if (!isOver) setTimeout(() => isOver || end(), 0);
         });
@@ -114,7 +114,8 @@ export function contentOf({ core }: Context, sighting: Sighting): Content {
 
 function sightingOf(reply: unknown): Sighting {
     const [holder, left, fence] = Array.isArray(reply) ? reply : [];
-    if (holder === undefined || !Number.isInteger(Number(left))) return { error: unexpected() };
+    if (holder === undefined || !Number.isInteger(Number(left)))
+        return { error: unexpectedReplyError() };
     return {
         holder: holder === null ? null : textOf(holder),
         remaining: left < 0 ? Infinity : Number(left),
@@ -122,6 +123,6 @@ function sightingOf(reply: unknown): Sighting {
     };
 }
 
-export function understood(answers: readonly (Sighting | undefined)[]): Sighting[] {
+export function validSightings(answers: readonly (Sighting | undefined)[]): Sighting[] {
     return answers.filter((one): one is Sighting => !!one && !one.error);
 }

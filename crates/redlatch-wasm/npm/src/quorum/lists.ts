@@ -26,7 +26,7 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     // A proxy may choose the server by the token, so its address is no proof.
     if (same.length === 0 || same[0]?.isHttp) {
         const answers = await askEach(context, commandsOf(context), timeout);
-        const isConclusive = isMost(answers, (answer) => answer !== undefined);
+        const isConclusive = isMajority(answers, (answer) => answer !== undefined);
         const bits = context.core.same_server(encodeAll(answers), isConclusive);
         same = nodes.filter((_, index) => (bits >> index) & 1);
         if (isConclusive) context.hasTwins = false;
@@ -60,7 +60,7 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
         // The next lock goes on from here. Short locks would never get to the second round.
         context.firstRound = first;
         core.postpone_lists();
-    } else if (isMost(first, Boolean)) {
+    } else if (isMajority(first, Boolean)) {
         const commands = commandsOf(context, first, keep);
         const toAnswered = commands.map((command, node) => (first[node] ? command : undefined));
         await askEach(context, toAnswered, LISTS_TIMEOUT, isInUse);
@@ -92,7 +92,7 @@ function commandsOf(context: Context, first: Answers = [], keep = 0): string[][]
     });
 }
 
-function isMost(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
+function isMajority(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
     return answers.filter(counts).length > answers.length / 2;
 }
 
@@ -108,10 +108,10 @@ function askEach(
     const options = { signal: controller.signal };
 
     return new Promise((resolve) => {
-        let left = nodes.length;
+        let pending = nodes.length;
         const end = (): void => {
             timers.forEach(clearTimeout);
-            if (left > 0) controller.abort();
+            if (pending > 0) controller.abort();
             resolve([...answers]);
         };
         const timers = [wakeAfter(timeout, end)];
@@ -131,10 +131,10 @@ function askEach(
                     .catch(() => "");
             answers[index] = await answer;
 
-            left -= 1;
-            if (left === 0) return end();
+            pending -= 1;
+            if (pending === 0) return end();
 
-            const hasMajority = left < nodes.length / 2;
+            const hasMajority = pending < nodes.length / 2;
             if (hasMajority && !options.signal.aborted) timers.push(wakeAfter(LISTS_GRACE, end));
             for (const timer of timers) keepProcess(timer, !isInUse);
         });

@@ -8,7 +8,7 @@ import {
     type Vote,
 } from "../base/error.js";
 import { warn } from "../base/events.js";
-import { nodeError, overdue, unexpected } from "../base/node-error.js";
+import { nodeError, timeoutError, unexpectedReplyError } from "../base/node-error.js";
 import { encode, encodeAll } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
@@ -32,13 +32,14 @@ export function voteOf(
 ): Vote {
     const vote = VOTES[answer];
     if (answer === Answer.Overdue) {
-        peer.overdue ??= overdue(peer.timeoutHint);
+        peer.overdue ??= timeoutError(peer.timeoutHint);
         error = nodeError(peer.health?.timeoutError?.() ?? peer.overdue);
     }
+
     return {
         node: peer.name,
         vote,
-        ...(vote === "failed" && { error: error ?? unexpected() }),
+        ...(vote === "failed" && { error: error ?? unexpectedReplyError() }),
         ...(remaining >= 0 && { remaining }),
     };
 }
@@ -55,7 +56,7 @@ let latest: { readonly words: string; readonly diagnosis: Diagnosis } | undefine
 
 /** The meaning of a node's error, and the advice for it if the core knows it. */
 export function diagnose(core: Core, error: NodeError): Diagnosis {
-    const words = wordsOf(error);
+    const words = errorTextOf(error);
     if (latest?.words === words) return latest.diagnosis;
 
     const bytes = encode(words);
@@ -67,7 +68,7 @@ export function diagnose(core: Core, error: NodeError): Diagnosis {
     return latest.diagnosis;
 }
 
-function wordsOf({ code = "", message }: NodeError): string {
+function errorTextOf({ code = "", message }: NodeError): string {
     return `${code} ${message}`;
 }
 
@@ -86,7 +87,7 @@ export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefine
 
 /** Whether too few nodes have answered an attempt. */
 export function isOutage(core: Core, votes: readonly Vote[]): boolean {
-    return core.is_outage(encodeAll(votes.map(({ error }) => error && wordsOf(error))));
+    return core.is_outage(encodeAll(votes.map(({ error }) => error && errorTextOf(error))));
 }
 
 /** Whether the node may have the key of an acquire that failed. */
@@ -115,10 +116,9 @@ function withAdvice(core: Core, error: AcquireError): AcquireError {
             : vote.error && diagnose(core, vote.error).advice,
     );
     error.message = [error.message, ...new Set(advice)].filter(Boolean).join("; ");
-    return Object.assign(
-        error,
-        denialOf(core, error.votes) === Failure.Denied && { isDenied: true },
-    );
+
+    const isDenial = denialOf(core, error.votes) === Failure.Denied;
+    return Object.assign(error, isDenial && { isDenied: true });
 }
 
 export function deadlineExceeded(

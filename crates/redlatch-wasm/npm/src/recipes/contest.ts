@@ -1,4 +1,8 @@
 // The competition of replicas for one run of a job. `Contest` of the core decides.
+//
+// A replica first takes the run's lock with a short ttl, as a *claim*, so that the keys of a failed
+// attempt expire soon. The winner extends its claim to the full ttl. The others read the key until
+// a majority shows a winner, or another attempt is due.
 import { sleep } from "../base/clock.js";
 import {
     ASK_TIMEOUT,
@@ -14,7 +18,7 @@ import type { LockOptions } from "../base/options.js";
 import { endOfTurn } from "../base/runtime.js";
 import type { Core } from "../base/wasm.js";
 import type { Client } from "../client/client.js";
-import { finish } from "../client/work.js";
+import { awaitLastStep } from "../client/work.js";
 import type { Extras } from "../lock/call.js";
 import type { Adopted } from "../lock/hold.js";
 import { Lock } from "../lock/lock.js";
@@ -38,22 +42,27 @@ export interface Entry {
     readonly options: LockOptions & { wait: number };
 }
 
+/** The state of a run that another client has won. */
 type Skipped = "done" | "running";
 
 /** Takes the lock of a run, unless another client has won it. */
 export async function compete(entry: Entry): Promise<Lock | Skipped> {
-    const { context, keep, maxWait = -1 } = entry;
+    const unset = -1;
+    const { context, keep, maxWait = unset } = entry;
     const { clock } = context;
     const since = clock.performance();
+
     let result = await attempt(entry, since, {});
     if (result instanceof Lock) return result;
 
     return withCore(context, async (contest) => {
         contest.contest(keep, maxWait, clock.performance() - since, context.isHttp);
+
         while (result instanceof AcquireError) {
             contest.contest_failure(failureOf(context, result));
             const next = await watch(entry, contest, result);
             if (typeof next === "string") return next;
+
             result = await attempt(entry, since, { isRetry: true, otherRequests: next });
         }
         return result;
@@ -78,13 +87,14 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
+
         // Keep the next read out of the releases' request, so that a single job never needs
         // `/pipeline`.
         if (context.isHttp) await endOfTurn();
         return error;
     }
 
-    return isClaim ? prolong(entry, lock) : lock;
+    return isClaim ? extendClaim(entry, lock) : lock;
 }
 
 /**
@@ -94,10 +104,14 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
 async function watch(entry: Entry, contest: Core, error: AcquireError): Promise<Skipped | number> {
     const { context, name, options } = entry;
     const { signal } = options;
+
     for (;;) {
-        const step = nextStep((steps) => contest.contest_step(steps, 256 * Math.random()));
-        const [kind, after, asked, obstacle, spentRequests] = step;
-        if (after > 0) await pause(after, signal);
+        const [kind, delay, nodeMask, obstacle, spentRequests] = nextStep((steps) => {
+            const randomByte = 256 * Math.random();
+            contest.contest_step(steps, randomByte);
+        });
+
+        if (delay > 0) await pause(delay, signal);
         if (signal?.aborted) throw signal.reason;
 
         if (kind === StepKind.Attempt) return spentRequests;
@@ -111,7 +125,8 @@ async function watch(entry: Entry, contest: Core, error: AcquireError): Promise<
             );
         }
 
-        const nodes = context.nodes.filter((_, index) => (asked >> index) & 1);
+        // The remaining kind of step reads the key.
+        const nodes = context.nodes.filter((_, index) => (nodeMask >> index) & 1);
         await readStateUntil(Progress.Enough, context, contest, name, nodes);
     }
 }
@@ -138,12 +153,12 @@ export async function readStateUntil(
 }
 
 /** Turns a claim into a lock with the full ttl. If that fails, the claim is released. */
-async function prolong(entry: Entry, { resources, hold: claim }: Lock): Promise<Lock> {
+async function extendClaim(entry: Entry, { resources, hold: claim }: Lock): Promise<Lock> {
     const { redlatch, context, keep, ttl, options } = entry;
     const { token, fence } = claim;
     const remaining = claim.remaining();
     if (remaining === 0) {
-        await finish(claim.release(), options);
+        await awaitLastStep(claim.release(), options);
         throw claim.notHeld();
     }
 
@@ -164,13 +179,17 @@ async function prolong(entry: Entry, { resources, hold: claim }: Lock): Promise<
             await hold.extend();
             return new Lock(resources, hold, options);
         } catch (error) {
-            if (hold.remaining() <= LAST_EXTENSION || options.signal?.aborted) {
-                await finish(hold.release(), options);
+            const givesUp = hold.remaining() <= LAST_EXTENSION || options.signal?.aborted;
+            if (givesUp) {
+                await awaitLastStep(hold.release(), options);
+
                 if (options.signal?.aborted) throw options.signal.reason;
                 if (!(error instanceof AtRiskError)) throw error;
                 throw noQuorum(context.core, quoted(resources), error.votes);
             }
         }
-        await sleep(PAUSE, true);
+
+        const isAwaited = true;
+        await sleep(PAUSE, isAwaited);
     }
 }

@@ -36,13 +36,16 @@ export interface Holder {
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();
-    const answers = await inspectNodes(context, namesOf(resource), ASK_TIMEOUT, undefined, true);
+
+    const names = namesOf(resource);
+    const wantsFence = true;
+    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
     const agreed = answers[agreement(context, answers)];
     if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
 
     const { holder: token, fence = 0 } = agreed;
-    const names = await askAll(context, ["GET", nameKey(context, token)]);
-    const name = names.find((text) => text);
+    const announced = await askAll(context, ["GET", nameKey(context, token)]);
+    const name = announced.find((text) => text);
     if (!name) return undefined;
 
     // Fences are the time of the grant in µs, or a little more.

@@ -1,10 +1,10 @@
-// Elects a leader.
+// Elects a leader: the client that holds the lock of a role. The other candidates wait for it.
 import { CAMPAIGN, Failure } from "../base/constants.js";
 import type { LockOptions } from "../base/options.js";
 import type { Client } from "../client/client.js";
 import { type Work, workOf } from "../client/work.js";
 import type { Lock } from "../lock/lock.js";
-import { ALWAYS, failureOf, pause } from "./shared.js";
+import { FOREVER, failureOf, pause } from "./shared.js";
 
 /**
  * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until
@@ -25,15 +25,15 @@ export async function lead<T>(
     ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
 ): Promise<T | undefined> {
     const [options, work] = workOf<T>("lead", rest);
-    const { signal, wait = CAMPAIGN, renewUpTo = ALWAYS } = options;
+    const { signal, wait = CAMPAIGN, renewUpTo = FOREVER } = options;
     const context = await redlatch.ready();
 
     let denials = 0;
     while (!signal?.aborted) {
         let lock: Lock | undefined;
         try {
-            const all = { ...options, wait, renewUpTo };
-            return await redlatch.using(role, ttl, all, (signal, held) => {
+            const lockOptions = { ...options, wait, renewUpTo };
+            return await redlatch.using(role, ttl, lockOptions, (signal, held) => {
                 lock = held;
                 return work(signal, held);
             });
@@ -43,12 +43,13 @@ export async function lead<T>(
             if (lock && !lock.hold.loss) throw error;
 
             const failure = lock ? Failure.Contended : failureOf(context, error);
-            const time = context.core.lead_pause(denials, failure);
-            if (time < 0) throw error;
+            // The core returns a negative pause if trying again is pointless.
+            const delay = context.core.lead_pause(denials, failure);
+            if (delay < 0) throw error;
 
             if (failure === Failure.Denied) denials += 1;
             if (failure === Failure.Contended) denials = 0;
-            await pause(time, signal);
+            await pause(delay, signal);
         }
     }
     return undefined;

@@ -59,12 +59,13 @@ export async function adopt(
     given: LockOptions = {},
 ): Promise<Lock> {
     const options = redlatch.withDefaults(given);
-    const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = read(lease);
+    const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = readLease(lease);
     const names = namesOf(resources);
     const context = await redlatch.ready();
 
     // Two wall clocks were read, so this takes the allowance for drift off once more.
-    const margin = ttl * (options.drift ?? DRIFT_PPM / 1e6) + MIN_MARGIN;
+    const drift = options.drift ?? DRIFT_PPM / 1e6;
+    const margin = ttl * drift + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
     if (remaining < 1) {
         const error = new LostError(quoted(names), [], "expired");
@@ -77,11 +78,11 @@ export async function adopt(
     return new Lock(names, hold, options);
 }
 
-/** The errors do not repeat the input, which has a token. */
-function read(given: Lease | string): Lease {
+/** Validates a lease in any of its forms. The errors do not repeat the input, which has a token. */
+function readLease(given: Lease | string): Lease {
     let lease: Partial<Lease> | null | undefined;
     try {
-        lease = typeof given === "string" ? parse(given.trim()) : given;
+        lease = typeof given === "string" ? parseLease(given.trim()) : given;
     } catch {
         // It is reported below.
     }
@@ -94,21 +95,20 @@ function read(given: Lease | string): Lease {
     const hasNumbers = [version, fence ?? 0, ttl_ms, valid_until_ms].every(Number.isSafeInteger);
     const isLease = hasNumbers && Array.isArray(resources) && typeof token === "string";
     if (isLease) return lease as Lease;
+
     throw new InvalidRequestError(
         "the input is not a lease; pass what `handOver` returned or `redlatch acquire` printed, unchanged",
     );
 }
 
-function parse(text: string): Partial<Lease> {
+/** Parses JSON, or the command's line of text: `redlatch-lease KEY=VALUE KEY=VALUE …`. */
+function parseLease(text: string): Partial<Lease> {
     const [mark, ...words] = text.split(/\s+/);
     if (mark !== "redlatch-lease") return JSON.parse(text);
 
     const pairs = words.map((word) => word.split(/=(.*)/, 2) as [string, string]);
     const resources = pairs.filter(([key]) => key === "resource").map(([, name]) => name);
-    return {
-        ...Object.fromEntries(
-            pairs.map(([key, value]) => [key, key === "token" ? value : Number(value)]),
-        ),
-        resources: resources.map(decodeURIComponent),
-    };
+    const fields = pairs.map(([key, value]) => [key, key === "token" ? value : Number(value)]);
+
+    return { ...Object.fromEntries(fields), resources: resources.map(decodeURIComponent) };
 }

@@ -1,4 +1,8 @@
 // Notes on the nodes that a job is done. `Marking` of the core decides.
+//
+// The winner of a run replaces its token by a *mark*, in rounds, until a majority has stored that.
+// A node that does not have the token rejects the mark. It is then *filled*: it gets the mark by
+// `SET NX`, so that the mark survives the failure of a node of a bare majority.
 import { ignore } from "../base/abort.js";
 import {
     ASK_TIMEOUT,
@@ -24,6 +28,9 @@ import { isDenied } from "../quorum/votes.js";
 import { replace } from "./revoke.js";
 import { type Step, nextStep } from "./shared.js";
 
+/** The core returns this in place of a `MarkEnd` if another round is due. */
+const UNFINISHED = -1;
+
 /**
  * Replaces the lock by the note that its job is done, for `keep` ms. Rejects if the lock turns out
  * to be lost. @internal
@@ -37,14 +44,19 @@ export async function markDone(lock: Lock, keep: number, options: LockOptions): 
 
     const mark = new Mark(lock, keep, remaining, options.nodeTimeout);
     if (remaining === 0) {
-        if (!(await mark.afterRelease())) reportUnmarked(lock);
+        const isMarked = await mark.afterRelease();
+        if (!isMarked) reportUnmarked(lock);
         return;
     }
 
-    const awaited = mark.begin().then(() => mark.run(true));
-    const rest = awaited.then(() => mark.run(false)).then(() => mark.settled());
-    const isKeptAlive = keepAlive(options.waitUntil, rest);
-    const end = await awaited;
+    // The caller waits for the first rounds, and the others continue in the background.
+    const foreground = mark.begin().then(() => mark.run({ isAwaited: true }));
+    const background = foreground
+        .then(() => mark.run({ isAwaited: false }))
+        .then(() => mark.settled());
+    const isKeptAlive = keepAlive(options.waitUntil, background);
+
+    const end = await foreground;
     // The process may exit next, and the mark has to survive the failure of a node.
     if (!isKeptAlive) await mark.waitForSlowerNodes();
 
@@ -64,13 +76,15 @@ function reportUnmarked({ hold, resources }: Lock): void {
     warn(`redlatch: job ${quoted(resources)} ${NOT_MARKED}`);
 }
 
+/** The progress of storing one mark on the nodes. */
 class Mark {
     readonly #context: Context;
     readonly #lock: Lock;
     readonly #keep: number;
+    /** For how many ms the lock was still held when the marking began. */
     #validity: number;
     readonly #timeout: number;
-    #since: number;
+    #begunAt: number;
     /** At least the sum of the pauses, so that the rounds end even if the clock stands still. */
     #elapsed = 0;
     #rounds = 0;
@@ -88,7 +102,7 @@ class Mark {
         this.#keep = keep;
         this.#validity = validity;
         this.#timeout = Math.max(nodeTimeout, ASK_TIMEOUT);
-        this.#since = this.#context.clock.performance();
+        this.#begunAt = this.#context.clock.performance();
     }
 
     /**
@@ -96,29 +110,30 @@ class Mark {
      * its commands then time out at once.
      */
     async begin(): Promise<void> {
-        const [, , ttl] = this.#next(0, true);
-        await this.#send(ttl);
+        const [, , ttl] = this.#nextStep(0, true);
+        await this.#sendRound(ttl);
 
-        const elapsed = this.#context.clock.performance() - this.#since;
+        const elapsed = this.#context.clock.performance() - this.#begunAt;
         const hasAnswer = (this.#stored | this.#rejected) !== 0;
         if (!hasAnswer && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
             // With no time at all, the round would end at its first answer, and show no loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
-            this.#since += elapsed;
+            this.#begunAt += elapsed;
         }
     }
 
-    async run(isAwaited: boolean): Promise<MarkEnd> {
+    /** Sends further rounds until the core stops them, which is sooner if the caller waits. */
+    async run({ isAwaited }: { isAwaited: boolean }): Promise<MarkEnd> {
         const { clock, platform } = this.#context;
         for (;;) {
-            this.#elapsed = Math.max(this.#elapsed, clock.performance() - this.#since);
-            const [end, after, ttl] = this.#next(this.#elapsed, isAwaited);
+            this.#elapsed = Math.max(this.#elapsed, clock.performance() - this.#begunAt);
+            const [end, delay, ttl] = this.#nextStep(this.#elapsed, isAwaited);
             if (end >= 0) return end;
 
-            if (after > 0) await platform.sleep(after, isAwaited);
-            this.#elapsed += after;
-            await this.#send(ttl);
+            if (delay > 0) await platform.sleep(delay, isAwaited);
+            this.#elapsed += delay;
+            await this.#sendRound(ttl);
         }
     }
 
@@ -147,15 +162,17 @@ class Mark {
     async afterRelease(): Promise<boolean> {
         await this.#lock.hold.release().catch(ignore);
         await Promise.all(this.#context.nodes.map((_, node) => this.#fill(node)));
-        return this.#next(0, false)[0] === MarkEnd.Stored;
+        return this.#outcome() === MarkEnd.Stored;
     }
 
+    /** Fills each node that has rejected the mark, as soon as the core allows that. */
     #fillRejecting(isRoundOver: boolean): void {
         const { core, nodes } = this.#context;
         if (!core.may_fill(this.#stored, this.#rejected, isRoundOver)) return;
 
         for (const node of nodes.keys()) {
-            if ((this.#rejected >> node) & 1) this.#fills[node] ??= this.#fill(node);
+            const hasRejected = (this.#rejected >> node) & 1;
+            if (hasRejected) this.#fills[node] ??= this.#fill(node);
         }
     }
 
@@ -163,7 +180,7 @@ class Mark {
         const { clock, keyPrefix, nodes } = this.#context;
         const { hold, resources } = this.#lock;
         const mark = hold.token.slice(0, -DONE_MARK.length) + DONE_MARK;
-        const ttl = Math.max(Math.floor(this.#keep - clock.performance() + this.#since), 1);
+        const ttl = Math.max(Math.floor(this.#keep - clock.performance() + this.#begunAt), 1);
 
         // `NX`, because another client may have locked this node meanwhile.
         const command = ["SET", keyPrefix + resources[0], mark, "NX", "PX", `${ttl}`];
@@ -171,8 +188,14 @@ class Mark {
         if (reply) this.#stored |= 1 << node;
     }
 
-    /** Returns a `MarkEnd`, or else -1 with the pause and the ttl of a round. */
-    #next(elapsed: number, isAwaited: boolean): Step {
+    /** Returns the `MarkEnd` that the answers so far amount to, or `UNFINISHED`. */
+    #outcome(): number {
+        const [end] = this.#nextStep(0, false);
+        return end;
+    }
+
+    /** Returns a `MarkEnd`, or else `UNFINISHED` with the pause and the ttl of a round. */
+    #nextStep(elapsed: number, isAwaited: boolean): Step {
         const { core, isHttp } = this.#context;
         return nextStep((steps) =>
             core.mark_step(
@@ -192,21 +215,22 @@ class Mark {
     /**
      * Sends one round. Resolves when the result is clear, or every node has answered or timed out.
      */
-    #send(ttl: number): Promise<void> {
+    #sendRound(ttl: number): Promise<void> {
         this.#rounds += 1;
         return new Promise((resolve) => {
             this.#answers = this.#context.nodes.map(async (node, index) => {
                 const bit = 1 << index;
-                if ((this.#stored | this.#rejected) & bit) return;
+                const hasAnswered = (this.#stored | this.#rejected) & bit;
+                if (hasAnswered) return;
 
                 const isStored = await this.#store(node, `${ttl}`);
                 if (isStored) this.#stored |= bit;
                 else this.#rejected |= bit;
 
                 this.#fillRejecting(false);
-                const hasEnded = this.#next(0, false)[0] !== -1;
-                if (hasEnded) resolve();
+                if (this.#outcome() !== UNFINISHED) resolve();
             });
+
             void this.settled().then(resolve);
         });
     }
@@ -228,9 +252,11 @@ class Mark {
             if (!isDenied(context.core, nodeError(error))) throw error;
         }
 
+        // Without that script, extend the key, and then replace its value.
         await run(EXTEND);
         const nonce = token.slice(0, -DONE_MARK.length);
         const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);
+
         // The winner's key may outlive `keep`, and an extension does not shorten it.
         if (isStored) await ask(node, ["PEXPIRE", key, ttl]).catch(ignore);
         return isStored;

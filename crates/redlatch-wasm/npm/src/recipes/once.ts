@@ -1,15 +1,16 @@
-// Runs a job once, although many replicas of a program start it.
-import { number, shown } from "../base/arguments.js";
+// Runs a job once, although many replicas of a program start it. The replicas compete for a lock
+// that is named after the run (contest.ts). The winner works, and marks the run as done (mark.ts).
+import { checkNumber, formatValue } from "../base/arguments.js";
 import { Progress, RUN_SEPARATOR, WAIT_TOO_LONG } from "../base/constants.js";
 import { InvalidRequestError, traced } from "../base/error.js";
 import type { JobOptions } from "../base/options.js";
 import { withOutput } from "../base/wasm.js";
 import { Client } from "../client/client.js";
-import { type Work, finish, runWork, workOf } from "../client/work.js";
+import { type Work, awaitLastStep, runWork, workOf } from "../client/work.js";
 import type { Context } from "../quorum/context.js";
 import { compete, readStateUntil } from "./contest.js";
 import { markDone } from "./mark.js";
-import { ALWAYS, refuseShared, withCore } from "./shared.js";
+import { FOREVER, refuseShared, withCore } from "./shared.js";
 
 /**
  * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),
@@ -60,10 +61,11 @@ export async function runOnce<T>(
     const context = await redlatch.ready();
     const {
         wait = 0,
-        renewUpTo = ALWAYS,
+        renewUpTo = FOREVER,
         recoverAfter = context.options.recoverAfter,
         ...others
     } = given;
+
     const name = nameOf(job, run);
     const options = redlatch.withDefaults({ ...others, wait, renewUpTo }, [name]);
     const { signal } = options;
@@ -81,11 +83,11 @@ export async function runOnce<T>(
         // Work that heeds its signal returns half-way.
         if (signal?.aborted) throw signal.reason;
     } catch (error) {
-        await finish(lock.release(), options);
+        await awaitLastStep(lock.release(), options);
         throw error;
     }
 
-    const loss = await finish(markDone(lock, keep, options), options);
+    const loss = await awaitLastStep(markDone(lock, keep, options), options);
     if (loss) throw loss;
     return { state: "ran", output };
 }
@@ -101,7 +103,8 @@ export async function isDone(
 ): Promise<boolean> {
     const context = await redlatch.ready();
     const progress = await withCore(context, (contest) => {
-        contest.contest(ALWAYS, 0, 0, false);
+        // This contest only judges the keys. It makes no attempt, and so has no wait.
+        contest.contest(FOREVER, 0, 0, false);
         return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
     });
     return progress === Progress.Done;
@@ -112,20 +115,24 @@ export function nameOf(job: string, run: string | number | Date): string {
     const isDate = run instanceof Date && !Number.isNaN(run.getTime());
     if (isDate) return job + RUN_SEPARATOR + run.toISOString();
     if (typeof run === "string" || Number.isFinite(run)) return job + RUN_SEPARATOR + run;
+
     throw new InvalidRequestError(
-        `a run must be a string, a number or a Date, and is ${shown(run)}`,
+        `a run must be a string, a number or a Date, and is ${formatValue(run)}`,
     );
 }
 
+/** Returns the ttl of the winner's lock. Throws if the core refuses these times. */
 function ttlOf(
     { core, restartGuard }: Context,
     keep: number,
     recoverAfter: number | undefined,
 ): number {
-    const time = recoverAfter === undefined ? 0 : number("recoverAfter", recoverAfter, 1);
+    const recoverAfterOrZero =
+        recoverAfter === undefined ? 0 : checkNumber("recoverAfter", recoverAfter, 1);
     const [ttl, refusal] = withOutput((output) =>
-        core.job_ttl(output, number("keep", keep, 1), time, restartGuard),
+        core.job_ttl(output, checkNumber("keep", keep, 1), recoverAfterOrZero, restartGuard),
     );
+
     if (refusal) throw new InvalidRequestError(refusal[0] as string);
     return ttl;
 }

@@ -1,4 +1,5 @@
-// Takes locks away from their holders, for operators.
+// Takes locks away from their holders, for operators. Each key gets a new token and keeps its ttl,
+// so the holder cannot extend it, and no other client gets the lock before the lease ends.
 import { namesOf } from "../base/arguments.js";
 import {
     ANY_TEXT,
@@ -12,7 +13,7 @@ import {
     TOKEN_DIGITS,
 } from "../base/constants.js";
 import { NoQuorumError, RedlatchError, quoted } from "../base/error.js";
-import { nodeError, overdue } from "../base/node-error.js";
+import { nodeError, timeoutError } from "../base/node-error.js";
 import { hex } from "../base/text.js";
 import type { Client } from "../client/client.js";
 import type { Adopted } from "../lock/hold.js";
@@ -58,10 +59,12 @@ export async function revoke(
     );
     refuseOtherContent(context, label, keys.flat(), foreign);
 
-    const token = hex(crypto.getRandomValues(new Uint8Array(16))) + REVOKED_MARK;
+    const nonceBytes = 16;
+    const token = hex(crypto.getRandomValues(new Uint8Array(nonceBytes))) + REVOKED_MARK;
+
     const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
         // A node that has not answered may have anything.
-        if (keys.some((ofName) => !ofName[index])) throw overdue();
+        if (keys.some((ofName) => !ofName[index])) throw timeoutError();
 
         const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
         const pattern = foreign ? ANY_TEXT : ANY_TOKEN;
@@ -70,12 +73,15 @@ export async function revoke(
         );
         return replaced.includes(true);
     };
+
+    // For each node, whether it has replaced a key, or `undefined` if it has failed.
     const votes = await Promise.all(
         context.nodes.map((node, index) => revokeOn(node, index).catch(() => undefined)),
     );
 
     const unanswered = votes.filter((vote) => vote === undefined).length;
-    if (2 * unanswered >= votes.length) {
+    const lacksMajority = 2 * unanswered >= votes.length;
+    if (lacksMajority) {
         throw new NoQuorumError(`${label} was not revoked: too few nodes answered`);
     }
     if (!votes.includes(true)) return false;
@@ -86,6 +92,7 @@ export async function revoke(
         const ttl = 2 * RELEASE_MS;
         const defaults = redlatch.withDefaults({});
         const hold = redlatch.adoptHold(context, names, ttl, defaults, lease, { isInternal: true });
+
         // Ignore a loss: only a minority of the nodes may have had the lock.
         await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
@@ -109,12 +116,14 @@ export async function replace(
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
 
+    // Without that script, read the key, and then write it.
     const { holder, remaining } = (await inspectNode(context, node, name)) ?? {};
-    if (holder === undefined) throw overdue();
+    if (holder === undefined) throw timeoutError();
 
     const matches =
         pattern === ANY_TEXT || (holder?.length === TOKEN_DIGITS && holder.match(pattern));
     if (!matches || remaining === Infinity) return false;
+
     // `XX`, because the key may have expired since it was read, and a new one would have no ttl.
     return (await ask(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
 }

@@ -1,7 +1,11 @@
 // Lets a limited number of clients do something at the same time. `Search` of the core decides.
+//
+// Each *permit* is a lock. A call tries a random one, then reads them all, and tries one that is
+// free. Meanwhile it may wait in the nodes' *queues* of some permits. Within a client, only the
+// first calls search at once, and the others wait in a *line*.
 import * as constants from "../base/constants.js";
 import { onAbort } from "../base/abort.js";
-import { number, shown } from "../base/arguments.js";
+import { checkNumber, formatValue } from "../base/arguments.js";
 import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../base/constants.js";
 import { AcquireError, ContendedError, InvalidRequestError, traced } from "../base/error.js";
 import { publish } from "../base/events.js";
@@ -14,12 +18,12 @@ import type { Extras } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
 import { ask, askAll } from "../peers/ask.js";
 import type { Context } from "../quorum/context.js";
-import { ALWAYS, failureOf, nextStep, pause, refuseShared, withCore } from "./shared.js";
+import { FOREVER, failureOf, nextStep, pause, refuseShared, withCore } from "./shared.js";
 
 /** The application sees only a call's first attempt, and whichever is granted. */
-const LATER: Extras = { isRetry: true, isInternal: true };
+const LATER_ATTEMPT: Extras = { isRetry: true, isInternal: true };
 /** A reason to abort that is cheaper than the default one, which has a stack trace. */
-const OVER = "the call is over";
+const CALL_ENDED = "the call is over";
 
 /**
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
@@ -33,8 +37,11 @@ export class Semaphore {
 
     constructor(redlatch: Client, name: string, permits: number) {
         if (!Number.isInteger(permits) || permits < 1 || permits > constants.MAX_PERMITS) {
-            throw new InvalidRequestError(`${PERMITS_OUT_OF_RANGE}, and not ${shown(permits)}`);
+            throw new InvalidRequestError(
+                `${PERMITS_OUT_OF_RANGE}, and not ${formatValue(permits)}`,
+            );
         }
+
         this.#redlatch = redlatch;
         this.#name = name;
         this.#locks = [...Array(permits).keys()].map((at) => name + PERMIT_SEPARATOR + (at + 1));
@@ -47,6 +54,7 @@ export class Semaphore {
     async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
         const { maxAttempts, ...options } = this.#redlatch.withDefaults(given, this.#locks);
         refuseShared(options);
+
         const context = await this.#redlatch.ready();
         const { clock, lines } = context;
         const wait = waitOf(options, maxAttempts, context.isHttp);
@@ -54,11 +62,13 @@ export class Semaphore {
 
         // No resource has an empty name, so no lock has this line.
         const line = `\0${this.#name}`;
-        const width = constants.SEARCHES_PER_PERMIT * this.#locks.length + constants.EXTRA_SEARCHES;
-        let hasPlace = false;
+        const maxSearches =
+            constants.SEARCHES_PER_PERMIT * this.#locks.length + constants.EXTRA_SEARCHES;
+        let mustLeaveLine = false;
         if (wait > 0 && !hasIsolatedRequests()) {
-            hasPlace =
-                lines.tryEnter(line, width) || (await lines.enter(line, wait, options.signal));
+            mustLeaveLine =
+                lines.tryEnter(line, maxSearches) ||
+                (await lines.enter(line, wait, options.signal));
         }
 
         // A call whose wait has ended in the line still looks for a free permit once.
@@ -66,11 +76,15 @@ export class Semaphore {
             const call = { ...options, wait };
             const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call);
             const waited = clock.performance() - arrival;
-            return search.run(waited, () => (this.#comparison ??= this.#compare(context)));
+
+            return search.run(waited, () => {
+                this.#comparison ??= this.#comparePermitCounts(context);
+            });
         }).finally(() => {
-            if (hasPlace) lines.leave(line);
+            if (mustLeaveLine) lines.leave(line);
         });
-        return traced(found.catch((error) => Promise.reject(this.#explain(error))));
+
+        return traced(found.catch((error) => Promise.reject(this.#relabelError(error))));
     }
 
     /** Acquires a permit if there is one. */
@@ -85,39 +99,45 @@ export class Semaphore {
     ): Promise<T> {
         const [given, work] = workOf<T>("using", rest);
         const { renewUpTo = constants.MAX_HOLD, ...options } = this.#redlatch.withDefaults(given);
-        return workAndRelease(await this.acquire(ttl, { ...options, renewUpTo }), options, work);
+
+        const permit = await this.acquire(ttl, { ...options, renewUpTo });
+        return workAndRelease(permit, options, work);
     }
 
     /** Names the semaphore in an error, instead of one of its locks. */
-    #explain(error: unknown): unknown {
+    #relabelError(error: unknown): unknown {
         if (!(error instanceof AcquireError)) return error;
-        const rest = error.message.slice(error.message.indexOf("` ", this.#name.length) + 1);
-        const problem = error instanceof ContendedError ? " has no free permit" : rest;
+
+        // The message begins with the name of the permit's lock, in backticks.
+        const afterName = error.message.slice(error.message.indexOf("` ", this.#name.length) + 1);
+        const problem = error instanceof ContendedError ? " has no free permit" : afterName;
         return Object.assign(error, { message: `semaphore \`${this.#name}\`${problem}` });
     }
 
     /** Publishes `redlatch:other-permits` if another client has another number. */
-    async #compare(context: Context): Promise<void> {
+    async #comparePermitCounts(context: Context): Promise<void> {
         const semaphore = this.#name;
         const ours = this.#locks.length;
         const key = context.keyPrefix + semaphore + PERMIT_SEPARATOR + constants.PERMIT_COUNT;
-        const command = ["SET", key, `${ours}`, "EX", `${constants.COUNT_RETENTION / 1000}`, "GET"];
+        const seconds = constants.COUNT_RETENTION / 1000;
 
-        const theirs = (await askAll(context, command)).map(Number).find((it) => it && it !== ours);
+        const previous = await askAll(context, ["SET", key, `${ours}`, "EX", `${seconds}`, "GET"]);
+        const theirs = previous.map(Number).find((count) => count && count !== ours);
         if (theirs) publish("other-permits", () => ({ semaphore, ours, theirs }));
     }
 }
 
 /**
- * The call makes attempts at several locks, so their number becomes the time that they would take
- * at one. Over HTTP, they are spread over the wait.
+ * Returns how long a call may wait. It tries several locks, so `maxAttempts` is converted to the
+ * time that so many attempts would take at one lock. Over HTTP, they are spread over the wait.
  */
 function waitOf(options: LockOptions, maxAttempts: number | undefined, isHttp: boolean): number {
-    const wait = number("wait", options.wait ?? constants.WAIT);
+    const wait = checkNumber("wait", options.wait ?? constants.WAIT);
     if (maxAttempts === undefined) return wait;
 
-    const delay = options.retryDelay?.[1] ?? (isHttp ? ALWAYS : constants.MAX_RETRY_DELAY);
-    return Math.min(wait, (number("maxAttempts", maxAttempts, 1) - 1) * delay);
+    const delay = options.retryDelay?.[1] ?? (isHttp ? FOREVER : constants.MAX_RETRY_DELAY);
+    const retries = checkNumber("maxAttempts", maxAttempts, 1) - 1;
+    return Math.min(wait, retries * delay);
 }
 
 /** One call's search for a permit: it takes the core's steps, and waits in queues beside them. */
@@ -125,12 +145,12 @@ class Search {
     /** Ends the wait in the queue of each permit. */
     readonly #queues = new Map<number, AbortController>();
     /** Aborts when the call is over. Unless it has a permit, the reason is its error. */
-    readonly #over = new AbortController();
+    readonly #callEnd = new AbortController();
     /** The waits in queues, until they have ended. An aborted one ends after its releases. */
     readonly #waits = new Set<Promise<void>>();
     #permit: Lock | undefined;
     /** The error of the latest attempt. */
-    #refusal: AcquireError | undefined;
+    #lastError: AcquireError | undefined;
     /** When the wait began, by the steady clock. Unset until the first attempt has its slot. */
     #since: number | undefined;
 
@@ -147,70 +167,76 @@ class Search {
     async run(waited: number, onBegun: () => void): Promise<Lock> {
         const { context, core } = this;
         const { signal, wait } = this.options;
-        const forget = onAbort(signal, () => this.#over.abort(signal?.reason));
+        const forgetSignal = onAbort(signal, () => this.#callEnd.abort(signal?.reason));
         const onAttempt = (outage: number): void => {
             this.#since = context.clock.performance() - outage - waited;
             onBegun();
         };
 
-        core.search(context.link, this.locks.length, wait, 2 ** 32 * Math.random());
+        const seed = 2 ** 32 * Math.random();
+        core.search(context.link, this.locks.length, wait, seed);
+
         try {
             await this.#takeSteps({ maxOutage: wait - waited, onAttempt });
         } finally {
-            forget();
-            this.#over.abort(OVER);
-            this.#waitIn([]);
+            forgetSignal();
+            this.#callEnd.abort(CALL_ENDED);
+            this.#setQueues([]);
         }
 
         if (!this.#permit) {
-            // A permit may have just been handed to one of them, and the caller may exit next.
+            // A permit may have just been handed to a queued wait, and the caller may exit next.
             await Promise.all(this.#waits);
-            throw this.#over.signal.reason;
+            throw this.#callEnd.signal.reason;
         }
-        this.#permit.hold.keepPermit(core.search_requests(true));
+
+        const isGranted = true;
+        this.#permit.hold.keepPermit(core.search_requests(isGranted));
         return this.#permit;
     }
 
     /** Goes on until the call is over. Throws if the core gives up. */
     async #takeSteps(ofFirstAttempt: Extras): Promise<void> {
-        while (!this.#over.signal.aborted) {
+        while (!this.#callEnd.signal.aborted) {
             const step = nextStep((steps) => this.core.search_step(steps, this.#elapsed()));
             // `Attempt`, `Inspect` and `Blocked` are the core's `Try`, `Read` and `Full`. The
             // target of an attempt is a permit's number, and that of a read a bit mask of nodes.
             const [kind, after, target, ...queues] = step;
-            this.#waitIn(queues);
+            this.#setQueues(queues);
 
             if (kind === StepKind.Attempt) {
-                await this.#attempt(target, this.#refusal ? LATER : ofFirstAttempt);
+                await this.#attempt(target, this.#lastError ? LATER_ATTEMPT : ofFirstAttempt);
             } else if (kind === StepKind.Inspect) {
-                await this.#untilOver(this.#read(after, target));
-            } else if (kind === StepKind.Blocked && !(this.#refusal instanceof ContendedError)) {
+                await this.#raceWithCallEnd(this.#readPermits(after, target));
+            } else if (kind === StepKind.Blocked && !(this.#lastError instanceof ContendedError)) {
                 // All permits are taken, and the outage of the latest attempt has ended.
                 throw new ContendedError("", [], undefined);
             } else {
-                throw this.#refusal;
+                throw this.#lastError;
             }
         }
     }
 
     /** Tries one permit, and tells the core if that fails. */
     async #attempt(permit: number, extras: Extras): Promise<void> {
+        const isGranted = false;
         const attempt = this.#acquire(permit, this.options.signal, {
             ...extras,
-            otherRequests: constants.MAX_REQUESTS - this.core.search_requests(false),
+            otherRequests: constants.MAX_REQUESTS - this.core.search_requests(isGranted),
             singleAttempt: this.options.wait > 0 ? "neverRepeat" : "repeatAfterSplitVote",
         }).catch((error: unknown) => error);
 
-        await this.#untilOver(attempt);
+        await this.#raceWithCallEnd(attempt);
         if (this.#permit) return;
 
         // As for a lock, a caller that gives up may exit only after the releases.
         const error = await attempt;
-        if (this.#over.signal.aborted) return;
+        if (this.#callEnd.signal.aborted) return;
 
         const hasAskedNodes = this.#since !== undefined;
         if (!hasAskedNodes || !(error instanceof AcquireError)) throw error;
-        this.#refusal = error;
+
+        this.#lastError = error;
         this.core.search_failure(failureOf(this.context, error), votersOf(error));
     }
 
@@ -218,71 +244,74 @@ class Search {
      * Waits for a step, or for the end of the call. `Promise.race` with one promise for that end
      * would keep the result of each step in memory until then.
      */
-    #untilOver(step: Promise<unknown>): Promise<unknown> {
+    #raceWithCallEnd(step: Promise<unknown>): Promise<unknown> {
         return new Promise((resolve, reject) => {
-            const forget = onAbort(this.#over.signal, () => resolve(undefined));
-            void step.then(resolve, reject).then(forget);
+            const forgetSignal = onAbort(this.#callEnd.signal, () => resolve(undefined));
+            void step.then(resolve, reject).then(forgetSignal);
         });
     }
 
     /** Waits in the queues of these permits, and of no others. 0 stands for none. */
-    #waitIn(permits: readonly number[]): void {
+    #setQueues(permits: readonly number[]): void {
         for (const [permit, queue] of this.#queues) {
             if (permits.includes(permit)) continue;
             this.#queues.delete(permit);
-            queue.abort(OVER);
+            queue.abort(CALL_ENDED);
         }
 
         for (const permit of permits) {
-            if (permit > 0 && !this.#queues.has(permit)) this.#join(permit);
+            if (permit > 0 && !this.#queues.has(permit)) this.#joinQueue(permit);
         }
     }
 
-    #join(permit: number): void {
+    #joinQueue(permit: number): void {
         const queue = new AbortController();
         this.#queues.set(permit, queue);
 
-        const extras = { ...LATER, since: this.#since as number };
+        const extras = { ...LATER_ATTEMPT, since: this.#since as number };
         const wait = this.#acquire(permit, queue.signal, extras).catch((error) => {
             if (queue.signal.aborted) return;
+
             // The next step joins that queue again, unless the error is one that lasts.
             this.#queues.delete(permit);
             const isWorthWaiting = failureOf(this.context, error) <= Failure.Outage;
-            if (!isWorthWaiting) this.#over.abort(error);
+            if (!isWorthWaiting) this.#callEnd.abort(error);
         });
 
         this.#waits.add(wait);
         void wait.then(() => this.#waits.delete(wait));
     }
 
-    /** Ends the call with a permit. Releases a second one. */
+    /** Acquires a permit, and ends the call with it. Releases it if the call is over already. */
     async #acquire(permit: number, signal: LockOptions["signal"], extras: Extras): Promise<void> {
         const name = this.locks[permit - 1] as string;
         const wait = Math.max(this.options.wait - this.#elapsed(), 1);
         const options = { ...this.options, wait, signal };
         const lock = await this.redlatch.acquireLock(name, this.ttl, options, extras);
-        if (this.#over.signal.aborted) return lock.release();
+        if (this.#callEnd.signal.aborted) return lock.release();
 
         this.#permit = lock;
-        this.#over.abort(OVER);
+        this.#callEnd.abort(CALL_ENDED);
     }
 
     /** Reads all permits on the nodes in the bit mask `asked`, until enough have answered. */
-    async #read(after: number, asked: number): Promise<void> {
+    async #readPermits(after: number, asked: number): Promise<void> {
         const { keyPrefix, nodes } = this.context;
-        const over = this.#over.signal;
-        if (after > 0) await pause(after, over);
-        if (over.aborted) return;
+        const endSignal = this.#callEnd.signal;
+        if (after > 0) await pause(after, endSignal);
+        if (endSignal.aborted) return;
 
         const command = ["MGET", ...this.locks.map((name) => keyPrefix + name)];
         let isEnough = false;
         await new Promise((resolve) => {
             const reads = nodes.map(async (node, index) => {
-                if (!((asked >> index) & 1)) return;
+                const isAsked = (asked >> index) & 1;
+                if (!isAsked) return;
+
                 const keys = (await ask(node, command, this.options.nodeTimeout)) as unknown[];
 
                 // A late answer must not count for the next read, or for another call.
-                if (isEnough || over.aborted) return;
+                if (isEnough || endSignal.aborted) return;
                 isEnough = this.core.search_keys(index, encodeAll(keys.map(textOf)));
                 if (isEnough) resolve(undefined);
             });
@@ -297,6 +326,9 @@ class Search {
 
 /** The nodes that have voted on an attempt, as bits. */
 function votersOf({ votes }: AcquireError): number {
-    const hasVoted = (vote: string): boolean => vote === "accepted" || vote === "rejected";
-    return votes.reduce((bits, { vote }, node) => (hasVoted(vote) ? bits | (1 << node) : bits), 0);
+    let voters = 0;
+    for (const [node, { vote }] of votes.entries()) {
+        if (vote === "accepted" || vote === "rejected") voters |= 1 << node;
+    }
+    return voters;
 }

@@ -1,4 +1,5 @@
-// Helpers that the recipes share.
+// Helpers for the recipes, which are built on locks: `once`, `lead`, `Semaphore` and so on. Their
+// decisions are made in the wasm module, which returns one *step* at a time for them to carry out.
 import { onAbort } from "../base/abort.js";
 import { wakeAfter } from "../base/clock.js";
 import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
@@ -17,7 +18,7 @@ import { type Sighting, inspectNodes } from "../quorum/inspect.js";
 import { denialOf } from "../quorum/votes.js";
 
 /** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
-export const ALWAYS = 0x10_0000_0000_0000;
+export const FOREVER = 0x10_0000_0000_0000;
 
 export function refuseShared({ shared }: LockOptions): void {
     if (shared) throw new InvalidRequestError(NOT_SHARED);
@@ -25,11 +26,12 @@ export function refuseShared({ shared }: LockOptions): void {
 
 /** Runs `use` with a wasm object from the pool for the state of one call. */
 export async function withCore<T>(
-    { clock, core: own, nodes, idleCores }: Context,
+    { clock, core: clientCore, nodes, idleCores }: Context,
     use: (core: Core) => Promise<T>,
 ): Promise<T> {
     // The client may be of another copy of the package, which alone has loaded the module.
-    const core = idleCores.pop() ?? new (own.constructor as typeof Core)(clock, nodes.length);
+    const core =
+        idleCores.pop() ?? new (clientCore.constructor as typeof Core)(clock, nodes.length);
     try {
         return await use(core);
     } finally {
@@ -59,6 +61,7 @@ export function nextStep(call: (steps: Steps) => void): Step {
 /** The meaning of the error of an acquire for a recipe. */
 export function failureOf({ core }: Context, error: unknown): Failure {
     if (!(error instanceof AcquireError)) return Failure.Invalid;
+
     return denialOf(core, error.votes) ?? (isContended(error) ? Failure.Contended : Failure.Outage);
 }
 
@@ -86,6 +89,7 @@ function isContended(error: unknown): error is AcquireError {
     );
 }
 
+/** Resolves after `ms`, or earlier if the signal aborts meanwhile. */
 export function pause(ms: number, signal: Signal | undefined): Promise<void> {
     return new Promise((resolve) => {
         const end = (): void => {
@@ -93,6 +97,7 @@ export function pause(ms: number, signal: Signal | undefined): Promise<void> {
             forgetSignal();
             resolve();
         };
+
         const timer = wakeAfter(ms, end);
         const forgetSignal = onAbort(signal, end);
     });

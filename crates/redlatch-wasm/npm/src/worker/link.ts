@@ -12,7 +12,7 @@ import {
     WORKER_SHORT_TIMEOUT,
 } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
-import { nodeError, overdue } from "../base/node-error.js";
+import { nodeError, timeoutError } from "../base/node-error.js";
 import type { Reply, Signal } from "../base/node.js";
 import { type Step, explained, withAdvice } from "../connect/advice.js";
 import { type Settings, open } from "../connect/open.js";
@@ -98,7 +98,7 @@ export class Link {
     timeoutError(): NodeError | undefined {
         if (this.#connection) return undefined;
 
-        const error = withAdvice(overdue(), this.#step, this.#settings);
+        const error = withAdvice(timeoutError(), this.#step, this.#settings);
         return this.#hasShortTimeout ? explained("", error, `; ${WORKER_SHORT_TIMEOUT}`) : error;
     }
 

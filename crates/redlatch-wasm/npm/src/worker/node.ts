@@ -3,7 +3,7 @@
 import * as workers from "cloudflare:workers";
 import { MAX_INVOCATIONS, WORKER_IDLE, WORKER_TLS } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
-import { type Invocation, recall, recent } from "../base/invocation.js";
+import { type Invocation, recall, recentInvocations } from "../base/invocation.js";
 import type { OwnSend } from "../base/node.js";
 import { markInvocation } from "../base/runtime.js";
 import { type ConnectOptions, settingsOf, sharingKey } from "../connect/options.js";
@@ -81,12 +81,12 @@ function workerNode(address: Address, options: ConnectOptions): OwnNode {
 
 /** Returns the current invocation, if it is recent, or has sent a node's `previous` command. */
 function findInvocation(previous: Invocation | undefined): Invocation | undefined {
-    const [latest] = recent;
+    const [latest] = recentInvocations;
     if (latest?.isCurrent()) return latest;
     if (previous?.isCurrent()) return previous;
 
     // A new client is mostly that of a new request, so a long search would be in vain.
-    const others = recent.slice(1, previous ? undefined : MAX_INVOCATIONS);
+    const others = recentInvocations.slice(1, previous ? undefined : MAX_INVOCATIONS);
     const since = Date.now() - WORKER_IDLE;
     return others.find(({ recalledAt, isCurrent }) => recalledAt >= since && isCurrent());
 }
